@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use terraform_provider_etcd::fleet::run_notes;
-use terraform_provider_etcd::plugin::serve::{ProviderInfo, serve};
+use terraform_provider_etcd::plugin::process_entry::{ProviderInfo, serve};
 use terraform_provider_etcd::provider;
 
 fn main() -> ExitCode {
     let about = ProviderInfo {
-        source: "crossnet/etcd",
+        source_address: "crossnet/etcd",
         version: env!("CARGO_PKG_VERSION"),
     };
-    run_notes::enable_sharing();
+    run_notes::enable_sharing_between_processes();
     serve(about, provider::provider())
 }

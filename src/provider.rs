@@ -5,19 +5,22 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::action::compact::Compact;
-use crate::blocks::action::defragment::Defragment;
-use crate::blocks::action::disarm_alarms::DisarmAlarms;
-use crate::blocks::action::move_leader::MoveLeader;
-use crate::blocks::action::restart::Restart;
-use crate::blocks::action::snapshot::Snapshot;
-use crate::blocks::data_source::cluster_status::ClusterStatus;
-use crate::blocks::data_source::keys::Keys;
-use crate::blocks::data_source::snapshots::Snapshots;
-use crate::blocks::ephemeral::client_certificate::ClientCertificate;
-use crate::blocks::ephemeral::k3s_kubeconfig::K3sKubeconfig;
-use crate::blocks::ephemeral::tunnel::Tunnel;
-use crate::blocks::function::{AccessFlows, InitialCluster, K3sFlows, PeerAddresses, PeerFlows, TopologyDiagram};
+use crate::blocks::action::compact::CompactAction;
+use crate::blocks::action::defragment::DefragmentAction;
+use crate::blocks::action::disarm_alarms::DisarmAlarmsAction;
+use crate::blocks::action::move_leader::MoveLeaderAction;
+use crate::blocks::action::restart::RestartAction;
+use crate::blocks::action::snapshot::SnapshotAction;
+use crate::blocks::data_source::cluster_status::ClusterStatusDataSource;
+use crate::blocks::data_source::keys::KeysDataSource;
+use crate::blocks::data_source::snapshots::SnapshotsDataSource;
+use crate::blocks::ephemeral::client_certificate::EphemeralClientCertificate;
+use crate::blocks::ephemeral::k3s_kubeconfig::EphemeralK3sKubeconfig;
+use crate::blocks::ephemeral::tunnel::EphemeralTunnel;
+use crate::blocks::function::{
+    AccessFlowsFunction, InitialClusterFunction, K3sFlowsFunction, PeerAddressesFunction, PeerFlowsFunction,
+    TopologyDiagramFunction,
+};
 use crate::blocks::list::cluster::ClusterList;
 use crate::blocks::resource::auth::AuthResource;
 use crate::blocks::resource::client_certificate::ClientCertificateResource;
@@ -60,30 +63,30 @@ pub fn provider() -> impl Provider {
             Box::new(K3sServerResource::new(Arc::clone(&connections))),
         ],
         data_sources: vec![
-            Box::new(ClusterStatus::new(Arc::clone(&connections))),
-            Box::new(Keys::new(Arc::clone(&connections))),
-            Box::new(Snapshots::new(Arc::clone(&connections))),
+            Box::new(ClusterStatusDataSource::new(Arc::clone(&connections))),
+            Box::new(KeysDataSource::new(Arc::clone(&connections))),
+            Box::new(SnapshotsDataSource::new(Arc::clone(&connections))),
         ],
         functions: vec![
-            Box::new(AccessFlows),
-            Box::new(InitialCluster),
-            Box::new(K3sFlows),
-            Box::new(PeerAddresses),
-            Box::new(PeerFlows),
-            Box::new(TopologyDiagram),
+            Box::new(AccessFlowsFunction),
+            Box::new(InitialClusterFunction),
+            Box::new(K3sFlowsFunction),
+            Box::new(PeerAddressesFunction),
+            Box::new(PeerFlowsFunction),
+            Box::new(TopologyDiagramFunction),
         ],
         actions: vec![
-            Box::new(Compact::new(Arc::clone(&connections))),
-            Box::new(Defragment::new(Arc::clone(&connections))),
-            Box::new(DisarmAlarms::new(Arc::clone(&connections))),
-            Box::new(MoveLeader::new(Arc::clone(&connections))),
-            Box::new(Restart::new(Arc::clone(&connections))),
-            Box::new(Snapshot::new(Arc::clone(&connections))),
+            Box::new(CompactAction::new(Arc::clone(&connections))),
+            Box::new(DefragmentAction::new(Arc::clone(&connections))),
+            Box::new(DisarmAlarmsAction::new(Arc::clone(&connections))),
+            Box::new(MoveLeaderAction::new(Arc::clone(&connections))),
+            Box::new(RestartAction::new(Arc::clone(&connections))),
+            Box::new(SnapshotAction::new(Arc::clone(&connections))),
         ],
         ephemeral_resources: vec![
-            Box::new(ClientCertificate::new(Arc::clone(&connections))),
-            Box::new(Tunnel::new(Arc::clone(&connections))),
-            Box::new(K3sKubeconfig::new(Arc::clone(&connections))),
+            Box::new(EphemeralClientCertificate::new(Arc::clone(&connections))),
+            Box::new(EphemeralTunnel::new(Arc::clone(&connections))),
+            Box::new(EphemeralK3sKubeconfig::new(Arc::clone(&connections))),
         ],
         list_resources: vec![Box::new(ClusterList::new(
             Arc::clone(&connections),
@@ -119,7 +122,7 @@ impl Provider for EtcdProvider {
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
         self.connections
-            .configure_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
+            .configure_snapshot_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
         let Some(ssh) = decode_ssh_config(config) else {
             // The SSH settings are known only after apply. A block that needs a server earlier reports that itself.
             return Diagnostics::new();
@@ -146,16 +149,16 @@ impl Provider for EtcdProvider {
         }
     }
 
-    fn deferral(&self) -> Option<Deferral> {
-        self.connections.deferral()
+    fn reason_to_defer(&self) -> Option<Deferral> {
+        self.connections.deferral_if_not_configured()
     }
 
-    fn on_new_run(&self) {
-        self.connections.begin_run();
+    fn on_new_terraform_run(&self) {
+        self.connections.reset_for_new_terraform_run();
     }
 
     fn on_refresh(&self) {
-        run_notes::note_refresh();
+        run_notes::note_that_process_refreshed();
     }
 
     /// During a destroy, drops the diagnostics that don't concern it. A destroy begins with a plan of the configuration
@@ -205,9 +208,8 @@ fn ssh_config_diagnostic(error: &SshConfigError) -> Diagnostic {
     let ssh = PROVIDER.ssh().to_path();
     let at = match error {
         SshConfigError::DamagedPrivateKey(_) => ssh.join(SSH.private_key()),
-        SshConfigError::InvalidDuration { attribute, .. } | SshConfigError::ContentsInsteadOfPath { attribute, .. } => {
-            ssh.join(**attribute)
-        }
+        SshConfigError::InvalidDuration { attribute, .. }
+        | SshConfigError::FileContentsInsteadOfPath { attribute, .. } => ssh.join(**attribute),
         SshConfigError::KeyFileUnreadable { .. } => ssh.join(SSH.private_key_file()),
         SshConfigError::OpenSshConfigFailed { .. } => ssh.join(SSH.config_file()),
         SshConfigError::InvalidValue { .. } => ssh,
@@ -230,7 +232,7 @@ fn decode_ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     let unreadable = |detail: String| Diagnostic::error("Invalid SSH configuration", detail).at(PROVIDER.ssh());
     let parsed = parsed.map_err(|error| unreadable(error.to_string()));
     Some(parsed.and_then(|ssh| {
-        ssh.with_environment(|name| std::env::var(name).ok())
+        ssh.complete_from_env_and_validate(|name| std::env::var(name).ok())
             .map_err(|error| ssh_config_diagnostic(&error))
     }))
 }

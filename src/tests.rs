@@ -9,18 +9,18 @@ use crate::{backend, blocks, config, core, etcd, fleet, plugin};
 
 const DIAGNOSTIC_CODES: &[&[&str]] = &[
     core::access::AccessRefusal::VARIANTS,
-    blocks::access::warnings::AccessWarning::VARIANTS,
+    blocks::keys_and_auth::warnings::AccessWarning::VARIANTS,
     blocks::ephemeral::tunnel::warnings::Warning::VARIANTS,
-    etcd::foreign_member::AdoptionBlocker::VARIANTS,
+    etcd::adoptable_member::AdoptionBlocker::VARIANTS,
     etcd::version::VersionRefusal::VARIANTS,
     etcd::version::VersionWarning::VARIANTS,
     blocks::list::cluster::warnings::Warning::VARIANTS,
     core::membership::bootstrap::BootstrapRefusal::VARIANTS,
     core::membership::health::HealthProblem::VARIANTS,
     core::membership::health::HealthWarning::VARIANTS,
-    core::membership::joining::JoinRefusal::VARIANTS,
-    core::membership::k3s::K3sRefusal::VARIANTS,
-    core::membership::k3s::requirements::StartRequirement::VARIANTS,
+    core::membership::join_checks::JoinRefusal::VARIANTS,
+    core::membership::k3s::K3sStartRefusal::VARIANTS,
+    core::membership::k3s::start_requirements::StartRequirement::VARIANTS,
     core::membership::k3s::tokens::TokenMismatch::VARIANTS,
     core::membership::k3s::versions::VersionRefusal::VARIANTS,
     core::membership::leaving::LeavingRefusal::VARIANTS,
@@ -33,8 +33,8 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     core::reconcile::member::ReconcileMemberError::<()>::VARIANTS,
     core::reconcile::cleanup::CleanupSkipReason::VARIANTS,
     core::reconcile::cluster::ReconcileClusterError::VARIANTS,
-    core::reconcile::leave::RemoveMemberError::<()>::VARIANTS,
-    core::reconcile::recover::RecoveryError::VARIANTS,
+    core::reconcile::member_removal::RemoveMemberError::<()>::VARIANTS,
+    core::reconcile::quorum_loss_recovery::RecoveryError::VARIANTS,
     core::reconcile::maintenance::MaintenanceError::<()>::VARIANTS,
     blocks::resource::cluster::refusals::ClusterRefusal::VARIANTS,
     blocks::resource::cluster::warnings::Warning::VARIANTS,
@@ -48,20 +48,20 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     blocks::resource::server::refusals::ServerRefusal::VARIANTS,
     blocks::resource::server::warnings::Warning::VARIANTS,
     blocks::resource::snapshot::warnings::Warning::VARIANTS,
-    blocks::ownership::machine_replacement::warnings::MachineFinding::VARIANTS,
-    blocks::ownership::ordering::ChangeOrderRefusal::VARIANTS,
+    blocks::ownership::machine_replacement::warnings::MachineReplacementDiagnostic::VARIANTS,
+    blocks::ownership::change_order_refusals::ChangeOrderRefusal::VARIANTS,
     blocks::ownership::outdated_state::OutdatedStateRefusal::VARIANTS,
     config::refusals::RefusalCode::VARIANTS,
     config::refusals::SharedRefusal::VARIANTS,
     fleet::members::warnings::MemberWarning::VARIANTS,
-    backend::etcd::member::errors::StepErrorCode::VARIANTS,
-    fleet::servers::clock::ClockRefusalCode::VARIANTS,
+    backend::etcd::member::errors::MemberApplyErrorCode::VARIANTS,
+    fleet::servers::clock_skew::ClockRefusalCode::VARIANTS,
     config::warnings::SharedWarning::VARIANTS,
     core::topology::FailureDomainWarning::VARIANTS,
 ];
 
 /// The codes that users never see. They get the code of the refusal inside these variants, or that of a warning.
-const CODES_NEVER_SHOWN: &[&str] = &[
+const WRAPPER_CODES_NEVER_SHOWN: &[&str] = &[
     "action-refused",
     "change-founding",
     "change-vacating",
@@ -79,7 +79,7 @@ fn the_page_lists_exactly_the_codes() {
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
     let listed = cells.flat_map(|(codes, _)| codes.split("`, `"));
-    let listed: BTreeSet<&str> = listed.chain(CODES_NEVER_SHOWN.iter().copied()).collect();
+    let listed: BTreeSet<&str> = listed.chain(WRAPPER_CODES_NEVER_SHOWN.iter().copied()).collect();
     let codes: BTreeSet<&str> = DIAGNOSTIC_CODES.concat().into_iter().collect();
     let (new, gone) = (&codes - &listed, &listed - &codes);
     assert!(new.is_empty(), "docs/guides/codes.md lacks {new:?}");

@@ -210,7 +210,7 @@ fn compact_product_code(file: &Path) -> String {
     product.split_whitespace().collect()
 }
 
-/// Code outside the init module describes a service as a value (`host/init/unit.rs`).
+/// Code outside the init module describes a service as a value (`host/init/unit_file_builder.rs`).
 #[test]
 fn only_the_init_module_writes_unit_files() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
@@ -354,12 +354,12 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
     let reads = |code: &str| ways.iter().any(|way| code.split(*way).skip(1).any(is_phrase));
     let readers = [
         // The upgrade of old states, which have sentences without a code.
-        "blocks/resource/member/drift/sentences.rs",
+        "blocks/resource/member/drift/v0_state_upgrade.rs",
         "core/topology/dial_result.rs",
         "etcd/api/rejection_reason.rs",
-        "host/framing.rs",
+        "host/root_shell_protocol.rs",
         "host/shell_tunnel.rs",
-        "host/ssh/libssh2/reason.rs",
+        "host/ssh/libssh2/key_login_failure.rs",
     ];
     assert_eq!(files_with(reads), readers);
 }
@@ -374,12 +374,13 @@ fn the_wall_clock_and_randomness_have_one_place_each() {
 
 #[test]
 fn the_loops_share_one_survey_and_one_lock() {
-    let declares =
-        |line: &str| line.ends_with(';') && (line.contains("fn survey(") || line.contains("fn acquire_cluster_lock("));
+    let declares = |line: &str| {
+        line.ends_with(';') && (line.contains("fn survey_members(") || line.contains("fn acquire_cluster_lock("))
+    };
     let declared = files_with(|code| code.lines().any(declares));
-    assert_eq!(declared, ["core/reconcile/ports/admin.rs"]);
-    let taken = files_with(|code| code.contains(".ensure_cluster_lock("));
-    assert_eq!(taken, ["core/reconcile/ports/admin.rs"]);
+    assert_eq!(declared, ["core/reconcile/backend_traits/etcd_admin.rs"]);
+    let taken = files_with(|code| code.contains(".acquire_cluster_lock_unless_held("));
+    assert_eq!(taken, ["core/reconcile/backend_traits/etcd_admin.rs"]);
 }
 
 /// A scenario of the simulation has to repeat exactly. The layer rules already keep this code from `ambient`.

@@ -44,7 +44,11 @@ fn files_with_suffix(dir: &str, ending: &str) -> Vec<PathBuf> {
 fn functions_have_pages_with_their_parameters() {
     for function in provider::provider().functions() {
         let page = read(format!("docs/functions/{}.md", function.name()));
-        for parameter in function.parameters().into_iter().chain(function.optional_parameter()) {
+        for parameter in function
+            .parameters()
+            .into_iter()
+            .chain(function.optional_last_parameter())
+        {
             let listed = format!("`{}` ({})", parameter.name, type_label(&parameter.r#type));
             assert!(page.contains(&listed), "{}: {listed}", function.name());
         }
@@ -342,7 +346,9 @@ fn check_brackets_balanced(text: &str) -> Result<(), String> {
 fn the_guide_has_the_consent_sentence_of_a_recovery() {
     let guide = read("docs/guides/disaster-recovery.md");
     let lost = ["b1", "c1"].map(str::to_owned).into();
-    let words = terraform_provider_etcd::core::membership::consent::recovery_acknowledgement("main", "a1", &lost);
+    let words = terraform_provider_etcd::core::membership::data_loss_acknowledgement::required_recovery_acknowledgement(
+        "main", "a1", &lost,
+    );
     assert!(guide.contains(&format!("accept_data_loss = {words:?}")), "{words}");
     assert!(guide.contains("survivor         = \"a1\"") && guide.contains("lost             = [\"b1\", \"c1\"]"));
 }

@@ -83,7 +83,7 @@ fn scripts_print_results_only_through_the_output_helper() {
         "an answer is printed without `tell`",
         // Their output goes into a file of root's, or is a line of another protocol.
         &[
-            "core/membership/preflight/network/listen.sh",
+            "core/membership/preflight/network_probe/listen.sh",
             "backend/etcd/cluster/catch_up.sh",
         ],
         |line| printed(line),
@@ -117,7 +117,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
         "host/init/sandbox.sh",
         "host/init/systemd.sh",
         "host/init/trial.sh",
-        "host/init/unit.rs",
+        "host/init/unit_file_builder.rs",
         "host/init/units.sh",
         // Advice in a file on the servers. Each change of it is drift.
         "backend/k3s/guard.sh",
@@ -149,7 +149,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
 #[test]
 fn unit_properties_are_reported_with_a_known_prefix() {
     let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "former."];
-    assert_only_in("use a prefix of host/init/state.rs", &[], |line| {
+    assert_only_in("use a prefix of host/init/unit_properties.rs", &[], |line| {
         let keys = line.split("tell ").skip(1).filter_map(|rest| rest.split(' ').next());
         let mut keys = keys.filter(|key| ["State", "MainPID", "NRestarts"].iter().any(|end| key.ends_with(end)));
         let prefix = line
@@ -180,7 +180,7 @@ fn only_one_module_knows_the_hosts_file() {
     ];
     let mut all = scripts_in_src();
     // The guard calls `edit_hosts`. It is a file on the servers, so each change of it is drift.
-    all.retain(|(name, _)| !name.starts_with("host/hosts_file") && name != "etcd/unit/guard.sh");
+    all.retain(|(name, _)| !name.starts_with("host/hosts_file") && name != "etcd/service_unit/guard.sh");
     for (name, lines) in all {
         for line in lines {
             let is_sentence = name.ends_with(".rs") && sentences.iter().any(|part| line.to_lowercase().contains(part));
@@ -209,14 +209,14 @@ fn settings_are_read_by_one_function() {
     });
 }
 
-/// `old_entries.sh` reads the entries of the log. `foreign_member.rs` names its directory in a message.
+/// `old_entries.sh` reads the entries of the log. `adoptable_member.rs` names its directory in a message.
 #[test]
 fn one_function_decides_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
         "backend/etcd/member/old_entries.sh",
         "backend/etcd/member/old_api.sh",
-        "etcd/foreign_member.rs",
+        "etcd/adoptable_member.rs",
     ];
     assert_only_in("use has_log", &allowed, |line| {
         line.contains("member/wal") || line.contains("*.wal")
@@ -294,7 +294,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/privilege.sh",
         "etcd/manual_cleanup.rs",
         "core/membership/bootstrap/refusal.rs",
-        "core/membership/nested_mount.rs",
+        "core/membership/mount_inside_data_dir.rs",
     ];
     for (name, lines) in scripts_in_src() {
         let Some(last) = lines
@@ -327,7 +327,7 @@ fn nothing_is_deleted_through_mounts() {
         "host/hosts_file/edit.sh",
         "etcd/restore/restore_data.sh",
         "etcd/manual_cleanup.rs",
-        "backend/k3s/unit.rs",
+        "backend/k3s/service_units.rs",
     ];
     assert_only_in("rm -r", &others, |line| {
         line.contains("rm -r") || line.contains("rm -fr") || (line.contains("find ") && line.contains(" -delete"))

@@ -9,8 +9,8 @@ pub mod function;
 pub mod list;
 pub mod resource;
 
-pub mod access;
 pub mod client_certificate;
 pub(crate) mod import;
+pub mod keys_and_auth;
 pub mod ownership;
 pub mod snapshot;

@@ -2,23 +2,23 @@
 //!
 //! ```text
 //! attributes! {
-//!     /// A house.
+//!     /// A volume.
 //!     #[derive(Deserialize)]
-//!     pub struct House as HOUSE {
-//!         /// Its street.
-//!         pub street: String [required, requires_replace, check(is_street)],
-//!         /// Its door.
-//!         pub door: Option<Door>,
+//!     pub struct Volume as VOLUME {
+//!         /// Its label.
+//!         pub label: String [required, requires_replace, check(is_label)],
+//!         /// Its disk.
+//!         pub disk: Option<Disk>,
 //!         /// Its ID.
 //!         id: String [computed],
 //!     }
 //! }
 //! ```
 //!
-//! * `HOUSE.attributes()` is the schema. A doc comment is the description. The brackets call methods of `Attribute`.
-//! * `HOUSE.door().colour()` is a [`Field`](super::field::Field). It reads and writes values, and is the path of a
+//! * `VOLUME.attributes()` is the schema. A doc comment is the description. The brackets call methods of `Attribute`.
+//! * `VOLUME.disk().size()` is a [`Field`](super::field::Field). It reads and writes values, and is the path of a
 //!   diagnostic.
-//! * The struct `House` is the model. It has only the `pub` attributes, so the others may be unknown or secret.
+//! * The struct `Volume` is the model. It has only the `pub` attributes, so the others may be unknown or secret.
 //! * `+ { … }` after the struct adds fields to the model that are no attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::Value;
 
 /// A Rust type that an attribute may have.
-pub trait DeclaredType {
+pub trait AttributeRustType {
     /// The `T` of the `Field<T>` that accesses an attribute of this type.
     type Holds;
     fn kind() -> AttributeKind;
@@ -35,7 +35,7 @@ pub trait DeclaredType {
 
 macro_rules! declared {
     ($($rust:ty $(where $of:ident)? => $holds:ty, $kind:expr;)*) => {$(
-        impl$(<$of: DeclaredType>)? DeclaredType for $rust {
+        impl$(<$of: AttributeRustType>)? AttributeRustType for $rust {
             type Holds = $holds;
             fn kind() -> AttributeKind {
                 $kind
@@ -54,14 +54,14 @@ declared! {
     u64 => i64, AttributeKind::Plain(Type::Number);
     usize => i64, AttributeKind::Plain(Type::Number);
     Option<T> where T => T::Holds, T::kind();
-    Vec<T> where T => Vec<Value>, collection_kind(T::kind(), Type::List, AttributeKind::ListNested);
-    BTreeSet<T> where T => Vec<Value>, collection_kind(T::kind(), Type::Set, AttributeKind::SetNested);
-    BTreeMap<String, T> where T => BTreeMap<String, Value>, collection_kind(T::kind(), Type::Map, AttributeKind::MapNested);
+    Vec<T> where T => Vec<Value>, collection_attribute_kind(T::kind(), Type::List, AttributeKind::ListNested);
+    BTreeSet<T> where T => Vec<Value>, collection_attribute_kind(T::kind(), Type::Set, AttributeKind::SetNested);
+    BTreeMap<String, T> where T => BTreeMap<String, Value>, collection_attribute_kind(T::kind(), Type::Map, AttributeKind::MapNested);
     // An object inside itself would have an endless schema. It gets its attributes from `Attribute::nested`.
     Box<T> where T => Value, AttributeKind::SingleNested(Vec::new());
 }
 
-fn collection_kind(
+fn collection_attribute_kind(
     element: AttributeKind,
     plain: fn(Box<Type>) -> Type,
     nested: fn(Vec<Attribute>) -> AttributeKind,
@@ -95,13 +95,13 @@ macro_rules! attributes {
     )+) => {
         const _: () = {
             use $crate::plugin::schema;
-            use $crate::config::{declare::DeclaredType, field::Field};
+            use $crate::config::{declare::AttributeRustType, field::Field};
 
             impl $model {
                 const FIELDS: Field<Self> = Field::root(|| schema::Attribute::new("", Self::kind()));
             }
 
-            impl DeclaredType for $model {
+            impl AttributeRustType for $model {
                 type Holds = Self;
                 fn kind() -> schema::AttributeKind {
                     schema::AttributeKind::SingleNested(vec![$(Self::FIELDS.$name().attribute()),+])
@@ -111,7 +111,7 @@ macro_rules! attributes {
             #[allow(missing_docs, clippy::wrong_self_convention, reason = "names and texts are those of the schema")]
             impl Field<$model> {$(
                 $(#[doc = $doc])*
-                $vis const fn $name(self) -> Field<<$type as DeclaredType>::Holds> {
+                $vis const fn $name(self) -> Field<<$type as AttributeRustType>::Holds> {
                     self.child(stringify!($name), || {
                         schema::Attribute::new(stringify!($name), <$type>::kind())
                             .describe(concat!($($doc),*).trim_start())
@@ -134,7 +134,7 @@ macro_rules! attributes {
     };
 }
 
-/// The value of a declared object with these attributes: `object!(HOUSE { street: "High Street", id })`.
+/// The value of a declared object with these attributes: `object!(VOLUME { label: "data", id })`.
 macro_rules! object {
     ($root:ident { $($name:ident $(: $value:expr)?),+ $(,)? }) => {{
         let mut object = $crate::plugin::value::Value::object([]);
@@ -156,70 +156,70 @@ mod tests {
 
     attributes! {
         #[derive(serde::Deserialize)]
-        struct House as HOUSE {
-            /// Its "street",
+        struct Volume as VOLUME {
+            /// Its "label",
             /// by name.
-            pub street: String [required],
-            door: Door,
-            spare: Vec<Door>,
-            rooms: BTreeMap<String, Door>,
+            pub label: String [required],
+            disk: Disk,
+            spare: Vec<Disk>,
+            by_zone: BTreeMap<String, Disk>,
         }
 
-        struct Door as DOOR {
-            width: u16 [check(|_| Some(Diagnostic::error("Too narrow", "")))],
+        struct Disk as DISK {
+            size: u16 [check(|_| Some(Diagnostic::error("Too small", "")))],
         }
     }
 
     #[test]
     fn a_declaration_gives_the_schema() {
-        let door = || vec![DOOR.width().attribute()];
+        let disk = || vec![DISK.size().attribute()];
         let by_hand = [
-            Attribute::string("street")
+            Attribute::string("label")
                 .required()
-                .describe("Its \"street\", by name."),
-            Attribute::object("door", door()),
-            Attribute::new("spare", AttributeKind::ListNested(door())),
-            Attribute::new("rooms", AttributeKind::MapNested(door())),
+                .describe("Its \"label\", by name."),
+            Attribute::object("disk", disk()),
+            Attribute::new("spare", AttributeKind::ListNested(disk())),
+            Attribute::new("by_zone", AttributeKind::MapNested(disk())),
         ];
-        assert_eq!(format!("{:?}", HOUSE.attributes()), format!("{by_hand:?}"));
+        assert_eq!(format!("{:?}", VOLUME.attributes()), format!("{by_hand:?}"));
     }
 
     #[test]
     fn fields_keep_null_and_unknown_apart() {
-        let width = HOUSE.door().width();
+        let size = VOLUME.disk().size();
         for absent in [Value::Null, Value::Unknown] {
-            let mut house = object!(HOUSE { door: absent.clone() });
-            house.set(width, 90);
-            assert_eq!((house.get(HOUSE.door()), house.get(width)), (&absent, &Value::Null));
-            house.set(HOUSE.door(), object!(DOOR { width: absent.clone() }));
-            assert_eq!((house.get(width), house.known(width)), (&absent, None));
-            house.set(width, 90);
-            assert_eq!(house.known(width), Some(90));
+            let mut volume = object!(VOLUME { disk: absent.clone() });
+            volume.set(size, 90);
+            assert_eq!((volume.get(VOLUME.disk()), volume.get(size)), (&absent, &Value::Null));
+            volume.set(VOLUME.disk(), object!(DISK { size: absent.clone() }));
+            assert_eq!((volume.get(size), volume.known(size)), (&absent, None));
+            volume.set(size, 90);
+            assert_eq!(volume.known(size), Some(90));
         }
     }
 
     #[test]
     fn only_attributes_of_the_model_have_to_be_known() {
-        let house = |street: Value| {
-            from_value::<House>(&object!(HOUSE {
-                street,
-                door: Value::Unknown
+        let volume = |label: Value| {
+            from_value::<Volume>(&object!(VOLUME {
+                label,
+                disk: Value::Unknown
             }))
         };
-        assert_eq!(house("High Street".into()).unwrap().street, "High Street");
-        assert!(house(Value::Unknown).is_err());
+        assert_eq!(volume("data".into()).unwrap().label, "data");
+        assert!(volume(Value::Unknown).is_err());
     }
 
     #[test]
     fn checks_see_known_values_at_their_paths() {
-        let door = |width: Value| object!(DOOR { width });
-        let house = object!(HOUSE {
-            door: door(1.into()),
-            spare: vec![door(Value::Null), door(Value::Unknown), Value::Unknown, door(1.into())],
-            rooms: Value::object([("hall", door(1.into()))]),
+        let disk = |size: Value| object!(DISK { size });
+        let volume = object!(VOLUME {
+            disk: disk(1.into()),
+            spare: vec![disk(Value::Null), disk(Value::Unknown), Value::Unknown, disk(1.into())],
+            by_zone: Value::object([("east", disk(1.into()))]),
         });
-        let found = run_validators(&HOUSE.attributes(), &house).into_iter();
+        let found = run_validators(&VOLUME.attributes(), &volume).into_iter();
         let paths: Vec<String> = found.map(|one| one.path.unwrap().to_string()).collect();
-        assert_eq!(paths, ["door.width", "spare[3].width", "rooms[\"hall\"].width"]);
+        assert_eq!(paths, ["disk.size", "spare[3].size", "by_zone[\"east\"].size"]);
     }
 }

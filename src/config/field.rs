@@ -13,33 +13,33 @@ use crate::plugin::selector::AttributeSelector;
 use crate::plugin::value::Value;
 
 /// The maximum nesting depth of a field. A test checks that no schema needs more.
-pub const MAX_DEPTH: usize = 4;
+pub const MAX_FIELD_NESTING_DEPTH: usize = 4;
 
 /// A declared attribute of type `T`, such as `MEMBER.cluster().name()`. `Field<Value>` may have any type.
 pub struct Field<T = Value> {
-    path_names: [&'static str; MAX_DEPTH],
-    depth: usize,
-    declaration: fn() -> Attribute,
+    attribute_names_from_root: [&'static str; MAX_FIELD_NESTING_DEPTH],
+    path_length: usize,
+    build_schema: fn() -> Attribute,
     value_type: PhantomData<fn() -> T>,
 }
 
 impl<T> Field<T> {
     /// Creates the field for a declared object itself, with an empty path. Only declarations call it.
-    pub(crate) const fn root(declaration: fn() -> Attribute) -> Self {
+    pub(crate) const fn root(build_schema: fn() -> Attribute) -> Self {
         Self {
-            path_names: [""; MAX_DEPTH],
-            depth: 0,
-            declaration,
+            attribute_names_from_root: [""; MAX_FIELD_NESTING_DEPTH],
+            path_length: 0,
+            build_schema,
             value_type: PhantomData,
         }
     }
 
     /// Creates the field for an attribute of this object. Only declarations call it.
     pub(crate) const fn child<U>(mut self, name: &'static str, declaration: fn() -> Attribute) -> Field<U> {
-        self.path_names[self.depth] = name;
+        self.attribute_names_from_root[self.path_length] = name;
         Field {
-            path_names: self.path_names,
-            depth: self.depth + 1,
+            attribute_names_from_root: self.attribute_names_from_root,
+            path_length: self.path_length + 1,
             ..Field::root(declaration)
         }
     }
@@ -47,15 +47,15 @@ impl<T> Field<T> {
     /// Drops the type, for a list of fields with different types.
     pub const fn untyped(self) -> Field {
         Field {
-            path_names: self.path_names,
-            depth: self.depth,
-            ..Field::root(self.declaration)
+            attribute_names_from_root: self.attribute_names_from_root,
+            path_length: self.path_length,
+            ..Field::root(self.build_schema)
         }
     }
 
     /// The attribute's own name, without those of the objects around it.
-    pub const fn as_str(self) -> &'static str {
-        self.path_names[self.depth.saturating_sub(1)]
+    pub const fn attribute_name(self) -> &'static str {
+        self.attribute_names_from_root[self.path_length.saturating_sub(1)]
     }
 
     /// The field's path, if the declared object is the block itself. For a nested object use [`Path::join`].
@@ -64,19 +64,20 @@ impl<T> Field<T> {
     }
 
     pub fn attribute(self) -> Attribute {
-        (self.declaration)()
+        (self.build_schema)()
     }
 
     /// Returns the field's schema for a block that takes the value from another block: optional, with the same name and
     /// type.
-    pub fn as_optional_input(self) -> Attribute {
+    pub fn optional_input_schema(self) -> Attribute {
         let declared = self.attribute();
         Attribute::new(declared.name, declared.kind).describe(declared.description)
     }
 
-    /// Returns the field's schema as an optional input, like [`Self::as_optional_input`], but with this description.
-    pub fn as_described_input(self, description: &'static str) -> Attribute {
-        self.as_optional_input().describe(description)
+    /// Returns the field's schema as an optional input, like [`Self::optional_input_schema`], but with this
+    /// description.
+    pub fn described_input_schema(self, description: &'static str) -> Attribute {
+        self.optional_input_schema().describe(description)
     }
 
     /// Returns the schemas of the attributes that are nested in this field.
@@ -93,7 +94,7 @@ impl<T> Field<T> {
     /// Returns the schemas of the nested attributes, except for those in `omitted`.
     pub fn attributes_without(self, omitted: &[Field]) -> Vec<Attribute> {
         let mut all = self.attributes();
-        all.retain(|one| omitted.iter().all(|field| field.as_str() != one.name));
+        all.retain(|one| omitted.iter().all(|field| field.attribute_name() != one.name));
         all
     }
 }
@@ -119,7 +120,7 @@ impl<T> Clone for Field<T> {
 
 impl<T, U> PartialEq<Field<U>> for Field<T> {
     fn eq(&self, other: &Field<U>) -> bool {
-        self.path_names == other.path_names
+        self.attribute_names_from_root == other.attribute_names_from_root
     }
 }
 
@@ -143,34 +144,34 @@ impl<T> From<Field<T>> for Path {
 
 impl<T> AttributeSelector for Field<T> {
     type Holds = T;
-    fn path_names(&self) -> &[&str] {
-        &self.path_names[..self.depth]
+    fn attribute_names_from_root(&self) -> &[&str] {
+        &self.attribute_names_from_root[..self.path_length]
     }
 }
 
 /// Lets unit tests spell attributes as users do, so that they fail if a declaration renames one.
 #[cfg(test)]
-mod by_name {
+mod test_selection_by_name {
     use std::collections::BTreeMap;
 
     use crate::plugin::selector::{AssignableTo, AttributeSelector};
     use crate::plugin::value::Value;
 
     /// The type of an attribute that a test selects by its name.
-    pub struct AnyType;
+    pub struct UncheckedFieldType;
 
-    impl AttributeSelector<AnyType> for &str {
-        type Holds = AnyType;
-        fn path_names(&self) -> &[&str] {
+    impl AttributeSelector<UncheckedFieldType> for &str {
+        type Holds = UncheckedFieldType;
+        fn attribute_names_from_root(&self) -> &[&str] {
             std::slice::from_ref(self)
         }
     }
 
-    impl AssignableTo<AnyType> for &str {}
-    impl AssignableTo<AnyType> for String {}
-    impl AssignableTo<AnyType> for bool {}
-    impl AssignableTo<AnyType> for i64 {}
-    impl AssignableTo<AnyType> for f64 {}
-    impl AssignableTo<AnyType> for Vec<Value> {}
-    impl AssignableTo<AnyType> for BTreeMap<String, Value> {}
+    impl AssignableTo<UncheckedFieldType> for &str {}
+    impl AssignableTo<UncheckedFieldType> for String {}
+    impl AssignableTo<UncheckedFieldType> for bool {}
+    impl AssignableTo<UncheckedFieldType> for i64 {}
+    impl AssignableTo<UncheckedFieldType> for f64 {}
+    impl AssignableTo<UncheckedFieldType> for Vec<Value> {}
+    impl AssignableTo<UncheckedFieldType> for BTreeMap<String, Value> {}
 }

@@ -4,7 +4,7 @@
 //! reads and checks them. `refusals` and `warnings` have the codes that belong to no single block.
 
 pub(crate) mod declare;
-pub mod distribution;
+pub mod distribution_wording;
 pub mod field;
 pub mod model;
 pub mod provider;

@@ -7,19 +7,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::declare::attributes;
 use crate::config::field::Field;
-use crate::config::ssh_settings::{SshConfig, provider_attributes};
-use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
+use crate::config::ssh_settings::{SshConfig, provider_ssh_attributes};
+use crate::etcd::scheduled_snapshots::bucket::BucketSettingKind;
 use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::store::s3::Settings;
-use crate::store::stores::Stores;
+use crate::store::store_selection::Stores;
 
 attributes! {
     /// The configuration of the provider block.
     pub struct ProviderModel as PROVIDER {
         /// The SSH settings with which the provider connects to the servers.
-        ssh: SshConfig [nested(provider_attributes())],
+        ssh: SshConfig [nested(provider_ssh_attributes())],
         /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all
         /// machines, and whether a plan continues if a server refuses the login. By default both fail, since the
         /// provider would know nothing about the cluster or that server. Environment: `ETCD_ALLOW_UNREACHABLE`.
@@ -39,12 +39,12 @@ attributes! {
     pub struct S3Model as S3 {
         /// The URL of the S3 store, with `https://` and without a bucket. Environment: `AWS_ENDPOINT_URL_S3`. Default:
         /// Amazon S3.
-        endpoint: String [check(|value| check_s3_setting(value, S3.endpoint(), BucketSetting::Endpoint))],
+        endpoint: String [check(|value| check_s3_setting(value, S3.endpoint(), BucketSettingKind::Endpoint))],
         /// The region of the S3 store. Environment: `AWS_REGION`. Default: `us-east-1`.
-        region: String [check(|value| check_s3_setting(value, S3.region(), BucketSetting::Region))],
+        region: String [check(|value| check_s3_setting(value, S3.region(), BucketSettingKind::Region))],
         /// The S3 access key ID. Environment: `AWS_ACCESS_KEY_ID`. Default: the web identity, container role or
         /// instance profile of the machine that runs Terraform.
-        access_key: String [check(|value| check_s3_setting(value, S3.access_key(), BucketSetting::AccessKey))],
+        access_key: String [check(|value| check_s3_setting(value, S3.access_key(), BucketSettingKind::AccessKey))],
         /// The S3 secret access key. Environment: `AWS_SECRET_ACCESS_KEY`.
         secret_key: String [sensitive],
         /// The session token of temporary S3 credentials. Environment: `AWS_SESSION_TOKEN`.
@@ -63,7 +63,7 @@ attributes! {
     }
 }
 
-fn check_s3_setting(value: &Value, field: Field<String>, part: BucketSetting) -> Option<Diagnostic> {
+fn check_s3_setting(value: &Value, field: Field<String>, part: BucketSettingKind) -> Option<Diagnostic> {
     let detail = format!("`{field}` can't be used: {}.", part.check(value.as_str()?).err()?);
     Some(Diagnostic::error("Invalid S3 configuration", detail))
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_key_from_a_file_reads_like_a_clean_one() {
+    fn whitespace_around_an_s3_secret_key_is_ignored() {
         let settings = s3_settings(&Value::object([("secret_key", "\u{feff}key\r\n".into())]));
         assert_eq!(settings.secret_key.as_ref().map(Secret::expose), Some("key"));
     }

@@ -11,17 +11,20 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum RefusalCode {
-    AccessNoQuorum,
-    AccessOtherCluster,
-    AccessCertificateExpired,
+    #[strum(serialize = "access-no-quorum")]
+    AccessResourceNeedsQuorum,
+    #[strum(serialize = "access-other-cluster")]
+    AccessResourceReachedOtherCluster,
+    #[strum(serialize = "access-certificate-expired")]
+    AccessResourceRootCertExpired,
     #[strum(serialize = "action-alarm-stays")]
     ActionAlarmStillRaised,
     #[strum(serialize = "action-no-successor")]
-    ActionNoLeaderCandidate,
+    MoveLeaderHasNoCandidate,
     ActionRebootFailed,
     ActionRevisionInFuture,
     #[strum(serialize = "action-unreached")]
-    ActionUnreachable,
+    ActionClusterUnreachable,
     #[strum(serialize = "adoption-access-control")]
     AdoptionAuthEnabled,
     #[strum(serialize = "adoption-cluster-unfit")]
@@ -40,10 +43,11 @@ pub(crate) enum RefusalCode {
     ImportClusterUnusable,
     ImportMemberUnusable,
     #[strum(serialize = "import-unreached")]
-    ImportUnreachable,
+    ImportServerUnreachable,
     KubeconfigMissing,
     ServerDiskNotMounted,
-    ServerHasMounts,
+    #[strum(serialize = "server-has-mounts")]
+    MountBlocksDeletingDirs,
     DeleteTimedOut,
     #[strum(serialize = "server-unreached")]
     ServerUnreachable,
@@ -54,9 +58,10 @@ pub(crate) enum RefusalCode {
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedRefusal<'a> {
-    BastionRelayChanged {
+    #[strum(serialize = "bastion-relay-changed")]
+    WouldChangeRelayOfTerraformsSshLink {
         outbound_only_server: &'a str,
-        relay: &'a str,
+        relay_server: &'a str,
         advice: String,
     },
     ClusterDeletionProtected {
@@ -64,50 +69,47 @@ pub(crate) enum SharedRefusal<'a> {
         cluster_name: &'a str,
     },
     /// The plan would destroy an existing cluster and bootstrap an empty one in its place.
-    ClusterReplacedByEmpty {
+    #[strum(serialize = "cluster-replaced-by-empty")]
+    WouldReplaceClusterByEmptyOne {
         cluster_resource_type: &'a str,
         member_resource_type: &'a str,
         old_name: &'a str,
         new_name: &'a str,
     },
-    ResourceAtTwoAddresses {
+    #[strum(serialize = "resource-at-two-addresses")]
+    StateHasResourceTwice {
         resource_type: &'a str,
-        name: &'a str,
+        resource_description: &'a str,
     },
-    MemberServerChanged {
+    #[strum(serialize = "member-server-changed")]
+    WouldMoveMemberToOtherServer {
         resource_type: &'a str,
         old_server: &'a str,
         new_server: &'a str,
     },
     #[strum(serialize = "authority-swapped")]
-    CaRolesSwapped {
-        subject: &'a str,
-    },
+    PeerAndClientCaSwapped { ca_subject: &'a str },
     /// The address of a user, role or key resource changed without a `moved` block. `resource_type` lacks the prefix
     /// `etcd_`.
     #[strum(serialize = "access-block-moved")]
-    AccessResourceMoved {
-        resource_type: &'a str,
-        description: String,
+    AccessResourceLacksMovedBlock {
+        unprefixed_resource_type: &'a str,
+        resource_description: String,
     },
     #[strum(serialize = "no-tunnels")]
-    SshForwardingDisabled {
-        server: &'a str,
-    },
-    ServerAccessDenied {
-        server: &'a str,
-        error: &'a str,
-    },
+    SshForwardingDisabled { server: &'a str },
+    #[strum(serialize = "server-access-denied")]
+    NoSshAccessToServer { server: &'a str, error: &'a str },
     #[strum(serialize = "quorum-unreached")]
-    UnreachableServersKeepQuorum {
+    DestroyWouldLeaveQuorumRunning {
         cluster: &'a str,
-        servers: Vec<&'a str>,
+        unreachable_servers: Vec<&'a str>,
     },
     /// No server of the cluster could be reached. `errors` has the connection error of each server, by name.
     #[strum(serialize = "cluster-unreached")]
     ClusterUnreachable {
         cluster: &'a str,
-        errors: &'a BTreeMap<&'a str, String>,
+        connect_errors_by_server: &'a BTreeMap<&'a str, String>,
     },
 }
 
@@ -118,7 +120,7 @@ pub(crate) fn refusal_applies_to_destroy(code: &str) -> bool {
             resource_type: "",
             cluster_name: "",
         },
-        SharedRefusal::ServerAccessDenied { server: "", error: "" },
+        SharedRefusal::NoSshAccessToServer { server: "", error: "" },
         SharedRefusal::SshForwardingDisabled { server: "" },
     ];
     refusals.iter().any(|one| <&str>::from(one) == code)
@@ -128,13 +130,13 @@ impl From<SharedRefusal<'_>> for Diagnostic {
     fn from(refusal: SharedRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            SharedRefusal::BastionRelayChanged {
+            SharedRefusal::WouldChangeRelayOfTerraformsSshLink {
                 outbound_only_server,
-                relay,
+                relay_server,
                 advice,
             } => {
                 let detail = format!(
-                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay}. This plan removes {relay}, or gives \
+                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay_server}. This plan removes {relay_server}, or gives \
                      it a different address or machine. Only an apply that reaches {outbound_only_server} can set up a new link. This step changed nothing. {advice}."
                 );
                 Diagnostic::error(
@@ -153,7 +155,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 let summary = format!("The cluster {cluster_name} is protected from being destroyed");
                 Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
             }
-            SharedRefusal::ClusterReplacedByEmpty {
+            SharedRefusal::WouldReplaceClusterByEmptyOne {
                 cluster_resource_type,
                 member_resource_type,
                 old_name,
@@ -179,19 +181,22 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 let summary = format!("The existing cluster {old_name} would be replaced by an empty one");
                 Diagnostic::error(summary, detail).at(CLUSTER.name())
             }
-            SharedRefusal::ResourceAtTwoAddresses { resource_type, name } => {
+            SharedRefusal::StateHasResourceTwice {
+                resource_type,
+                resource_description,
+            } => {
                 let detail = format!(
-                    "The state has {name} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {name} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
+                    "The state has {resource_description} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
+                     that would delete {resource_description} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
                      `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
                      apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
                 );
                 Diagnostic::error(
-                    format!("The plan would delete {name}, which is in the state twice"),
+                    format!("The plan would delete {resource_description}, which is in the state twice"),
                     detail,
                 )
             }
-            SharedRefusal::MemberServerChanged {
+            SharedRefusal::WouldMoveMemberToOtherServer {
                 resource_type,
                 old_server,
                 new_server,
@@ -206,26 +211,26 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
             }
-            SharedRefusal::CaRolesSwapped { subject } => {
+            SharedRefusal::PeerAndClientCaSwapped { ca_subject } => {
                 let detail = format!(
-                    "{subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
+                    "{ca_subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
                      could act as a member of the cluster. Use a new CA, one that this cluster has not used in either role."
                 );
                 Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
             }
-            SharedRefusal::AccessResourceMoved {
-                resource_type,
-                description,
+            SharedRefusal::AccessResourceLacksMovedBlock {
+                unprefixed_resource_type,
+                resource_description,
             } => {
                 let detail = format!(
-                    "The plan deletes {description} and creates it again. Between these two steps, clients would have different permissions. If only the \
+                    "The plan deletes {resource_description} and creates it again. Between these two steps, clients would have different permissions. If only the \
                      Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
-                     etcd_{resource_type}.<old>\n    to   = etcd_{resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
+                     etcd_{unprefixed_resource_type}.<old>\n    to   = etcd_{unprefixed_resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
                      an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
                 );
                 Diagnostic::error(
-                    format!("The address of an etcd_{resource_type} block changed without a `moved` block"),
+                    format!("The address of an etcd_{unprefixed_resource_type} block changed without a `moved` block"),
                     detail,
                 )
             }
@@ -235,7 +240,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                     server's sshd_config. Then run the command again.";
                 Diagnostic::error(format!("etcd on server {server} could not be reached over SSH"), detail)
             }
-            SharedRefusal::ServerAccessDenied { server, error } => {
+            SharedRefusal::NoSshAccessToServer { server, error } => {
                 let detail = format!(
                     "The provider has no SSH access to server {server}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
                      the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
@@ -244,17 +249,26 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("No access to server {server}"), detail).at(SERVER.ssh())
             }
-            SharedRefusal::UnreachableServersKeepQuorum { cluster, servers } => {
+            SharedRefusal::DestroyWouldLeaveQuorumRunning {
+                cluster,
+                unreachable_servers,
+            } => {
                 let detail = format!(
                     "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
                      This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
                      ETCD_ALLOW_UNREACHABLE=true.",
-                    servers.join(", ")
+                    unreachable_servers.join(", ")
                 );
                 Diagnostic::error(format!("The destroy would leave the cluster {cluster} running"), detail)
             }
-            SharedRefusal::ClusterUnreachable { cluster, errors } => {
-                let each: Vec<String> = errors.iter().map(|(name, why)| format!("{name}: {why}")).collect();
+            SharedRefusal::ClusterUnreachable {
+                cluster,
+                connect_errors_by_server,
+            } => {
+                let each: Vec<String> = connect_errors_by_server
+                    .iter()
+                    .map(|(name, why)| format!("{name}: {why}"))
+                    .collect();
                 let detail = format!(
                     "The provider can't check the state of the cluster. This step changed nothing.\n\nIf all servers have new addresses or new `ssh` settings, \
                      such as another port, and the configuration has them, run `terraform apply` once with ETCD_ALLOW_UNREACHABLE=true: a refresh knows only those in the \

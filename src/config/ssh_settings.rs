@@ -1,7 +1,7 @@
 //! Resolves the SSH settings of the provider, a server and the environment into a connection target.
 
 mod credentials;
-mod openssh;
+mod openssh_config;
 mod openssh_paths;
 mod schema;
 
@@ -13,33 +13,33 @@ use crate::config::schema::durations::{CONNECT_TIMEOUT_RANGE, DurationRange, KEE
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
 use crate::host::platform::{system_known_hosts, with_home};
-use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, Sudo, Target};
+use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, SshTarget, Sudo};
 use crate::input::{self, KeyTextError};
 use crate::plugin::value::Value;
-use openssh::{HostQuery, HostSettings, JumpHost};
+use openssh_config::{HostQuery, JumpHost, OpenSshHostSettings};
 
-pub use schema::{SSH, SshConfig, provider_attributes};
+pub use schema::{SSH, SshConfig, provider_ssh_attributes};
 
 /// How deep `ProxyJump` hosts may be nested, each with a `ProxyJump` of its own, before that counts as a loop.
 const MAX_PROXY_JUMP_DEPTH: usize = 8;
 
 /// The host keys that a server's state has pinned.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct PinnedHostKeys<'a> {
+pub struct HostKeysPinnedInState<'a> {
     /// The server's host key, as a line such as `ssh-ed25519 AAAA…`.
-    pub server: Option<&'a str>,
-    /// The host key of the server's bastion, in the form of [`PresentedHostKeys::bastion`].
-    pub bastion: Option<&'a str>,
+    pub server_key: Option<&'a str>,
+    /// The host key of the server's bastion, in the form of [`PresentedHostKeys::bastion_key`].
+    pub bastion_key: Option<&'a str>,
 }
 
 /// The host keys that a server and its bastion presented, in the form in which the server's state pins them.
 #[derive(Clone, Debug, Default)]
 pub struct PresentedHostKeys {
     /// The server's host key, as a line such as `ssh-ed25519 AAAA…`.
-    pub server: String,
+    pub server_key: String,
     /// The bastion's host key as a known_hosts line, which includes the host name, since a bastion at another address
     /// may have another key.
-    pub bastion: Option<String>,
+    pub bastion_key: Option<String>,
     /// The server's `machine_revision`, if an import has queried it.
     pub machine_revision: Option<String>,
 }
@@ -49,8 +49,8 @@ impl PresentedHostKeys {
     pub fn from_host(host: &Host) -> Self {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
-            server: host.host_key().to_openssh_line(),
-            bastion: bastion.map(|(at, key)| format!("{} {}", at.known_hosts_name(), key.to_openssh_line())),
+            server_key: host.host_key().to_openssh_line(),
+            bastion_key: bastion.map(|(at, key)| format!("{} {}", at.known_hosts_name(), key.to_openssh_line())),
             machine_revision: None,
         }
     }
@@ -61,17 +61,17 @@ impl PresentedHostKeys {
     /// # Errors
     ///
     /// If the script can't run.
-    pub async fn with_machine_revision(host: &Host) -> Result<Self, RunError> {
+    pub async fn from_host_with_machine_revision(host: &Host) -> Result<Self, RunError> {
         Ok(Self {
-            machine_revision: Some(host.machine_identity().await?),
+            machine_revision: Some(host.query_machine_identity_digest().await?),
             ..Self::from_host(host)
         })
     }
 
     /// Writes the host keys, and the `machine_revision` if it is known, into a server's attributes.
     pub fn pin_in_state(&self, server: &mut Value) {
-        server.set(SERVER.host_key(), self.server.as_str());
-        server.set(SERVER.bastion_host_key(), self.bastion.clone());
+        server.set(SERVER.host_key(), self.server_key.as_str());
+        server.set(SERVER.bastion_host_key(), self.bastion_key.clone());
         if let Some(machine) = &self.machine_revision {
             server.set(SERVER.machine_revision(), machine.as_str());
         }
@@ -91,7 +91,7 @@ pub enum SshConfigError {
     /// A path attribute holds the contents of a file. The message omits them.
     #[error("ssh.{attribute} (or {environment_variable}) has the contents of a file, but must be the path of the \
         file{}", if **attribute == SSH.private_key_file() { ". The text of a key belongs in ssh.private_key (or ETCD_SSH_PRIVATE_KEY)" } else { "" })]
-    ContentsInsteadOfPath {
+    FileContentsInsteadOfPath {
         /// The attribute of `ssh` that should hold a path.
         attribute: Box<Field<String>>,
         environment_variable: &'static str,
@@ -100,10 +100,10 @@ pub enum SshConfigError {
     #[error("ssh.private_key (or ETCD_SSH_PRIVATE_KEY) can't be read: {0}{hint}", hint = if *.0 == KeyTextError::PathInsteadOfContents { ", or set ssh.private_key_file" } else { "" })]
     DamagedPrivateKey(KeyTextError),
     /// An attribute or environment variable has an invalid value.
-    #[error("{name} is {value:?}, which is {problem}")]
+    #[error("{setting_name} is {value:?}, which is {problem}")]
     InvalidValue {
         /// The name of the attribute or environment variable.
-        name: &'static str,
+        setting_name: &'static str,
         value: String,
         problem: &'static str,
     },
@@ -126,7 +126,10 @@ impl SshConfig {
     /// # Errors
     ///
     /// If a variable or attribute has an invalid value.
-    pub fn with_environment(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<Self, SshConfigError> {
+    pub fn complete_from_env_and_validate(
+        mut self,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, SshConfigError> {
         let text = |slot: &mut Option<String>, name: &str| {
             if slot.is_none() {
                 *slot = variable(name).filter(|value| !value.is_empty());
@@ -163,14 +166,14 @@ impl SshConfig {
         let mut sudo = self.sudo.take().unwrap_or_default();
         text(&mut sudo.password, "ETCD_SSH_SUDO_PASSWORD");
         self.sudo = Some(sudo);
-        self.check_paths_and_key()?;
+        self.check_paths_and_private_key()?;
         if let Some(mode) = self
             .host_key_checking
             .as_deref()
             .filter(|mode| !["strict", "accept_new"].contains(mode))
         {
             return Err(SshConfigError::InvalidValue {
-                name: "ssh.host_key_checking",
+                setting_name: "ssh.host_key_checking",
                 value: mode.to_owned(),
                 problem: "neither \"strict\" nor \"accept_new\"",
             });
@@ -189,7 +192,7 @@ impl SshConfig {
         Ok(self)
     }
 
-    fn check_paths_and_key(&self) -> Result<(), SshConfigError> {
+    fn check_paths_and_private_key(&self) -> Result<(), SshConfigError> {
         for (name, environment_variable, path) in [
             (
                 SSH.private_key_file(),
@@ -205,7 +208,7 @@ impl SshConfig {
         ] {
             if path.as_deref().is_some_and(input::resembles_file_contents) {
                 let name = Box::new(name);
-                return Err(SshConfigError::ContentsInsteadOfPath {
+                return Err(SshConfigError::FileContentsInsteadOfPath {
                     attribute: name,
                     environment_variable,
                 });
@@ -213,11 +216,18 @@ impl SshConfig {
         }
         // With another credential the login may work all the same, and only its error names the flaw.
         let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
-        match self.private_key.as_deref().and_then(input::diagnose_key_text) {
+        match self
+            .private_key
+            .as_deref()
+            .and_then(input::find_common_mistake_in_key_text)
+        {
             Some(flaw) if flaw != KeyTextError::Empty && is_alone && self.agent != Some(true) => {
                 Err(SshConfigError::DamagedPrivateKey(flaw))
             }
-            _ => self.bastion.as_deref().map_or(Ok(()), Self::check_paths_and_key),
+            _ => self
+                .bastion
+                .as_deref()
+                .map_or(Ok(()), Self::check_paths_and_private_key),
         }
     }
 
@@ -253,55 +263,56 @@ impl SshConfig {
         &self,
         own: &SshOverrides,
         address: &str,
-        pins: PinnedHostKeys<'_>,
-    ) -> Result<Target, SshConfigError> {
+        pins: HostKeysPinnedInState<'_>,
+    ) -> Result<SshTarget, SshConfigError> {
         let bastion = match (&self.bastion, &own.bastion) {
             (None, None) => None,
             (ours, theirs) => {
                 let ours = ours.as_deref().cloned().unwrap_or_default();
                 let theirs = theirs.clone().unwrap_or_default();
-                let merged = ours.inherit_for_bastion(self);
+                let merged = ours.with_settings_inherited_from_servers(self);
                 // The provider's key is that of the provider's bastion.
                 let key_of_provider = merged.host_key.clone().filter(|_| theirs.host.is_none());
                 let host = theirs.host.or(merged.host.clone()).unwrap_or_default();
                 let key = theirs.host_key.or(key_of_provider);
-                let mut bastion = merged.resolve_host(host, theirs.port, theirs.user, key, 1)?;
+                let mut bastion = merged.resolve_settings_of_host(host, theirs.port, theirs.user, key, 1)?;
                 bastion.sudo = Sudo::Disabled;
-                bastion.host_key_origin.is_bastion_key = true;
-                pin_bastion_host_key(&mut bastion, pins.bastion)?;
+                bastion.host_key_config_location.is_bastion_key = true;
+                pin_bastion_host_key(&mut bastion, pins.bastion_key)?;
                 Some(Box::new(bastion))
             }
         };
         let host = own.host.clone().unwrap_or_else(|| address.to_owned());
-        let key = own.host_key.clone().or_else(|| pins.server.map(str::to_owned));
-        let mut target = self.resolve_host(host, own.port, own.user.clone(), key, 0)?;
-        target.host_key_origin.is_pinned_in_state = own.host_key.is_none();
+        let key = own.host_key.clone().or_else(|| pins.server_key.map(str::to_owned));
+        let mut target = self.resolve_settings_of_host(host, own.port, own.user.clone(), key, 0)?;
+        target.host_key_config_location.is_pinned_in_state = own.host_key.is_none();
         if bastion.is_some() {
             target.bastion = bastion;
             target.proxy_command = None;
         } else if let Some(bastion) = &mut target.bastion {
-            pin_bastion_host_key(bastion, pins.bastion)?;
+            pin_bastion_host_key(bastion, pins.bastion_key)?;
         }
         Ok(target)
     }
 
     /// Resolves a `ProxyJump` list into its last host, with each earlier host as the bastion of the next. `depth`
     /// counts the jump hosts that led here.
-    fn resolve_proxy_jumps(&self, jumps: &[JumpHost], depth: usize) -> Result<Option<Box<Target>>, SshConfigError> {
+    fn resolve_proxy_jumps(&self, jumps: &[JumpHost], depth: usize) -> Result<Option<Box<SshTarget>>, SshConfigError> {
         let mut hop = Self {
             config_file: self.config_file.clone(),
             openssh: self.openssh.clone(),
-            ..Self::default().inherit_for_bastion(self)
+            ..Self::default().with_settings_inherited_from_servers(self)
         };
         (hop.user, hop.port) = (None, None);
-        let mut reached: Option<Box<Target>> = None;
+        let mut reached: Option<Box<SshTarget>> = None;
         for (position, jump) in jumps.iter().enumerate() {
             let is_last = position + 1 == jumps.len();
             // Only the machine before the server is pinned in a state.
             hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && depth == 0);
-            let mut machine = hop.resolve_host(jump.host.clone(), jump.port, jump.user.clone(), None, depth + 1)?;
+            let mut machine =
+                hop.resolve_settings_of_host(jump.host.clone(), jump.port, jump.user.clone(), None, depth + 1)?;
             machine.sudo = Sudo::Disabled;
-            machine.host_key_origin.is_bastion_key = true;
+            machine.host_key_config_location.is_bastion_key = true;
             if position > 0 {
                 machine.bastion = reached.take();
                 machine.proxy_command = None;
@@ -317,19 +328,19 @@ impl SshConfig {
         host: &str,
         port: Option<u16>,
         user: Option<&str>,
-    ) -> Result<Option<HostSettings>, SshConfigError> {
+    ) -> Result<Option<OpenSshHostSettings>, SshConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
         let queried = HostQuery {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,
         };
-        self.openssh.get_or_query(file, &queried).map(Some)
+        self.openssh.get_cached_or_run_ssh(file, &queried).map(Some)
     }
 
     /// Fills in a bastion's unset settings from those of the servers. A password is never inherited, and a bastion that
     /// has credentials of its own inherits none.
-    fn inherit_for_bastion(mut self, from: &Self) -> Self {
+    fn with_settings_inherited_from_servers(mut self, from: &Self) -> Self {
         let has_own = self.private_key.is_some()
             || self.private_key_file.is_some()
             || self.password.is_some()
@@ -355,19 +366,19 @@ impl SshConfig {
 
     /// Resolves the connection settings of one host, a server or a bastion. Its own settings come first, then the
     /// provider's `ssh`, then OpenSSH's configuration. `jumps` counts the jump hosts that led here.
-    fn resolve_host(
+    fn resolve_settings_of_host(
         &self,
         host: String,
         port: Option<u16>,
         user: Option<String>,
-        pinned: Option<String>,
+        pinned_key: Option<String>,
         jumps: usize,
-    ) -> Result<Target, SshConfigError> {
+    ) -> Result<SshTarget, SshConfigError> {
         let (port, user) = (port.or(self.port), user.or_else(|| self.user.clone()));
         let reported = self.openssh_host_settings(&host, port, user.as_deref())?;
         if let Some(file) = reported
             .as_ref()
-            .and_then(|reported| reported.revoked_host_keys.as_ref())
+            .and_then(|reported| reported.revoked_host_keys_file.as_ref())
         {
             return Err(SshConfigError::OpenSshConfigFailed {
                 host,
@@ -383,14 +394,20 @@ impl SshConfig {
             (None, None) => vec![with_home("~/.ssh/known_hosts"), system_known_hosts()],
         };
         let policy = if self.host_key_checking.as_deref() == Some("accept_new") {
-            HostKeyPolicy::AcceptNew { known_hosts, pinned }
+            HostKeyPolicy::AcceptNew {
+                known_hosts,
+                pinned_key,
+            }
         } else {
-            HostKeyPolicy::Strict { known_hosts, pinned }
+            HostKeyPolicy::Strict {
+                known_hosts,
+                pinned_key,
+            }
         };
         let credentials = self.credentials(reported.as_ref())?;
-        let reported = reported.unwrap_or(HostSettings {
+        let reported = reported.unwrap_or(OpenSshHostSettings {
             host,
-            ..HostSettings::default()
+            ..OpenSshHostSettings::default()
         });
         if jumps > MAX_PROXY_JUMP_DEPTH {
             return Err(SshConfigError::OpenSshConfigFailed {
@@ -399,13 +416,13 @@ impl SshConfig {
             });
         }
         let user = user.or(reported.user).unwrap_or_else(|| "root".to_owned());
-        let mut target = Target::new(reported.host, user, policy);
+        let mut target = SshTarget::new(reported.host, user, policy);
         target.port = port.or(reported.port).unwrap_or(22);
         target.credentials = credentials;
         target.bastion = self.resolve_proxy_jumps(&reported.proxy_jumps, jumps)?;
         target.proxy_command = reported.proxy_command;
         target.host_key_alias = reported.host_key_alias;
-        target.host_key_origin.known_hosts_is_explicit = self.known_hosts_file.is_some();
+        target.host_key_config_location.user_named_known_hosts_file = self.known_hosts_file.is_some();
         target.keep_alive_interval = parse_duration_or_default(self.keep_alive.as_deref(), KEEP_ALIVE_RANGE);
         let sudo = self.sudo.clone().unwrap_or_default();
         target.sudo = if sudo.enabled == Some(false) {
@@ -420,36 +437,40 @@ impl SshConfig {
 }
 
 /// Pins the key that a server's state has for this bastion, unless the configuration gives one.
-fn pin_bastion_host_key(bastion: &mut Target, line: Option<&str>) -> Result<(), SshConfigError> {
+fn pin_bastion_host_key(bastion: &mut SshTarget, line: Option<&str>) -> Result<(), SshConfigError> {
     let Some(line) = line else { return Ok(()) };
     let parts = line.trim().split_once(' ');
-    let Some((name, key)) = parts.filter(|(_, key)| HostKey::from_line(key).is_some()) else {
+    let Some((name, key)) = parts.filter(|(_, key)| HostKey::from_openssh_line(key).is_some()) else {
         return Err(SshConfigError::InvalidValue {
-            name: SERVER.bastion_host_key().as_str(),
+            setting_name: SERVER.bastion_host_key().attribute_name(),
             value: line.to_owned(),
             problem: "not a known_hosts line, such as \"bastion.example.com ssh-ed25519 AAAA…\"",
         });
     };
     if name == bastion.known_hosts_name() {
-        bastion.host_key_origin.is_pinned_in_state = bastion.host_key_policy.pinned().is_none();
+        bastion.host_key_config_location.is_pinned_in_state = bastion.host_key_policy.pinned_key().is_none();
         bastion.host_key_policy.pin_if_unset(key);
     }
     Ok(())
 }
 
 fn parse_environment_variable<T: std::str::FromStr>(
-    name: &'static str,
+    setting_name: &'static str,
     problem: &'static str,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<T>, SshConfigError> {
-    let Some(value) = variable(name).filter(|value| !value.is_empty()) else {
+    let Some(value) = variable(setting_name).filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
     value
         .trim()
         .parse()
         .map(Some)
-        .map_err(|_| SshConfigError::InvalidValue { name, value, problem })
+        .map_err(|_| SshConfigError::InvalidValue {
+            setting_name,
+            value,
+            problem,
+        })
 }
 
 fn parse_duration_or_default(text: Option<&str>, range: DurationRange) -> Duration {

@@ -9,8 +9,8 @@ use super::schema::cluster::CLUSTER;
 use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
-use crate::config::distribution::Distribution;
-use crate::core::membership::{lost_cluster, quorum};
+use crate::config::distribution_wording::Distribution;
+use crate::core::membership::{data_loss_advice, quorum};
 use crate::core::topology::FailureDomainWarning;
 use crate::etcd::certificates::CertificateInfo;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
@@ -20,14 +20,16 @@ use crate::plugin::path::Path;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedWarning<'a> {
     /// Snapshots go to a bucket without encryption. `location` is the bucket, or a path in it.
-    BucketNotEncrypted {
-        location: &'a str,
+    #[strum(serialize = "bucket-not-encrypted")]
+    BucketSnapshotsNotEncrypted {
+        bucket_location: &'a str,
     },
     #[strum(serialize = "plaintext-copies-stay")]
-    PlaintextCopiesRemain {
-        location: &'a str,
+    UnencryptedSnapshotsRemain {
+        bucket_location: &'a str,
     },
-    LifetimeInMinutes {
+    #[strum(serialize = "lifetime-in-minutes")]
+    CertificateLifetimeIsInMinutes {
         lifetime: &'a str,
     },
     NoQuorum {
@@ -44,14 +46,14 @@ pub(crate) enum SharedWarning<'a> {
     SplitBrain {
         distribution: Distribution,
         cluster_name: &'a str,
-        first_group: BTreeSet<String>,
-        second_group: Vec<&'a str>,
+        first_partition_members: BTreeSet<String>,
+        second_partition_members: Vec<&'a str>,
     },
     #[strum(serialize = "alarm")]
     AlarmRaised {
         distribution: Distribution,
         cluster_name: &'a str,
-        alarms: Vec<(u64, String)>,
+        member_ids_and_alarms: Vec<(u64, String)>,
         member_names: BTreeMap<u64, String>,
     },
     CertificatesExpired {
@@ -73,18 +75,19 @@ pub(crate) enum SharedWarning<'a> {
         server: &'a str,
     },
     #[strum(serialize = "members-still-run")]
-    LastMembersStillRun {
+    DeleteLeftLastMembersRunning {
         member_noun: &'a str,
         server: &'a str,
         cluster: &'a str,
     },
     #[strum(serialize = "owned-by-another-resource")]
-    OwnedByAnotherResource {
+    DeleteSkippedMemberOfOtherOwner {
         member_noun: &'a str,
         server: &'a str,
     },
     /// A delete changed nothing, because every server that it reached belongs to a cluster with another token.
-    NotDeletedFromOtherCluster {
+    #[strum(serialize = "not-deleted-from-other-cluster")]
+    DeleteSkippedOtherClustersServers {
         resource_description: &'a str,
         servers: &'a [String],
     },
@@ -97,17 +100,18 @@ pub(crate) enum SharedWarning<'a> {
     BootstrappedWithoutEarlierData {
         distribution: Distribution,
         cluster: &'a str,
-        moved_aside_by_server: &'a BTreeMap<String, Vec<String>>,
+        moved_aside_dirs_by_server: &'a BTreeMap<String, Vec<String>>,
     },
     /// The plan removes servers before it adds others, so that few members remain in between.
     #[strum(serialize = "few-servers-stay")]
-    ClusterShrinksFirst {
+    PlanShrinksClusterBeforeAdding {
         cluster: &'a str,
-        remaining_members: usize,
+        smallest_member_count: usize,
         removed_servers: String,
         added_servers: String,
     },
-    ServerNotObserved {
+    #[strum(serialize = "server-not-observed")]
+    ServerStateUnreadable {
         server: &'a str,
         consequence: String,
         error: String,
@@ -122,29 +126,31 @@ pub(crate) enum SharedWarning<'a> {
         server: &'a str,
         clock_description: String,
     },
-    ProviderNotConfigured,
-    LinkServicesStopped {
+    #[strum(serialize = "provider-not-configured")]
+    ProviderConfigUnknownInPlan,
+    #[strum(serialize = "link-services-stopped")]
+    ConnectivityServicesStopped {
         server: &'a str,
         stopped_services: &'a [String],
     },
     #[strum(serialize = "link-keys-due")]
-    LinkKeysDueForRotation {
+    SshLinkKeysDueForRotation {
         server: &'a str,
     },
     /// A CA has expired. This is an error if the user supplied the CA, since the provider can't replace that one.
     #[strum(serialize = "authority-expired")]
     CaExpired {
         subject: &'a str,
-        role: String,
+        peer_or_client: String,
         expiry: String,
         attribute_path: &'a Path,
         is_user_supplied: bool,
-        is_in_use: bool,
+        is_used_by_cluster: bool,
     },
     #[strum(serialize = "authority-expires-soon")]
     CaExpiresSoon {
         subject: &'a str,
-        role: String,
+        peer_or_client: String,
         expiry: String,
         attribute_path: &'a Path,
         is_user_supplied: bool,
@@ -160,30 +166,33 @@ pub(crate) enum SharedWarning<'a> {
         client_ca: &'a CertificateInfo,
         peer_ca: &'a CertificateInfo,
     },
-    SnapshotMayBeOld {
+    #[strum(serialize = "snapshot-may-be-old")]
+    SnapshotFromMemberWithoutLeader {
         member: &'a str,
         revision: i64,
     },
-    BastionRelayMayChange {
+    #[strum(serialize = "bastion-relay-may-change")]
+    MayChangeRelayOfTerraformsSshLink {
         outbound_only_server: &'a str,
-        relay: &'a str,
+        relay_server: &'a str,
         advice: String,
     },
     #[strum(serialize = "earlier-snapshots-stay")]
     EarlierClusterSnapshotsKept {
-        file: &'a str,
-        count: usize,
+        new_snapshot_file: &'a str,
+        kept_count: usize,
     },
-    /// The snapshot `newest` has a lower revision than the snapshot `older`. `is_selected` is true if the data source
+    /// The snapshot `newest` has a lower revision than the snapshot `older`. `newest_is_still_selected` is true if the data source
     /// still returns the newest one.
-    SnapshotRevisionDropped {
-        newest: &'a str,
-        older: &'a str,
-        is_selected: bool,
+    #[strum(serialize = "snapshot-revision-dropped")]
+    NewestSnapshotHasLowerRevision {
+        newest_snapshot: &'a str,
+        older_snapshot: &'a str,
+        newest_is_still_selected: bool,
     },
     #[strum(serialize = "old-snapshots-not-deleted")]
-    OldSnapshotsNotDeleted {
-        file: &'a str,
+    PruningOldSnapshotsFailed {
+        new_snapshot_file: &'a str,
         error: &'a std::io::Error,
     },
 }
@@ -192,22 +201,26 @@ impl From<SharedWarning<'_>> for Diagnostic {
     fn from(warning: SharedWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            SharedWarning::BucketNotEncrypted { location } => {
+            SharedWarning::BucketSnapshotsNotEncrypted { bucket_location } => {
                 let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
                     `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
                     unencrypted, set `plaintext = true`.";
-                Diagnostic::warning(code, format!("Snapshots in {location} are not encrypted"), detail)
+                Diagnostic::warning(
+                    code,
+                    format!("Snapshots in {bucket_location} are not encrypted"),
+                    detail,
+                )
             }
-            SharedWarning::PlaintextCopiesRemain { location } => {
+            SharedWarning::UnencryptedSnapshotsRemain { bucket_location } => {
                 let detail = "Only new snapshots are encrypted. The earlier ones stay readable until `keep` or `max_age` deletes them. Once an encrypted \
                     snapshot is stored, delete the objects whose names end in `.db`, and their versions if the bucket keeps any.";
                 Diagnostic::warning(
                     code,
-                    format!("Earlier snapshots in {location} stay unencrypted"),
+                    format!("Earlier snapshots in {bucket_location} stay unencrypted"),
                     detail,
                 )
             }
-            SharedWarning::LifetimeInMinutes { lifetime } => {
+            SharedWarning::CertificateLifetimeIsInMinutes { lifetime } => {
                 let detail = format!(
                     "In `lifetime = {lifetime:?}`, the `m` means minutes, not months. Write months as days, such as `365d`. If you mean minutes, write `min`."
                 );
@@ -243,15 +256,15 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::SplitBrain {
                 distribution,
                 cluster_name,
-                first_group,
-                second_group,
+                first_partition_members,
+                second_partition_members,
             } => {
                 let detail = format!(
                     "One part of the cluster has {}, and the other part has {}. Each part has a leader and accepts writes, so their data differs. \
                      This happens after `--force-new-cluster` or a restore on one server. An apply can't merge the parts: you have to choose which \
                      part's data to keep. See \"Split brain\" in the guide \"Troubleshooting\".",
-                    Vec::from_iter(first_group).join(", "),
-                    second_group.join(", ")
+                    Vec::from_iter(first_partition_members).join(", "),
+                    second_partition_members.join(", ")
                 );
                 Diagnostic::warning(
                     code,
@@ -263,13 +276,15 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::AlarmRaised {
                 distribution,
                 cluster_name,
-                alarms,
+                member_ids_and_alarms,
                 member_names,
             } => {
-                let lines = alarms.iter().map(|(id, alarm)| match member_names.get(id) {
-                    Some(who) => format!("\n  {who}: {alarm}"),
-                    None => format!("\n  the member with the ID {id:x}: {alarm}"),
-                });
+                let lines = member_ids_and_alarms
+                    .iter()
+                    .map(|(id, alarm)| match member_names.get(id) {
+                        Some(who) => format!("\n  {who}: {alarm}"),
+                        None => format!("\n  the member with the ID {id:x}: {alarm}"),
+                    });
                 let detail = format!(
                     "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
                      see \"The CORRUPT alarm\" in the guide \"When the database is full\".",
@@ -311,7 +326,10 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 let detail = format!(
                     "The process exits after each start, and its service keeps restarting it. The last lines of its log:\n{log}{advice}"
                 );
-                let summary = format!("{} on server {server} is in a crash loop", distribution.process_noun());
+                let summary = format!(
+                    "{} on server {server} is in a crash loop",
+                    distribution.sentence_subject_for_process()
+                );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
             SharedWarning::MemberHasNoLeader { server } => {
@@ -321,7 +339,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     network and the firewalls. The data source `etcd_cluster_status` shows which members reach each other.";
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            SharedWarning::LastMembersStillRun {
+            SharedWarning::DeleteLeftLastMembersRunning {
                 member_noun,
                 server,
                 cluster,
@@ -335,7 +353,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            SharedWarning::OwnedByAnotherResource { member_noun, server } => {
+            SharedWarning::DeleteSkippedMemberOfOtherOwner { member_noun, server } => {
                 let summary = format!("The {member_noun} on server {server} was not removed");
                 let detail = format!(
                     "A Terraform resource that was created later now owns the {member_noun} on server {server}, so this delete changed nothing on the \
@@ -344,7 +362,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            SharedWarning::NotDeletedFromOtherCluster {
+            SharedWarning::DeleteSkippedOtherClustersServers {
                 resource_description,
                 servers,
             } => {
@@ -361,8 +379,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 cluster_name,
             } => {
                 let ways = match distribution {
-                    Distribution::Etcd => lost_cluster::ETCD_DATA_LOST_ADVICE,
-                    Distribution::K3s => lost_cluster::K3S_DATA_LOST_ADVICE,
+                    Distribution::Etcd => data_loss_advice::ETCD_DATA_LOST_ADVICE,
+                    Distribution::K3s => data_loss_advice::K3S_DATA_LOST_ADVICE,
                 };
                 // On a server without a configuration, only the default data directory is checked.
                 let unseen = match distribution {
@@ -386,7 +404,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::BootstrappedWithoutEarlierData {
                 distribution,
                 cluster,
-                moved_aside_by_server: aside,
+                moved_aside_dirs_by_server: aside,
             } => {
                 let places = aside
                     .iter()
@@ -399,26 +417,30 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     "Data of {previous} was moved aside ({}). The new cluster does not have that data. To get it back, see \"Recover data that was \
                      moved aside\" in {}. If you don't need the data, delete it.",
                     places.collect::<Vec<_>>().join("; "),
-                    distribution.recovery_guide()
+                    distribution.recovery_guide_reference()
                 );
                 let summary = format!("The cluster {cluster} is bootstrapped without the earlier data");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            SharedWarning::ClusterShrinksFirst {
+            SharedWarning::PlanShrinksClusterBeforeAdding {
                 cluster,
-                remaining_members,
+                smallest_member_count,
                 removed_servers,
                 added_servers,
             } => {
-                let members = if remaining_members == 1 { "member" } else { "members" };
+                let members = if smallest_member_count == 1 {
+                    "member"
+                } else {
+                    "members"
+                };
                 let detail = format!(
-                    "Terraform removes {removed_servers} before it adds {added_servers}, so the cluster shrinks to {remaining_members} {members} on the way. If a new server can't \
+                    "Terraform removes {removed_servers} before it adds {added_servers}, so the cluster shrinks to {smallest_member_count} {members} on the way. If a new server can't \
                      join, the cluster stays that small. Two applies avoid that: add {added_servers} in the first, and remove {removed_servers} in the second."
                 );
                 let summary = format!("This plan shrinks the cluster {cluster} before it adds servers");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            SharedWarning::ServerNotObserved {
+            SharedWarning::ServerStateUnreadable {
                 server,
                 consequence,
                 error,
@@ -449,13 +471,13 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            SharedWarning::ProviderNotConfigured => {
+            SharedWarning::ProviderConfigUnknownInPlan => {
                 let detail = "The provider's configuration depends on a value that is not known yet. So the plan relies on the state, and only the \
                     apply checks the servers. To check the servers in the plan, first apply the resources that the provider's configuration depends \
                     on (`-target`).";
                 Diagnostic::warning(code, "The plan did not check any server", detail)
             }
-            SharedWarning::LinkServicesStopped {
+            SharedWarning::ConnectivityServicesStopped {
                 server,
                 stopped_services,
             } => {
@@ -467,7 +489,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            SharedWarning::LinkKeysDueForRotation { server } => {
+            SharedWarning::SshLinkKeysDueForRotation { server } => {
                 let summary = format!("The SSH link keys of server {server} are due for rotation");
                 let detail = "The keys of the SSH links that `outbound_only` servers use are a year old, or their rotation was not finished. `terraform \
                     apply` rotates the keys if it reaches all servers that have links. No other action is needed.";
@@ -475,11 +497,11 @@ impl From<SharedWarning<'_>> for Diagnostic {
             }
             SharedWarning::CaExpired {
                 subject,
-                role,
+                peer_or_client,
                 expiry,
                 attribute_path,
                 is_user_supplied,
-                is_in_use,
+                is_used_by_cluster,
             } => {
                 let way = match is_user_supplied {
                     true => format!(
@@ -487,14 +509,14 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     ),
                     false => "Set `tls.ca_rotation` to a new value, and apply.".to_owned(),
                 };
-                let restart = match is_in_use {
+                let restart = match is_used_by_cluster {
                     true => {
                         " That apply restarts all members at once, because they can't connect to each other until they have restarted."
                     }
                     false => "",
                 };
                 let detail = format!(
-                    "The {role} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
+                    "The {peer_or_client} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
                      ones. {way}{restart}"
                 );
                 let severity = if is_user_supplied {
@@ -507,7 +529,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
             }
             SharedWarning::CaExpiresSoon {
                 subject,
-                role,
+                peer_or_client,
                 expiry,
                 attribute_path,
                 is_user_supplied,
@@ -520,7 +542,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {role} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {what}, and apply \
+                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {what}, and apply \
                      three times. The first and the third apply each do a rolling restart of the members."
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
@@ -545,20 +567,20 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "Client certificates may chain to the peer CA", detail)
                     .at(CLUSTER.tls().peer_ca_certificate())
             }
-            SharedWarning::SnapshotMayBeOld { member, revision } => {
+            SharedWarning::SnapshotFromMemberWithoutLeader { member, revision } => {
                 let detail = format!(
                     "The member on {member} had no leader when the snapshot was taken. The snapshot holds that member's data, up to revision \
                      {revision}. Other members may have newer data. Keep this snapshot, and take a new one when the cluster has a leader again."
                 );
                 Diagnostic::warning(code, "The snapshot may be out of date", detail).at(SNAPSHOT.member())
             }
-            SharedWarning::BastionRelayMayChange {
+            SharedWarning::MayChangeRelayOfTerraformsSshLink {
                 outbound_only_server,
-                relay,
+                relay_server,
                 advice,
             } => {
                 let detail = format!(
-                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay}, and {relay} may be a new machine \
+                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay_server}, and {relay_server} may be a new machine \
                      after this apply. A new machine has no link, so the apply would wait for {outbound_only_server} until it times out. {advice}."
                 );
                 Diagnostic::warning(
@@ -567,19 +589,22 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            SharedWarning::EarlierClusterSnapshotsKept { file, count } => {
+            SharedWarning::EarlierClusterSnapshotsKept {
+                new_snapshot_file,
+                kept_count,
+            } => {
                 let detail = format!(
-                    "The directory of {file} has {count} snapshots from before this cluster was bootstrapped empty. They belong to an earlier \
+                    "The directory of {new_snapshot_file} has {kept_count} snapshots from before this cluster was bootstrapped empty. They belong to an earlier \
                      cluster with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
                 );
                 Diagnostic::warning(code, "Snapshots of an earlier cluster are kept", detail)
             }
-            SharedWarning::SnapshotRevisionDropped {
-                newest,
-                older,
-                is_selected,
+            SharedWarning::NewestSnapshotHasLowerRevision {
+                newest_snapshot,
+                older_snapshot,
+                newest_is_still_selected,
             } => {
-                let choice = match is_selected {
+                let choice = match newest_is_still_selected {
                     true => {
                         "The attribute `newest` of this data source is the latest snapshot, with the lower revision. If you need the earlier data, \
                          write the path of the older snapshot into `restore.snapshot_file`."
@@ -590,7 +615,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     }
                 };
                 let detail = format!(
-                    "The latest snapshot, {newest}, has a lower revision than the older snapshot {older}. So the cluster was bootstrapped again or \
+                    "The latest snapshot, {newest_snapshot}, has a lower revision than the older snapshot {older_snapshot}. So the cluster was bootstrapped again or \
                      restored between the two. {choice}"
                 );
                 Diagnostic::warning(
@@ -599,9 +624,12 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            SharedWarning::OldSnapshotsNotDeleted { file, error } => {
+            SharedWarning::PruningOldSnapshotsFailed {
+                new_snapshot_file,
+                error,
+            } => {
                 let detail = format!(
-                    "The new snapshot {file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again. If \
+                    "The new snapshot {new_snapshot_file} is stored, but older snapshots next to it could not be deleted: {error}. The next snapshot tries again. If \
                      this warning repeats, correct that error, or the snapshots will pile up."
                 );
                 Diagnostic::warning(code, "Old snapshots could not be deleted", detail).at(SNAPSHOT.directory())
@@ -616,10 +644,10 @@ pub(crate) fn failure_domain_warning(warning: &FailureDomainWarning) -> Diagnost
         FailureDomainWarning::EvenVoters { .. } => {
             Diagnostic::warning(code, "The cluster has an even number of members", detail)
         }
-        FailureDomainWarning::CriticalNetwork { network, .. } => {
+        FailureDomainWarning::NetworkLossBreaksQuorum { network, .. } => {
             Diagnostic::warning(code, format!("The quorum depends on the network {network}"), detail)
         }
-        FailureDomainWarning::TooFewRelays { .. } => {
+        FailureDomainWarning::TooFewSshRelays { .. } => {
             Diagnostic::warning(code, "The quorum depends on few relays", detail)
         }
     }

@@ -4,18 +4,18 @@
 //! member responds.
 
 mod auth;
-mod auth_revision;
+mod auth_revision_retry;
+mod cluster_version;
 mod errors;
 mod http_pages;
 pub mod keys;
 mod leases;
 mod maintenance;
-mod previous_port;
 mod rejection_reason;
 mod response_limits;
+mod running_client_port;
 mod snapshots;
 mod transport;
-mod versions;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,12 +31,12 @@ use tonic::transport::Endpoint;
 pub use errors::ApiError;
 pub use http_pages::HttpPageClient;
 pub use leases::CreateKeyOutcome;
-pub use previous_port::PreviousPortLookup;
+pub use running_client_port::RunningClientPortLookup;
 pub use snapshots::SnapshotStream;
-pub use transport::{ApiTarget, TlsMaterial};
+pub use transport::{ApiTarget, ClientTlsCredentials};
 
-use crate::host::{Host, Tunnel, remote_text};
-use transport::{AlpnProtocol, Dialer};
+use crate::host::{Host, Tunnel, server_text_sanitizing};
+use transport::{AlpnProtocol, MemberDialer};
 
 /// An entry of etcd's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Status {
     }
 
     /// Whether the CORRUPT alarm is raised for this member.
-    pub fn is_corrupt(&self) -> bool {
+    pub fn has_corrupt_alarm(&self) -> bool {
         let names_it = |error: &String| rejection_reason::is_corrupt_alarm_of_member(error, self.member_id);
         self.errors.iter().any(names_it)
     }
@@ -122,10 +122,10 @@ pub struct MemberApi {
     client: Client,
     /// The raw gRPC channel, for the calls that `client` lacks.
     channel: tonic::transport::Channel,
-    dialer: Dialer,
+    dialer: MemberDialer,
     member_name: String,
     /// Set once the cluster is known to have no member that runs etcd 3.4.
-    known_newer_than_3_4: Arc<OnceLock<()>>,
+    cluster_known_newer_than_3_4: Arc<OnceLock<()>>,
 }
 
 impl MemberApi {
@@ -149,8 +149,8 @@ impl MemberApi {
         target: &ApiTarget,
         timeout: Duration,
     ) -> Result<Self, ApiError> {
-        let member_name = target.server_name.clone();
-        let dialer = Dialer::new(host, target)?;
+        let member_name = target.tls_server_name.clone();
+        let dialer = MemberDialer::new(host, target)?;
         let connecting = async {
             // The first connection is made here, where its errors can be told apart; tonic makes the later ones.
             let first = match tunnel {
@@ -180,7 +180,10 @@ impl MemberApi {
                 .await
                 .map_err(|error| errors::classify_connect_error(&member_name, &error))?;
             let client = Client::from_channel(
-                response_limits::limited_channel(channel.clone(), response_limits::MAX_RESPONSE_BYTES),
+                response_limits::with_size_limits_and_auth_retries(
+                    channel.clone(),
+                    response_limits::MAX_RESPONSE_BYTES,
+                ),
                 None,
             )
             .await;
@@ -199,12 +202,12 @@ impl MemberApi {
             channel,
             dialer,
             member_name,
-            known_newer_than_3_4: Arc::default(),
+            cluster_known_newer_than_3_4: Arc::default(),
         })
     }
 
     /// The underlying `etcd_client` client, for calls that are not wrapped here (leases, locks, watches).
-    pub fn client(&self) -> Client {
+    pub fn raw_client(&self) -> Client {
         self.client.clone()
     }
 
@@ -215,11 +218,11 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn members(&self, timeout: Duration) -> Result<Vec<Member>, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self
             .call_with_timeout("member list", timeout, client.member_list())
             .await?;
-        Ok(response.members().iter().map(convert_member).collect())
+        Ok(response.members().iter().map(sanitized_member_from_proto).collect())
     }
 
     /// Queries the member's status.
@@ -228,7 +231,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn status(&self, timeout: Duration) -> Result<Status, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self.call_with_timeout("status", timeout, client.status()).await?;
         let header = response.header();
         Ok(Status {
@@ -239,16 +242,16 @@ impl MemberApi {
             raft_index: response.raft_index(),
             raft_applied_index: response.raft_applied_index(),
             revision: header.map_or(0, etcd_client::ResponseHeader::revision),
-            version: remote_text::sanitize_name(response.version()),
-            storage_minor: versions::parse_minor_version(response.storage_version()),
+            version: server_text_sanitizing::sanitize_name(response.version()),
+            storage_minor: cluster_version::parse_minor_version(response.storage_version()),
             downgrade_target_minor: response
                 .downgrade_info()
                 .filter(|info| info.enabled())
-                .and_then(|info| versions::parse_minor_version(info.target_version())),
+                .and_then(|info| cluster_version::parse_minor_version(info.target_version())),
             db_size: u64::try_from(response.db_size()).ok(),
             db_size_in_use: u64::try_from(response.raft_used_db_size()).ok(),
             is_learner: response.is_learner(),
-            errors: remote_text::sanitize_names(response.errors()),
+            errors: server_text_sanitizing::sanitize_names(response.errors()),
         })
     }
 
@@ -259,7 +262,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn confirm_quorum(&self, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         // The value of that key, if there is one, stays on the server.
         let queried = client.get("health", Some(GetOptions::new().with_count_only()));
         self.call_with_timeout("get", timeout, queried).await.map(drop)
@@ -270,7 +273,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn put(&self, key: &str, value: &[u8], timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("put", timeout, client.put(key, value, None))
             .await
             .map(drop)
@@ -281,7 +284,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn get(&self, key: &str, timeout: Duration) -> Result<Option<Vec<u8>>, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self.call_with_timeout("get", timeout, client.get(key, None)).await?;
         Ok(response.kvs().first().map(|pair| pair.value().to_vec()))
     }
@@ -291,7 +294,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn delete(&self, key: &str, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("delete", timeout, client.delete(key, None))
             .await
             .map(drop)
@@ -304,7 +307,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn member_add_learner(&self, peer_urls: &[String], timeout: Duration) -> Result<Member, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let options = MemberAddOptions::new().with_is_learner();
         let response = self
             .call_with_timeout(
@@ -313,12 +316,15 @@ impl MemberApi {
                 client.member_add(peer_urls, Some(options)),
             )
             .await?;
-        response.member().map(convert_member).ok_or_else(|| ApiError::Rejected {
-            member: self.member_name.clone(),
-            call: "member add --learner".to_owned(),
-            code: "no member in the answer".to_owned(),
-            message: String::new(),
-        })
+        response
+            .member()
+            .map(sanitized_member_from_proto)
+            .ok_or_else(|| ApiError::Rejected {
+                member: self.member_name.clone(),
+                call: "member add --learner".to_owned(),
+                grpc_or_http_status: "no member in the answer".to_owned(),
+                message: String::new(),
+            })
     }
 
     /// Promotes a learner to a voter. etcd refuses as long as the learner lags behind.
@@ -327,7 +333,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn member_promote(&self, id: u64, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("member promote", timeout, client.member_promote(id))
             .await
             .map(drop)
@@ -338,7 +344,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn member_remove(&self, id: u64, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("member remove", timeout, client.member_remove(id))
             .await
             .map(drop)
@@ -349,7 +355,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn member_update(&self, id: u64, peer_urls: &[String], timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("member update", timeout, client.member_update(id, peer_urls.to_vec()))
             .await
             .map(drop)
@@ -360,7 +366,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn move_leader(&self, to: u64, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("move-leader", timeout, client.move_leader(to))
             .await
             .map(drop)
@@ -371,7 +377,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn alarms(&self, timeout: Duration) -> Result<BTreeSet<(u64, Alarm)>, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self
             .call_with_timeout(
                 "alarm list",
@@ -428,12 +434,12 @@ impl fmt::Debug for MemberApi {
     }
 }
 
-fn convert_member(member: &etcd_client::Member) -> Member {
+fn sanitized_member_from_proto(member: &etcd_client::Member) -> Member {
     Member {
         id: member.id(),
-        name: remote_text::sanitize_name(member.name()),
-        peer_urls: remote_text::sanitize_names(member.peer_urls()),
-        client_urls: remote_text::sanitize_names(member.client_urls()),
+        name: server_text_sanitizing::sanitize_name(member.name()),
+        peer_urls: server_text_sanitizing::sanitize_names(member.peer_urls()),
+        client_urls: server_text_sanitizing::sanitize_names(member.client_urls()),
         is_learner: member.is_learner(),
     }
 }

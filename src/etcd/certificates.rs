@@ -8,7 +8,7 @@
 //! Nothing here reads a clock: the time is an argument.
 
 pub mod ca_suitability;
-mod issuer;
+mod exact_issuer_signing;
 mod parse;
 mod revocation;
 
@@ -24,9 +24,9 @@ use x509_parser::pem::Pem;
 
 use super::version::MinorVersion;
 use crate::core::topology::{ClusterName, Domain, Server, ServerName};
-use crate::input::{diagnose_key_text, normalize_whitespace};
-pub use parse::{CertificateInfo, are_all_expired, count_certificates, expired_by_purpose, parse, parse_all};
-pub use revocation::{Serial, revocation_list};
+use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
+pub use parse::{CertificateInfo, are_all_expired, count_certificates, expiry_of_expired_by_purpose, parse, parse_all};
+pub use revocation::{Serial, build_crl_der};
 
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// How long a client's certificate is valid unless the request has another lifetime.
@@ -167,7 +167,8 @@ impl Ca {
         }
         let key = KeyPair::from_pem(key_pem.expose()).map_err(|why| CertificateError::UnreadableKey {
             subject: subject.clone(),
-            reason: diagnose_key_text(key_pem.expose()).map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
+            reason: find_common_mistake_in_key_text(key_pem.expose())
+                .map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
         })?;
         if rcgen::PublicKeyData::subject_public_key_info(&key) != info.public_key {
             return Err(CertificateError::KeyMismatch { subject });
@@ -179,10 +180,10 @@ impl Ca {
         })
     }
 
-    /// Whether one of the CAs in the first argument signed `certificate`, and `key` is that certificate's private key.
+    /// Whether one of the CAs in `cas` signed `certificate`, and `key` is that certificate's private key.
     /// A certificate that is borrowed from a server can't be trusted without this check.
     #[must_use]
-    pub fn has_signed_and_key_matches(cas: &str, certificate: &str, key: &str) -> bool {
+    pub fn is_issued_by_cas_for_key(cas: &str, certificate: &str, key: &str) -> bool {
         let same_key = |info: CertificateInfo| {
             KeyPair::from_pem(key)
                 .is_ok_and(|key| rcgen::PublicKeyData::subject_public_key_info(&key) == info.public_key)
@@ -220,10 +221,10 @@ impl Ca {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        if request.server_auth {
+        if request.allows_server_auth {
             params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        if request.client_auth {
+        if request.allows_client_auth {
             params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ClientAuth);
         }
         for name in &request.dns_names {
@@ -235,7 +236,8 @@ impl Ca {
         }
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         Ok(LeafCertificate {
-            cert_pem: issuer::sign_with_exact_issuer(&params, &key, &self.info, &signing_key).map_err(failed)?,
+            cert_pem: exact_issuer_signing::sign_with_exact_issuer(&params, &key, &self.info, &signing_key)
+                .map_err(failed)?,
             key_pem: PrivateKeyPem(key.serialize_pem()),
         })
     }
@@ -255,9 +257,9 @@ pub struct LeafRequest {
     /// The IP addresses that the certificate is to be valid for; sorted.
     pub ip_addresses: Vec<IpAddr>,
     /// Whether a TLS server may present the certificate (extended key usage `serverAuth`).
-    pub server_auth: bool,
+    pub allows_server_auth: bool,
     /// Whether a TLS client may present the certificate (extended key usage `clientAuth`).
-    pub client_auth: bool,
+    pub allows_client_auth: bool,
     /// How long the certificate is valid from its issue.
     pub lifetime: Duration,
 }
@@ -276,10 +278,10 @@ impl LeafRequest {
         }
         Self {
             common_name: server.name.to_string(),
-            dns_names: vec![domain.stable_name(&server.name)],
+            dns_names: vec![domain.stable_dns_name_of(&server.name)],
             ip_addresses,
-            server_auth: true,
-            client_auth: both,
+            allows_server_auth: true,
+            allows_client_auth: both,
             lifetime: DEFAULT_LEAF_LIFETIME,
         }
         .with_names_sorted()
@@ -302,14 +304,14 @@ impl LeafRequest {
             server.private_address,
         ];
         ip_addresses.extend(server.public_ip());
-        let mut dns_names = vec![domain.stable_name(&server.name), "localhost".to_owned()];
+        let mut dns_names = vec![domain.stable_dns_name_of(&server.name), "localhost".to_owned()];
         dns_names.extend(server.public_dns_name().map(ToString::to_string));
         Self {
             common_name: server.name.to_string(),
             dns_names,
             ip_addresses,
-            server_auth: true,
-            client_auth: true,
+            allows_server_auth: true,
+            allows_client_auth: true,
             lifetime: DEFAULT_LEAF_LIFETIME,
         }
         .with_names_sorted()
@@ -322,15 +324,15 @@ impl LeafRequest {
             common_name: common_name.to_owned(),
             dns_names: Vec::new(),
             ip_addresses: Vec::new(),
-            server_auth: false,
-            client_auth: true,
+            allows_server_auth: false,
+            allows_client_auth: true,
             lifetime: DEFAULT_LEAF_LIFETIME,
         }
     }
 
     /// Adds these DNS names or IP addresses to those that the certificate is to be valid for.
     #[must_use]
-    pub fn with_extra_hosts(mut self, hosts: &[String]) -> Self {
+    pub fn with_extra_names_and_addresses(mut self, hosts: &[String]) -> Self {
         for host in hosts {
             match host.parse() {
                 Ok(address) => self.ip_addresses.push(address),
@@ -390,7 +392,7 @@ impl fmt::Display for RenewalReason {
 /// Whether a certificate was issued for a different lifetime than `lifetime`. One that the CA's expiry cuts short does
 /// not differ.
 #[must_use]
-pub fn has_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
+pub fn was_issued_for_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
     let desired = (info.not_before + CLOCK_SKEW_ALLOWANCE)
         .saturating_add(lifetime)
         .min(ca.not_after);
@@ -401,7 +403,7 @@ pub fn has_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &Certi
 /// or it expires within `window` from `now`. One that expires with its CA is not renewed early, since a new one would
 /// not last longer.
 #[must_use]
-pub fn needs_renewal(
+pub fn renewal_reason(
     info: &CertificateInfo,
     request: &LeafRequest,
     ca: &CertificateInfo,
@@ -412,15 +414,15 @@ pub fn needs_renewal(
     if not_after <= now {
         return Some(RenewalReason::Expired { not_after });
     }
-    if !info.was_signed_by(ca) {
+    if !info.names_as_issuer(ca) {
         let issuer = info.issuer.clone();
         return Some(RenewalReason::SignedByOtherCa { issuer });
     }
     let same = info.common_name == request.common_name
         && info.dns_names == request.dns_names
         && info.ip_addresses == request.ip_addresses
-        && info.server_auth == request.server_auth
-        && info.client_auth == request.client_auth;
+        && info.allows_server_auth == request.allows_server_auth
+        && info.allows_client_auth == request.allows_client_auth;
     if !same {
         return Some(RenewalReason::NamesOrUsagesDiffer);
     }

@@ -1,29 +1,29 @@
 //! etcd's configuration file, by minor version.
 //!
 //! With a configuration file etcd ignores its flags and environment, and silently ignores keys that it doesn't know.
-//! So everything that a member needs is in the file, and what users add is checked here first ([`options`]).
+//! So everything that a member needs is in the file, and what users add is checked here first ([`user_option_checks`]).
 
 pub mod dry_run;
+pub mod known_options_table;
 pub mod needs_restart;
-pub mod option_table;
-pub mod options;
-mod read_back;
 mod typed_values;
+pub mod user_option_checks;
+mod user_options_from_file;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde_json::Value;
 
-pub use options::{OptionError, check_option, option_reservation};
-pub use read_back::{extra_options, option_as_flag_value};
+pub use user_option_checks::{OptionError, check_and_convert_option, reason_if_reserved_for_provider};
+pub use user_options_from_file::{option_as_flag_value, user_options_in_config_file};
 
 use super::version::{MinorVersion, Version};
-use crate::host::Fragment;
+use crate::host::ShellFragment;
 
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`,
 /// which read values and the data directory from a member's configuration file.
-pub const READ_CONFIG_FUNCTIONS: Fragment = Fragment::functions(include_str!("config/value.sh"), &[]);
+pub const READ_CONFIG_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("config/value.sh"), &[]);
 
 /// The option of etcd that limits the size of its database.
 pub const QUOTA_OPTION: &str = "quota-backend-bytes";
@@ -37,20 +37,20 @@ pub fn effective_quota_bytes(option: Option<&str>) -> u64 {
 
 /// The paths on the server of the certificates, keys and trusted CA for peer connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerTls {
+pub struct PeerTlsFiles {
     /// The certificate that the member presents to peers that dial it.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
     /// The certificate without names that the member presents to peers that it dials. Not read before 3.5, where the
     /// member presents `cert_file` in both directions.
-    pub client_cert_file: PathBuf,
-    pub client_key_file: PathBuf,
+    pub outgoing_cert_file: PathBuf,
+    pub outgoing_key_file: PathBuf,
     pub trusted_ca_file: PathBuf,
 }
 
 /// The paths on the server of the certificate, key and trusted CA for client connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientTls {
+pub struct ClientTlsFiles {
     /// The certificate that the member presents to clients.
     pub cert_file: PathBuf,
     pub key_file: PathBuf,
@@ -76,9 +76,9 @@ pub struct MemberConfig {
     pub initial_cluster_state: InitialClusterState,
     pub initial_cluster_token: String,
     /// The TLS files for peer connections; `None` for plain text.
-    pub peer_tls: Option<PeerTls>,
+    pub peer_tls: Option<PeerTlsFiles>,
     /// The TLS files for client connections; `None` for plain text.
-    pub client_tls: Option<ClientTls>,
+    pub client_tls: Option<ClientTlsFiles>,
     /// The path of the certificate revocation list, if there is one.
     pub crl_file: Option<PathBuf>,
     /// Milliseconds between the leader's heartbeats.
@@ -110,7 +110,7 @@ impl InitialClusterState {
 pub enum ConfigError {
     /// A listen URL has a host name, but etcd listens only on IP addresses.
     #[error("{option} has {url:?}: etcd can listen only on IP addresses")]
-    ListenUrlNotAnAddress {
+    ListenUrlHostIsNotAnIp {
         /// etcd's name of the option.
         option: &'static str,
         url: String,
@@ -130,7 +130,7 @@ pub enum ConfigError {
 /// # Errors
 ///
 /// [`ConfigError::InvalidRaftTiming`].
-pub fn check_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigError> {
+pub fn check_raft_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigError> {
     let fits = heartbeat_ms >= 1 && u64::from(election_ms) >= 5 * u64::from(heartbeat_ms) && election_ms <= 50_000;
     if fits {
         return Ok(());
@@ -152,15 +152,15 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
         ("listen-peer-urls", &config.listen_peer_urls),
         ("listen-client-urls", &config.listen_client_urls),
     ] {
-        errors.extend(urls.iter().filter(|url| !is_bindable(url)).map(|url| {
+        errors.extend(urls.iter().filter(|url| !is_valid_listen_url(url)).map(|url| {
             let url = url.clone();
-            ConfigError::ListenUrlNotAnAddress { option, url }
+            ConfigError::ListenUrlHostIsNotAnIp { option, url }
         }));
     }
-    errors.extend(check_timing(config.heartbeat_interval_ms, config.election_timeout_ms).err());
+    errors.extend(check_raft_timing(config.heartbeat_interval_ms, config.election_timeout_ms).err());
     let mut extra = BTreeMap::new();
     for (key, value) in &config.extra_options {
-        match check_option(key, value, version) {
+        match check_and_convert_option(key, value, version) {
             Ok(value) => {
                 extra.insert(key.as_str(), value);
             }
@@ -171,7 +171,7 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
         return Err(errors);
     }
 
-    let minor = version.minor();
+    let minor = version.nearest_known_minor();
     let mut file = YamlWriter(Vec::new());
     let mut put = |key: &str, value: Value| file.put(key, value);
     put("name", config.name.as_str().into());
@@ -201,7 +201,7 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
             file.put_section(side, vec![("CRLFile", path_to_value(revoked))]);
         }
     }
-    for (key, default) in provider_defaults(minor) {
+    for (key, default) in provider_default_options(minor) {
         let value = match extra.remove(key) {
             Some(given) if key == FEATURE_GATES_OPTION => merge_feature_gates(&given, &default),
             Some(given) => given,
@@ -209,7 +209,7 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
         };
         file.put(key, value);
     }
-    let implies_mode = lacks_compaction_mode(&config.extra_options, minor);
+    let implies_mode = needs_explicit_compaction_mode(&config.extra_options, minor);
     if implies_mode {
         extra.remove(COMPACTION_MODE_OPTION);
     }
@@ -273,7 +273,7 @@ pub const GRPC_GATEWAY_OPTION: &str = "enable-grpc-gateway";
 
 /// Whether the user set a compaction retention without a mode, for an etcd older than 3.6. There only the flag for the
 /// mode has a default, so with such a file etcd exits or never compacts.
-fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
+fn needs_explicit_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
     let given = |key: &str| extra.get(key).map_or("", String::as_str);
     minor < MinorVersion::V3_6
         && given(COMPACTION_MODE_OPTION).is_empty()
@@ -281,7 +281,7 @@ fn lacks_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) 
 }
 
 /// The provider's default options that differ from etcd's. The user's options override them.
-fn provider_defaults(minor: MinorVersion) -> Vec<(&'static str, Value)> {
+fn provider_default_options(minor: MinorVersion) -> Vec<(&'static str, Value)> {
     match minor {
         // Off by default there: without pre-vote a member that comes back from a partition makes the leader step down.
         // The old logger writes no JSON.
@@ -303,8 +303,8 @@ fn provider_defaults(minor: MinorVersion) -> Vec<(&'static str, Value)> {
 
 /// The value that the provider writes for an option that the user leaves out.
 #[must_use]
-pub fn default_option(key: &str, version: &Version) -> Option<Value> {
-    let ours = provider_defaults(version.minor());
+pub fn provider_default_for_option(key: &str, version: &Version) -> Option<Value> {
+    let ours = provider_default_options(version.nearest_known_minor());
     ours.into_iter().find(|(ours, _)| *ours == key).map(|(_, value)| value)
 }
 
@@ -323,21 +323,21 @@ fn merge_feature_gates(given: &Value, ours: &Value) -> Value {
     entries.join(",").into()
 }
 
-fn peer_security_section(tls: &PeerTls, minor: MinorVersion) -> Section {
+fn peer_security_section(tls: &PeerTlsFiles, minor: MinorVersion) -> Section {
     let mut security = vec![
         ("cert-file", path_to_value(&tls.cert_file)),
         ("key-file", path_to_value(&tls.key_file)),
     ];
     if minor >= MinorVersion::V3_5 {
-        security.push(("client-cert-file", path_to_value(&tls.client_cert_file)));
-        security.push(("client-key-file", path_to_value(&tls.client_key_file)));
+        security.push(("client-cert-file", path_to_value(&tls.outgoing_cert_file)));
+        security.push(("client-key-file", path_to_value(&tls.outgoing_key_file)));
     }
     security.push(("trusted-ca-file", path_to_value(&tls.trusted_ca_file)));
     security.push(("client-cert-auth", true.into()));
     security
 }
 
-fn client_security_section(tls: &ClientTls) -> Section {
+fn client_security_section(tls: &ClientTlsFiles) -> Section {
     vec![
         ("cert-file", path_to_value(&tls.cert_file)),
         ("key-file", path_to_value(&tls.key_file)),
@@ -351,7 +351,7 @@ fn path_to_value(path: &std::path::Path) -> Value {
 }
 
 /// Whether etcd can listen on this URL: etcd's `checkBindURLs`, without the Unix sockets that the provider never uses.
-fn is_bindable(url: &str) -> bool {
+fn is_valid_listen_url(url: &str) -> bool {
     let Some(authority) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
         return false;
     };

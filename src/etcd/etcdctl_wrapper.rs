@@ -2,10 +2,10 @@
 //! on this server.
 
 use super::layout::Layout;
-use crate::host::Fragment;
+use crate::host::ShellFragment;
 
 /// The shell functions `has_command CLUSTER`, `link_command CLUSTER` and `forget_command CLUSTER`.
-pub const WRAPPER_LINK_FUNCTIONS: Fragment = Fragment::functions(include_str!("command.sh"), &[]);
+pub const WRAPPER_SYMLINK_SHELL_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("command.sh"), &[]);
 
 /// The path of the wrapper script, which `etcdctl-<cluster>` links to. `root:<group>`, 0700.
 #[must_use]

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use super::config::{ClientTls, PeerTls};
+use super::config::{ClientTlsFiles, PeerTlsFiles};
 use super::version::Version;
 use crate::core::topology::ClusterName;
-use crate::host::unit::unit_path;
+use crate::host::unit_file_builder::unit_path;
 
 /// The longest name that a Linux user may have.
-const USER_NAME_MAX: usize = 32;
+const MAX_USER_NAME_LEN: usize = 32;
 
 /// An absolute path on a server, made of letters, digits and `. _ - + @ /` only: it means the same in a shell, in a
 /// systemd unit and in YAML, without any quoting.
@@ -84,7 +84,7 @@ impl ServerPath {
     /// Returns an error if the sandbox of the provider's services hides this path, or the path does not survive a
     /// reboot.
     pub(super) fn check_visible_to_services(&self) -> Result<(), PathError> {
-        check_not_hidden(self)
+        check_not_hidden_by_sandbox(self)
     }
 }
 
@@ -113,7 +113,7 @@ const HIDDEN_OR_VOLATILE_DIRS: &[&str] = &[
 /// The directory that contains `path` and that the service unit hides, if there is one. The service can't run a binary
 /// from there.
 #[must_use]
-pub fn hidden_ancestor_dir(path: &str) -> Option<&'static str> {
+pub fn ancestor_hidden_by_sandbox(path: &str) -> Option<&'static str> {
     let hidden = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev"];
     hidden.into_iter().find(|dir| {
         let below = path.strip_prefix(dir);
@@ -142,11 +142,11 @@ const SYSTEM_DIRS: &[&str] = &[
 ];
 
 /// The data directory that packages and other installers of etcd treat as their own.
-pub const PACKAGE_DATA_DIR: &str = "/var/lib/etcd";
+pub const OS_PACKAGE_DATA_DIR: &str = "/var/lib/etcd";
 
 /// A data directory for the cluster that is outside the directories of other etcd installations.
 #[must_use]
-pub fn data_dir_outside_package(cluster: &str) -> String {
+pub fn data_dir_apart_from_other_installs(cluster: &str) -> String {
     format!("/var/lib/etcd-members/{cluster}")
 }
 
@@ -169,7 +169,7 @@ impl Layout {
             None => ServerPath(format!("/var/lib/etcd/{cluster}")),
             Some(text) => {
                 let path = ServerPath::parse(text)?;
-                check_not_hidden(&path)?;
+                check_not_hidden_by_sandbox(&path)?;
                 if path.is_system_dir() {
                     return Err(PathError {
                         path: text.to_owned(),
@@ -206,13 +206,13 @@ impl Layout {
     /// The name of the member's system user and group: `etcd-<cluster>`. If that is too long, it is truncated and ends
     /// in a short hash, so that different clusters keep different names.
     #[must_use]
-    pub fn user_name(&self) -> String {
+    pub fn system_user_name(&self) -> String {
         let name = format!("etcd-{}", self.cluster);
-        if name.len() <= USER_NAME_MAX {
+        if name.len() <= MAX_USER_NAME_LEN {
             return name;
         }
         let hash = HEXLOWER.encode(&Sha256::digest(name.as_bytes())[..4]);
-        format!("{}-{hash}", &name[..USER_NAME_MAX - hash.len() - 1])
+        format!("{}-{hash}", &name[..MAX_USER_NAME_LEN - hash.len() - 1])
     }
 
     /// The directory with all of the member's configuration: `root:<group>`, 0750.
@@ -249,7 +249,7 @@ impl Layout {
     /// The file that records when the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an
     /// earlier cluster. `root:<group>`, 0644.
     #[must_use]
-    pub fn bootstrapped_empty_at_file(&self) -> ServerPath {
+    pub fn empty_bootstrap_time_file(&self) -> ServerPath {
         self.etc_dir.join("founded-empty")
     }
 
@@ -276,7 +276,7 @@ impl Layout {
     /// The marker file that records that the member here was part of a quorum. It holds the cluster's token, and
     /// outlives the data. `root`, 0600.
     #[must_use]
-    pub fn bootstrapped_marker(&self) -> ServerPath {
+    pub fn had_quorum_marker_file(&self) -> ServerPath {
         self.etc_dir.join("founded")
     }
 
@@ -290,7 +290,7 @@ impl Layout {
     /// The configuration for a single start that writes a raft snapshot at once; that start removes the file.
     /// `root:etcd`, 0640.
     #[must_use]
-    pub fn raft_snapshot_config_file(&self) -> ServerPath {
+    pub fn config_file_to_force_raft_snapshot(&self) -> ServerPath {
         self.etc_dir.join("snapshot.yaml")
     }
 
@@ -303,20 +303,20 @@ impl Layout {
 
     /// The marker file that records that the member is being adopted from its foreign service. `root`, 0600.
     #[must_use]
-    pub fn adopting_marker(&self) -> ServerPath {
+    pub fn adoption_in_progress_marker_file(&self) -> ServerPath {
         self.etc_dir.join("adopting")
     }
 
     /// The file that records which service ran the member before this provider, and where its data was, for a user who
     /// wants to revert the adoption. `root`, 0600.
     #[must_use]
-    pub fn adopted_from_file(&self) -> ServerPath {
+    pub fn pre_adoption_service_record_file(&self) -> ServerPath {
         self.etc_dir.join("adopted-from")
     }
 
-    /// The guard script ([`super::unit::render_guard`]): `root`, 0755.
+    /// The guard script ([`super::service_unit::render_start_guard_script`]): `root`, 0755.
     #[must_use]
-    pub fn guard_file(&self) -> ServerPath {
+    pub fn start_guard_script_file(&self) -> ServerPath {
         self.etc_dir.join("guard")
     }
 
@@ -333,22 +333,22 @@ impl Layout {
     }
 
     #[must_use]
-    pub fn peer_tls(&self) -> PeerTls {
+    pub fn peer_tls_files(&self) -> PeerTlsFiles {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));
-        PeerTls {
+        PeerTlsFiles {
             cert_file: pki("peer.crt"),
             key_file: pki("peer.key"),
-            client_cert_file: pki("peer-client.crt"),
-            client_key_file: pki("peer-client.key"),
+            outgoing_cert_file: pki("peer-client.crt"),
+            outgoing_key_file: pki("peer-client.key"),
             trusted_ca_file: pki("peer-ca.crt"),
         }
     }
 
     /// The paths of the certificates that clients see.
     #[must_use]
-    pub fn client_tls(&self) -> ClientTls {
+    pub fn client_tls_files(&self) -> ClientTlsFiles {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));
-        ClientTls {
+        ClientTlsFiles {
             cert_file: pki("server.crt"),
             key_file: pki("server.key"),
             trusted_ca_file: pki("client-ca.crt"),
@@ -357,7 +357,7 @@ impl Layout {
 
     /// A copy of this layout with all its paths below `root`.
     #[cfg(test)]
-    pub(super) fn under_root(&self, root: &Path) -> Self {
+    pub(super) fn with_paths_under_root(&self, root: &Path) -> Self {
         let below = |path: &ServerPath| ServerPath(format!("{}{path}", root.display()));
         Self {
             cluster: self.cluster.clone(),
@@ -381,7 +381,7 @@ pub fn fallback_binaries_dir(version: &Version) -> ServerPath {
     ServerPath(format!("/opt/etcd-releases/{version}"))
 }
 
-fn check_not_hidden(path: &ServerPath) -> Result<(), PathError> {
+fn check_not_hidden_by_sandbox(path: &ServerPath) -> Result<(), PathError> {
     if HIDDEN_OR_VOLATILE_DIRS.iter().any(|hidden| path.is_within(hidden)) {
         return Err(PathError {
             path: path.to_string(),
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn user_names_fit_and_stay_distinct() {
-        let user = |name: &str| Layout::new(&cluster_name(name), None).unwrap().user_name();
+        let user = |name: &str| Layout::new(&cluster_name(name), None).unwrap().system_user_name();
         assert_eq!(user("main"), "etcd-main");
         let (a, b) = (
             user(&format!("{}a", "x".repeat(40))),
@@ -443,9 +443,9 @@ mod tests {
 
     #[test]
     fn paths_hidden_from_the_service_are_named() {
-        assert_eq!(hidden_ancestor_dir("/root/bin/etcd"), Some("/root"));
-        assert_eq!(hidden_ancestor_dir("/home"), Some("/home"));
-        assert_eq!(hidden_ancestor_dir("/run/current-system/sw/bin/etcd"), None);
-        assert_eq!(hidden_ancestor_dir("/rooted/etcd"), None);
+        assert_eq!(ancestor_hidden_by_sandbox("/root/bin/etcd"), Some("/root"));
+        assert_eq!(ancestor_hidden_by_sandbox("/home"), Some("/home"));
+        assert_eq!(ancestor_hidden_by_sandbox("/run/current-system/sw/bin/etcd"), None);
+        assert_eq!(ancestor_hidden_by_sandbox("/rooted/etcd"), None);
     }
 }

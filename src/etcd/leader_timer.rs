@@ -12,15 +12,15 @@ use super::layout::Layout;
 use crate::core::topology::ClusterName;
 use crate::host::hosts_file;
 use crate::host::sandbox::{Sandbox, WritablePaths};
-use crate::host::shell::quote;
-use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::shell_quoting::quote;
+use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 
 pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-leader@{cluster}.timer")
 }
 
 /// The paths of the leader timer's script, service unit and timer unit.
-pub fn file_paths(layout: &Layout) -> [String; 3] {
+pub fn script_and_unit_paths(layout: &Layout) -> [String; 3] {
     let cluster = layout.cluster();
     [
         format!("{}/return-leader", layout.etc_dir()),
@@ -29,10 +29,10 @@ pub fn file_paths(layout: &Layout) -> [String; 3] {
     ]
 }
 
-/// The contents of the files in [`file_paths`], in the same order. An import reads the networks back from the script's
-/// comment, where JSON keeps them on one line.
-pub fn file_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
-    let (cluster, [file, ..]) = (layout.cluster(), file_paths(layout));
+/// The contents of the files in [`script_and_unit_paths`], in the same order. An import reads the networks back from
+/// the script's comment, where JSON keeps them on one line.
+pub fn script_and_unit_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
+    let (cluster, [file, ..]) = (layout.cluster(), script_and_unit_paths(layout));
     let script = format!(
         "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
         serde_json::json!(networks),
@@ -42,17 +42,19 @@ pub fn file_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTree
         include_str!("leader_timer.sh")
     );
     let description = format!("Returns the leadership of the etcd cluster {cluster} to its leader_networks");
-    let service = Unit::service(&description, StartedWhen::Finished)
+    let service = Unit::service(&description, StartedWhen::Exited)
         .without_start_limit()
         .exec_start(format!("/bin/sh {file}"))
         .syslog_identifier("etcd-leader")
         .without_start_stop_logs()
-        .without_proxies()
+        .unset_proxy_variables()
         .sandbox(&Sandbox {
-            writable_paths: WritablePaths::RunDir,
+            writable_paths: WritablePaths::AllOfRunDir,
             address_families: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
             ..Sandbox::default()
         });
-    let timer = Unit::timer(description).repeat_with_delay("10", "10").accuracy("1");
+    let timer = Unit::timer(description)
+        .fire_after_delay_then_repeat("10", "10")
+        .accuracy("1");
     [script, service.to_string(), timer.to_string()]
 }

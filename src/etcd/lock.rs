@@ -1,7 +1,7 @@
 //! The lock of a cluster: a key with a lease, renewed through any running member. It expires if its holder dies. It
 //! keeps two processes from changing one cluster at the same time, wherever they run.
 
-mod on_servers;
+mod server_lock_files;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::api::{ApiError, CreateKeyOutcome, MemberApi};
-use on_servers::LockHolder;
-pub use on_servers::VoterServers;
+use server_lock_files::LockHolder;
+pub use server_lock_files::VoterServers;
 
 /// How long the lock outlives its holder. A new leader renews every lease for its full TTL (etcd's
 /// `server/lease/lessor.go`, `Promote`), so an election can't end the lock.
@@ -41,7 +41,7 @@ pub enum LockError {
         "an alarm (NOSPACE or CORRUPT) keeps etcd from writing, so it can't store the cluster's lock. In that case the provider takes the lock on the \
          servers of the voting members instead, but it reached too few of those servers. Restore SSH access to those servers"
     )]
-    TooFewServersGranted,
+    TooFewLockFilesGranted,
     #[error("the cluster's lock could not be taken: no member answers. Check that the members are running")]
     NoMemberResponds,
 }
@@ -50,7 +50,7 @@ pub enum LockError {
 #[derive(Debug)]
 pub struct Lock {
     mechanism: LockMechanism,
-    lost: Arc<AtomicBool>,
+    may_have_expired: Arc<AtomicBool>,
     renewal_task: JoinHandle<()>,
 }
 
@@ -61,7 +61,7 @@ enum LockMechanism {
         apis: Vec<MemberApi>,
         lease_id: i64,
     },
-    FilesOnServers {
+    LockFilesOnServers {
         servers: VoterServers,
         holder: LockHolder,
     },
@@ -85,15 +85,15 @@ impl Lock {
         deadline: Instant,
     ) -> Result<Self, LockError> {
         loop {
-            let by_key = match Self::with_new_lease(apis).await {
-                Ok(lock) => lock.acquire_key_until(apis, key, holder, deadline).await,
+            let by_key = match Self::grant_lease_and_keep_alive(apis).await {
+                Ok(lock) => lock.retry_creating_key_until(apis, key, holder, deadline).await,
                 Err(error) => Err(error),
             };
             match by_key {
                 Err(LockError::Api(error)) if error.is_caused_by_alarm() => {}
                 taken => return taken,
             }
-            match Self::acquire_on_servers(apis, servers, key, holder).await {
+            match Self::acquire_as_lock_files(apis, servers, key, holder).await {
                 Err(last) if Instant::now() < deadline => tracing::info!(%last, "waiting for the cluster's lock"),
                 taken => return taken,
             }
@@ -101,7 +101,7 @@ impl Lock {
         }
     }
 
-    async fn acquire_key_until(
+    async fn retry_creating_key_until(
         self,
         apis: &[MemberApi],
         key: &str,
@@ -114,7 +114,7 @@ impl Lock {
                 Err(error) => error,
             };
             let full = matches!(&last, LockError::Api(error) if error.is_caused_by_alarm());
-            if full || Instant::now() >= deadline || self.is_lost() {
+            if full || Instant::now() >= deadline || self.may_have_expired() {
                 self.release().await;
                 return Err(last);
             }
@@ -123,20 +123,20 @@ impl Lock {
         }
     }
 
-    async fn with_new_lease(apis: &[MemberApi]) -> Result<Self, LockError> {
+    async fn grant_lease_and_keep_alive(apis: &[MemberApi]) -> Result<Self, LockError> {
         let lease_id = try_each_member(
             apis,
             |api| async move { api.lease_grant(LOCK_TTL, REQUEST_TIMEOUT).await },
         )
         .await?;
-        let lost = Arc::new(AtomicBool::new(false));
+        let may_have_expired = Arc::new(AtomicBool::new(false));
         Ok(Self {
-            renewal_task: tokio::spawn(keep_lease_alive(apis.to_vec(), lease_id, Arc::clone(&lost))),
+            renewal_task: tokio::spawn(keep_lease_alive(apis.to_vec(), lease_id, Arc::clone(&may_have_expired))),
             mechanism: LockMechanism::LeasedKey {
                 apis: apis.to_vec(),
                 lease_id,
             },
-            lost,
+            may_have_expired,
         })
     }
 
@@ -155,7 +155,7 @@ impl Lock {
         }
     }
 
-    async fn acquire_on_servers(
+    async fn acquire_as_lock_files(
         apis: &[MemberApi],
         servers: &VoterServers,
         key: &str,
@@ -166,41 +166,41 @@ impl Lock {
             let holder = String::from_utf8_lossy(&value).into_owned();
             return Err(LockError::HeldByOther { holder });
         }
-        let holder = LockHolder::new(who).map_err(|_| LockError::TooFewServersGranted)?;
-        if let Err(held_by) = servers.acquire_or_renew(&holder).await {
+        let holder = LockHolder::new(who).map_err(|_| LockError::TooFewLockFilesGranted)?;
+        if let Err(held_by) = servers.acquire_or_renew_lock_files(&holder).await {
             servers.release(&holder).await;
             return Err(
-                held_by.map_or(LockError::TooFewServersGranted, |holder| LockError::HeldByOther {
+                held_by.map_or(LockError::TooFewLockFilesGranted, |holder| LockError::HeldByOther {
                     holder,
                 }),
             );
         }
         tracing::debug!("an alarm is raised: the cluster's lock is held on its servers");
-        let lost = Arc::new(AtomicBool::new(false));
-        let watched = ServerLockRenewer {
+        let may_have_expired = Arc::new(AtomicBool::new(false));
+        let watched = LockFileRenewer {
             apis: apis.to_vec(),
-            key: key.to_owned(),
+            etcd_lock_key: key.to_owned(),
             servers: servers.clone(),
             holder: holder.clone(),
         };
         Ok(Self {
-            renewal_task: tokio::spawn(watched.renew_until_lost(Arc::clone(&lost))),
-            mechanism: LockMechanism::FilesOnServers {
+            renewal_task: tokio::spawn(watched.renew_until_lost(Arc::clone(&may_have_expired))),
+            mechanism: LockMechanism::LockFilesOnServers {
                 servers: servers.clone(),
                 holder,
             },
-            lost,
+            may_have_expired,
         })
     }
 
     /// Whether the lock is held as files on the servers, because an alarm kept etcd from storing its key.
-    pub fn is_held_on_servers(&self) -> bool {
-        matches!(self.mechanism, LockMechanism::FilesOnServers { .. })
+    pub fn is_held_as_lock_files(&self) -> bool {
+        matches!(self.mechanism, LockMechanism::LockFilesOnServers { .. })
     }
 
     /// Whether the lock has expired, or could not be renewed for so long that it may have.
-    pub fn is_lost(&self) -> bool {
-        self.lost.load(Ordering::Relaxed)
+    pub fn may_have_expired(&self) -> bool {
+        self.may_have_expired.load(Ordering::Relaxed)
     }
 
     pub async fn release(self) {
@@ -215,7 +215,7 @@ impl Lock {
                     tracing::debug!(%error, "the cluster's lock was not released. It expires by itself");
                 }
             }
-            LockMechanism::FilesOnServers { servers, holder } => servers.release(holder).await,
+            LockMechanism::LockFilesOnServers { servers, holder } => servers.release(holder).await,
         }
     }
 }
@@ -248,22 +248,22 @@ async fn keep_lease_alive(apis: Vec<MemberApi>, lease: i64, lost: Arc<AtomicBool
 }
 
 /// Renews a lock that is held on the servers, and watches for the etcd key by which another run would supersede it.
-struct ServerLockRenewer {
+struct LockFileRenewer {
     apis: Vec<MemberApi>,
-    key: String,
+    etcd_lock_key: String,
     servers: VoterServers,
     holder: LockHolder,
 }
 
-impl ServerLockRenewer {
+impl LockFileRenewer {
     /// Renews the lock. Once etcd accepts writes again, another run may hold the key. Then this lock is lost.
     async fn renew_until_lost(self, lost: Arc<AtomicBool>) {
-        let key = self.key.as_str();
+        let key = self.etcd_lock_key.as_str();
         let mut alive = Instant::now();
         loop {
             sleep(KEEP_ALIVE_INTERVAL).await;
             let queried = Instant::now();
-            if self.servers.acquire_or_renew(&self.holder).await.is_ok() {
+            if self.servers.acquire_or_renew_lock_files(&self.holder).await.is_ok() {
                 alive = queried;
             } else if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL {
                 break;

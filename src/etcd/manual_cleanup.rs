@@ -6,11 +6,11 @@
 
 use super::layout::Layout;
 use super::{reconnect, restore, textfile_metrics};
-use crate::host::hosts_file::{self, watcher};
+use crate::host::hosts_file::{self, restore_watcher};
 use crate::host::manual_commands;
 
 /// The names of a member's auxiliary units, with `@` for `@<cluster>`. A timer is stopped before its service.
-const UNIT_PATTERNS: [&str; 10] = [
+const AUXILIARY_UNIT_PATTERNS: [&str; 10] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
     "etcd-leader@.timer",
@@ -23,7 +23,7 @@ const UNIT_PATTERNS: [&str; 10] = [
     "etcd-snapshot-copy@.service",
 ];
 /// The names of the services of SSH links. They are stopped last, since the user may be logged in through one.
-const LINK_UNIT_PATTERNS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
+const SSH_LINK_UNIT_PATTERNS: [&str; 2] = ["etcd-link*@.service", "etcd-reach-*@.service"];
 
 fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
     patterns
@@ -34,10 +34,10 @@ fn unit_names_for_cluster(patterns: &[&str], cluster: &str) -> Vec<String> {
 
 /// The part of the cleanup command that removes the SSH links of this name, their keys, and their user if no other
 /// links need it.
-pub fn link_removal_command(name: &str) -> String {
+pub fn ssh_link_removal_command(name: &str) -> String {
     format!(
         "rm -rf --one-file-system /etc/etcd-links/{name}; {}; rmdir /etc/etcd-links 2>/dev/null && userdel etcd-link",
-        manual_commands::remove(&unit_names_for_cluster(&LINK_UNIT_PATTERNS, name))
+        manual_commands::stop_and_delete_units(&unit_names_for_cluster(&SSH_LINK_UNIT_PATTERNS, name))
     )
 }
 
@@ -63,13 +63,16 @@ pub fn cleanup_command(layout: &Layout) -> String {
     format!(
         "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
-        manual_commands::disable_on_any_init_system(&[layout.unit_name(), watcher::path_unit_name(cluster)]),
-        manual_commands::remove(&unit_names_for_cluster(&UNIT_PATTERNS, cluster.as_str())),
+        manual_commands::stop_and_disable_on_any_init_system(&[
+            layout.unit_name(),
+            restore_watcher::path_unit_name(cluster)
+        ]),
+        manual_commands::stop_and_delete_units(&unit_names_for_cluster(&AUXILIARY_UNIT_PATTERNS, cluster.as_str())),
         files.join(" "),
-        layout.user_name(),
+        layout.system_user_name(),
         reconnect::manual_removal_command(cluster.as_str()),
         hosts_file::manual_removal_command(cluster),
-        link_removal_command(cluster.as_str()),
+        ssh_link_removal_command(cluster.as_str()),
         manual_commands::DAEMON_RELOAD,
         manual_commands::reset_failed(&layout.unit_name()),
     )
@@ -93,11 +96,11 @@ mod tests {
     #[test]
     fn the_command_removes_what_the_providers_cleanup_removes() {
         let removal = [
-            include_str!("../fleet/scripts/remove_member.sh"),
-            include_str!("../fleet/scripts/scheduled_snapshots.sh"),
-            include_str!("../fleet/scripts/tcp_retries.sh"),
+            include_str!("../fleet/shell_fragments/remove_member.sh"),
+            include_str!("../fleet/shell_fragments/scheduled_snapshots.sh"),
+            include_str!("../fleet/shell_fragments/tcp_retries.sh"),
             include_str!("reconnect/remove.sh"),
-            include_str!("../fleet/links/forget.sh"),
+            include_str!("../fleet/ssh_links/forget.sh"),
             include_str!("../host/hosts_file/look_up/forget.sh"),
         ];
         let removal = removal.concat().replace("$links_of", "main").replace("$1", "main");

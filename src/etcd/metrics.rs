@@ -16,12 +16,12 @@ const MAX_PEERS: usize = 1000;
 pub struct Metrics {
     /// `etcd_network_active_peers`: by (local, remote) member ID in hexadecimal, whether a stream is active. A peer
     /// that was never connected to is missing; one that was lost is `false`.
-    pub active_peers: BTreeMap<(String, String), bool>,
+    pub is_active_by_member_id_pair: BTreeMap<(String, String), bool>,
     /// `etcd_network_disconnected_peers_total`: how often the stream to a peer was lost, by (local, remote).
     pub disconnects_by_peer: BTreeMap<(String, String), u64>,
     /// `etcd_network_peer_round_trip_time_seconds`: by remote member ID. Probed each 5 s, so there is none just after a
     /// connection.
-    pub round_trips: BTreeMap<String, DurationTotals>,
+    pub round_trips_by_peer: BTreeMap<String, HistogramSumAndCount>,
     /// Whether the member knows a leader: `etcd_server_has_leader`.
     pub has_leader: bool,
     /// Whether the member is the leader: `etcd_server_is_leader`.
@@ -34,9 +34,9 @@ pub struct Metrics {
     /// first entry after its start.
     pub applied_index: u64,
     /// `etcd_disk_wal_fsync_duration_seconds`: the fsyncs of the write-ahead log since the member started.
-    pub wal_fsyncs: DurationTotals,
+    pub wal_fsyncs: HistogramSumAndCount,
     /// How many fsyncs of the write-ahead log took 64 ms at most.
-    pub wal_fsyncs_within_64ms: Option<u64>,
+    pub wal_fsync_count_within_64ms: Option<u64>,
     /// The size of the member's database in bytes: `etcd_mvcc_db_total_size_in_bytes`.
     pub db_size: Option<u64>,
     /// The limit of the database's size: `etcd_server_quota_backend_bytes`.
@@ -47,13 +47,13 @@ pub struct Metrics {
 
 /// The sum and the count of a Prometheus histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct DurationTotals {
+pub struct HistogramSumAndCount {
     /// The sum of all observed durations.
     pub sum_seconds: Option<f64>,
     pub count: Option<u64>,
 }
 
-impl DurationTotals {
+impl HistogramSumAndCount {
     /// The mean duration in seconds; `None` if none was observed.
     pub fn mean_seconds(&self) -> Option<f64> {
         let count = self.count.filter(|count| *count > 0)?;
@@ -62,7 +62,7 @@ impl DurationTotals {
     }
 
     /// The totals of only those durations that were observed after the earlier reading `before`.
-    pub fn since(self, before: Self) -> Self {
+    pub fn increase_since(self, before: Self) -> Self {
         let sums = self.sum_seconds.zip(before.sum_seconds);
         let counts = self.count.zip(before.count);
         Self {
@@ -75,13 +75,13 @@ impl DurationTotals {
 impl Metrics {
     /// The member's WAL fsyncs since an earlier reading, or else since it started: their count, their mean in
     /// milliseconds, and how many took more than 64 ms. `None` if there were none.
-    pub fn fsync_stats(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
+    pub fn fsync_count_mean_and_slow_count(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
         let (all, quick) = match since {
-            None => (self.wal_fsyncs, self.wal_fsyncs_within_64ms?),
+            None => (self.wal_fsyncs, self.wal_fsync_count_within_64ms?),
             Some(before) => (
-                self.wal_fsyncs.since(before.wal_fsyncs),
-                self.wal_fsyncs_within_64ms?
-                    .saturating_sub(before.wal_fsyncs_within_64ms?),
+                self.wal_fsyncs.increase_since(before.wal_fsyncs),
+                self.wal_fsync_count_within_64ms?
+                    .saturating_sub(before.wal_fsync_count_within_64ms?),
             ),
         };
         let (count, mean) = (all.count?, all.mean_seconds()?);
@@ -99,7 +99,7 @@ impl Metrics {
 
     /// The hexadecimal IDs of the peers to which a stream is active.
     pub fn active_peer_hex_ids(&self) -> impl Iterator<Item = &str> {
-        self.active_peers
+        self.is_active_by_member_id_pair
             .iter()
             .filter(|(_, active)| **active)
             .map(|((_, remote), _)| remote.as_str())
@@ -107,7 +107,7 @@ impl Metrics {
 
     /// The IDs of the peers that the member was connected to, but no longer is.
     pub fn disconnected_peer_ids(&self) -> BTreeSet<u64> {
-        let lost = self.active_peers.iter().filter(|(_, active)| !**active);
+        let lost = self.is_active_by_member_id_pair.iter().filter(|(_, active)| !**active);
         lost.filter_map(|((_, remote), _)| u64::from_str_radix(remote, 16).ok())
             .collect()
     }
@@ -131,7 +131,7 @@ impl Metrics {
         };
         match sample.name {
             "etcd_network_active_peers" => {
-                if let Some(active) = entry_within_peer_limit(&mut self.active_peers, pair()) {
+                if let Some(active) = entry_within_peer_limit(&mut self.is_active_by_member_id_pair, pair()) {
                     *active = sample.value > 0.0;
                 }
             }
@@ -142,14 +142,14 @@ impl Metrics {
             }
             "etcd_network_peer_round_trip_time_seconds_sum" => {
                 if let Some(all) =
-                    entry_within_peer_limit(&mut self.round_trips, sample.label("To").unwrap_or_default())
+                    entry_within_peer_limit(&mut self.round_trips_by_peer, sample.label("To").unwrap_or_default())
                 {
                     all.sum_seconds = Some(sample.value);
                 }
             }
             "etcd_network_peer_round_trip_time_seconds_count" => {
                 if let Some(all) =
-                    entry_within_peer_limit(&mut self.round_trips, sample.label("To").unwrap_or_default())
+                    entry_within_peer_limit(&mut self.round_trips_by_peer, sample.label("To").unwrap_or_default())
                 {
                     all.count = Some(sample.value_as_count());
                 }
@@ -161,7 +161,7 @@ impl Metrics {
             "etcd_server_proposals_applied_total" => self.applied_index = sample.value_as_count(),
             "etcd_disk_wal_fsync_duration_seconds_sum" => self.wal_fsyncs.sum_seconds = Some(sample.value),
             "etcd_disk_wal_fsync_duration_seconds_bucket" if sample.label("le").as_deref() == Some("0.064") => {
-                self.wal_fsyncs_within_64ms = Some(sample.value_as_count());
+                self.wal_fsync_count_within_64ms = Some(sample.value_as_count());
             }
             "etcd_disk_wal_fsync_duration_seconds_count" => self.wal_fsyncs.count = Some(sample.value_as_count()),
             "etcd_mvcc_db_total_size_in_bytes" => self.db_size = Some(sample.value_as_count()),
@@ -295,23 +295,29 @@ etcd_server_version{server_version="3.5.30"} 1
         assert_eq!(metrics.active_peer_hex_ids().collect::<Vec<_>>(), ["91bc3c398fb3c146"]);
         assert_eq!(metrics.disconnected_peer_ids(), BTreeSet::from([0xfd42_2379_fda5_0e48]));
         assert_eq!(metrics.disconnects_by_peer.values().copied().collect::<Vec<_>>(), [3]);
-        assert_eq!(metrics.round_trips["91bc3c398fb3c146"].mean_seconds(), Some(0.05));
-        let durations = |sum, count| DurationTotals {
+        assert_eq!(
+            metrics.round_trips_by_peer["91bc3c398fb3c146"].mean_seconds(),
+            Some(0.05)
+        );
+        let durations = |sum, count| HistogramSumAndCount {
             sum_seconds: Some(sum),
             count: Some(count),
         };
         assert_eq!(
-            (metrics.wal_fsyncs.mean_seconds(), metrics.wal_fsyncs_within_64ms),
+            (metrics.wal_fsyncs.mean_seconds(), metrics.wal_fsync_count_within_64ms),
             (Some(0.025), Some(9))
         );
-        assert_eq!(durations(1.25, 12).since(metrics.wal_fsyncs).mean_seconds(), Some(0.5));
         assert_eq!(
-            durations(0.0, 0).since(metrics.wal_fsyncs).mean_seconds(),
+            durations(1.25, 12).increase_since(metrics.wal_fsyncs).mean_seconds(),
+            Some(0.5)
+        );
+        assert_eq!(
+            durations(0.0, 0).increase_since(metrics.wal_fsyncs).mean_seconds(),
             None,
             "it was restarted in between"
         );
-        assert_eq!(metrics.fsync_stats(None), Some((10, 25.0, 1)));
-        assert_eq!(metrics.fsync_stats(Some(&metrics)), None);
+        assert_eq!(metrics.fsync_count_mean_and_slow_count(None), Some((10, 25.0, 1)));
+        assert_eq!(metrics.fsync_count_mean_and_slow_count(Some(&metrics)), None);
         assert!(metrics.has_leader && !metrics.is_leader && !metrics.is_learner);
         assert_eq!(
             (
@@ -345,10 +351,16 @@ etcd_server_version{server_version="3.5.30"} 1
             }
             let metrics = Metrics::parse(&lines.join("\n"));
             assert_eq!(metrics, Metrics::default(), "{nonsense}");
-            assert_eq!(metrics.fsync_stats(None), None);
+            assert_eq!(metrics.fsync_count_mean_and_slow_count(None), None);
         }
         let half = Metrics::parse(&SAMPLE_METRICS.replace("duration_seconds_sum 0.25", "duration_seconds_sum NaN"));
-        assert_eq!((half.wal_fsyncs.mean_seconds(), half.fsync_stats(None)), (None, None));
+        assert_eq!(
+            (
+                half.wal_fsyncs.mean_seconds(),
+                half.fsync_count_mean_and_slow_count(None)
+            ),
+            (None, None)
+        );
         assert_eq!(half.quota_bytes, Some(2_147_483_648), "the others are as they were");
     }
 
@@ -356,7 +368,7 @@ etcd_server_version{server_version="3.5.30"} 1
     fn the_number_of_peers_is_limited() {
         let line = |at: usize| format!("etcd_network_active_peers{{Local=\"a\",Remote=\"{at:x}\"}} 1\n");
         let metrics = Metrics::parse(&(0..10_000).map(line).collect::<String>());
-        assert_eq!(metrics.active_peers.len(), MAX_PEERS);
+        assert_eq!(metrics.is_active_by_member_id_pair.len(), MAX_PEERS);
     }
 
     proptest! {
@@ -370,7 +382,7 @@ etcd_server_version{server_version="3.5.30"} 1
             let text = format!("etcd_disk_wal_fsync_duration_seconds_sum {value}\netcd_disk_wal_fsync_duration_seconds_count {other}\n\
                 etcd_network_peer_round_trip_time_seconds_sum{{To=\"a\"}} {value}\netcd_network_peer_round_trip_time_seconds_count{{To=\"a\"}} {other}\n");
             let metrics = Metrics::parse(&text);
-            let means = metrics.round_trips.values().chain([&metrics.wal_fsyncs]).filter_map(DurationTotals::mean_seconds);
+            let means = metrics.round_trips_by_peer.values().chain([&metrics.wal_fsyncs]).filter_map(HistogramSumAndCount::mean_seconds);
             prop_assert!(means.into_iter().all(|mean| mean.is_finite() && mean >= 0.0));
         }
     }

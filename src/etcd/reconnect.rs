@@ -10,20 +10,25 @@ use std::net::SocketAddr;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::unit::REFUSED_EXIT_STATUS;
+use super::service_unit::REFUSED_START_EXIT_STATUS;
 use crate::host::sandbox::Sandbox;
-use crate::host::shell::quote;
-use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
-use crate::host::{FileSpec, Fragment, Output, PRIVILEGE_FUNCTIONS, Script, ServiceState};
+use crate::host::shell_quoting::quote;
+use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
+use crate::host::{FileToWrite, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment, UnitProperties};
 
 /// The shell variable `silence`: the definition of a silent connection, for awk.
-pub const IS_SILENT_AWK_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/silence.sh"), &[]);
+pub const SILENT_CONNECTION_AWK_CODE: ShellFragment =
+    ShellFragment::functions(include_str!("reconnect/silence.sh"), &[]);
 /// The shell function `has_ss`, which tests whether the server has the `ss` command.
-pub const HAS_SS_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
+pub const HAS_SS_COMMAND_SHELL_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("reconnect/has_ss.sh"), &[]);
 /// The shell function `remove_reconnect NAME`, which removes a cluster's reconnect service.
-pub const REMOVE_FUNCTION: Fragment = Fragment::functions(include_str!("reconnect/remove.sh"), &[]);
-const INSTALL_FUNCTIONS: Fragment = Fragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
-const OBSERVE_SCRIPT: Fragment = Fragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS_FUNCTION]);
+pub const REMOVE_SERVICE_SHELL_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("reconnect/remove.sh"), &[]);
+const INSTALL_SERVICE_SHELL_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("reconnect/install.sh"), &[PRIVILEGE_FUNCTIONS]);
+const OBSERVE_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("reconnect/observe.sh"), &[HAS_SS_COMMAND_SHELL_FUNCTION]);
 
 /// The system user of the reconnect service. No cluster's name has an underscore, so it can't collide with a member's
 /// user.
@@ -54,81 +59,86 @@ pub fn manual_removal_command(name: &str) -> String {
 pub struct WatchedConnections {
     /// The `ss` filter expression that selects the connections.
     ss_filter: String,
-    owning_user: Option<String>,
+    socket_owner_user: Option<String>,
     idle_timeout_ms: u32,
 }
 
 impl WatchedConnections {
     /// Watches the connections of the user `owner` to these ports. Those at one of `own_ports` are excluded, since a
     /// peer's NAT may choose a watched port as the source of an incoming connection.
-    pub fn to_ports(ports: &BTreeSet<u16>, own_ports: [u16; 2], owner: String, idle_timeout_ms: u32) -> Self {
+    pub fn from_user_to_peer_ports(
+        ports: &BTreeSet<u16>,
+        own_ports: [u16; 2],
+        owner: String,
+        idle_timeout_ms: u32,
+    ) -> Self {
         let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
         let not_accepted = own_ports.map(|port| format!(" and sport != :{port}"));
         Self {
             ss_filter: format!("( {} ){}", dialed.join(" or "), not_accepted.concat()),
-            owning_user: Some(owner),
+            socket_owner_user: Some(owner),
             idle_timeout_ms,
         }
     }
 
     /// Watches the connections to these peer addresses, for an etcd that runs as root.
-    pub fn to_addresses(peers: impl Iterator<Item = SocketAddr>, idle_timeout_ms: u32) -> Self {
+    pub fn to_peer_addresses(peers: impl Iterator<Item = SocketAddr>, idle_timeout_ms: u32) -> Self {
         let dialed: Vec<String> = peers.map(|peer| format!("dst {peer}")).collect();
         Self {
             ss_filter: format!("( {} )", dialed.join(" or ")),
-            owning_user: None,
+            socket_owner_user: None,
             idle_timeout_ms,
         }
     }
 }
 
 /// The desired state of one cluster's reconnect service on one server.
-pub struct DesiredReconnect {
-    pub name: String,
+pub struct DesiredReconnectService {
+    pub unit_instance_name: String,
     /// The connections to watch. `None` if the server should not have the service.
-    pub watched: Option<WatchedConnections>,
+    pub watched_connections: Option<WatchedConnections>,
 }
 
 /// How a server's reconnect service differs from the desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReconnectDrift {
+pub enum ReconnectServiceDrift {
     Missing,
     FilesDiffer,
-    NotDesired,
+    InstalledButNotDesired,
     Stopped,
     NotEnabled,
 }
 
 /// Why an installed reconnect service can't work. No apply can change that, so it does not count as drift.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReconnectFailure {
-    SsNotInstalled,
+pub enum ReconnectServiceFailure {
+    SsCommandNotInstalled,
     /// The service can't start, or has found that it is not permitted to close connections.
     ServiceFailed,
 }
 
 /// The observed state of the reconnect service on a server.
 #[derive(Clone, Debug, Default)]
-pub struct ObservedReconnect {
+pub struct ObservedReconnectService {
     /// The SHA-256 of the service's script and unit together. `None` if the server has neither.
     files_sha256: Option<String>,
     is_enabled: bool,
     is_stopped: bool,
     has_failed: bool,
-    pub lacks_ss: bool,
+    pub lacks_ss_command: bool,
 }
 
-impl ObservedReconnect {
+impl ObservedReconnectService {
     /// Parses the values that [`add_observe_steps`] makes a script report.
-    pub fn from_output(output: &Output) -> Self {
-        let state = ServiceState::reconnect_service(output);
+    pub fn from_output(output: &ScriptOutput) -> Self {
+        let state = UnitProperties::for_reconnect_service(output);
         let sum = output.value("reconnect-sum").and_then(|line| line.split(' ').next());
         Self {
             files_sha256: sum.map(str::to_owned),
             is_enabled: state.is_enabled(),
             is_stopped: state.is_stopped(),
             has_failed: state.has_failed() || (state.is_starting() && state.was_restarted_often()),
-            lacks_ss: output.value("lacks-ss").is_some(),
+            lacks_ss_command: output.value("lacks-ss").is_some(),
         }
     }
 }
@@ -141,25 +151,28 @@ pub fn add_observe_steps(script: Script, name: &str) -> Script {
         .include(OBSERVE_SCRIPT)
 }
 
-impl DesiredReconnect {
+impl DesiredReconnectService {
     /// The texts of the service's script and of its unit, in that order.
     fn render_script_and_unit(&self, watched: &WatchedConnections) -> [String; 2] {
         let script = format!(
-            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{IS_SILENT_AWK_FUNCTIONS}{}",
+            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{SILENT_CONNECTION_AWK_CODE}{}",
             quote(&watched.ss_filter),
-            quote(watched.owning_user.as_deref().unwrap_or_default()),
+            quote(watched.socket_owner_user.as_deref().unwrap_or_default()),
             watched.idle_timeout_ms,
             include_str!("reconnect/service.sh")
         );
-        let description = format!("Closes silent connections of the etcd cluster {}", self.name);
+        let description = format!(
+            "Closes silent connections of the etcd cluster {}",
+            self.unit_instance_name
+        );
         // SELinux denies a sandboxed service the change of domain that /bin/sh has.
         let unit = Unit::service(description, StartedWhen::Forked)
             .user(SERVICE_USER)
-            .exec_start(format!("/usr/bin/env sh {}", script_file(&self.name)))
+            .exec_start(format!("/usr/bin/env sh {}", script_file(&self.unit_instance_name)))
             .restart(RestartPolicy::Always, "1")
-            .no_restart_on_exit_status(REFUSED_EXIT_STATUS)
+            .no_restart_on_exit_status(REFUSED_START_EXIT_STATUS)
             .syslog_identifier("etcd-reconnect")
-            .without_own_slice()
+            .in_system_slice()
             .ambient_capabilities("CAP_NET_ADMIN")
             .sandbox(&Sandbox {
                 capabilities: "CAP_NET_ADMIN",
@@ -170,45 +183,61 @@ impl DesiredReconnect {
         [script, unit.to_string()]
     }
 
-    pub fn drift(&self, observed: &ObservedReconnect) -> Option<ReconnectDrift> {
-        let Some(watched) = &self.watched else {
-            return observed.files_sha256.as_ref().map(|_| ReconnectDrift::NotDesired);
+    pub fn drift(&self, observed: &ObservedReconnectService) -> Option<ReconnectServiceDrift> {
+        let Some(watched) = &self.watched_connections else {
+            return observed
+                .files_sha256
+                .as_ref()
+                .map(|_| ReconnectServiceDrift::InstalledButNotDesired);
         };
         match &observed.files_sha256 {
-            None => Some(ReconnectDrift::Missing),
+            None => Some(ReconnectServiceDrift::Missing),
             Some(sum) if *sum != HEXLOWER.encode(&Sha256::digest(self.render_script_and_unit(watched).concat())) => {
-                Some(ReconnectDrift::FilesDiffer)
+                Some(ReconnectServiceDrift::FilesDiffer)
             }
-            Some(_) if !observed.is_enabled => Some(ReconnectDrift::NotEnabled),
-            Some(_) if observed.is_stopped && !observed.has_failed => Some(ReconnectDrift::Stopped),
+            Some(_) if !observed.is_enabled => Some(ReconnectServiceDrift::NotEnabled),
+            Some(_) if observed.is_stopped && !observed.has_failed => Some(ReconnectServiceDrift::Stopped),
             Some(_) => None,
         }
     }
 
     /// Why the installed service can't work. `None` if it works, is not desired, or has drift, since the apply that
     /// repairs the drift observes again.
-    pub fn failure(&self, observed: &ObservedReconnect) -> Option<ReconnectFailure> {
-        if self.watched.is_none() || self.drift(observed).is_some() {
+    pub fn failure_that_apply_cannot_fix(
+        &self,
+        observed: &ObservedReconnectService,
+    ) -> Option<ReconnectServiceFailure> {
+        if self.watched_connections.is_none() || self.drift(observed).is_some() {
             None
-        } else if observed.lacks_ss {
-            Some(ReconnectFailure::SsNotInstalled)
+        } else if observed.lacks_ss_command {
+            Some(ReconnectServiceFailure::SsCommandNotInstalled)
         } else {
-            observed.has_failed.then_some(ReconnectFailure::ServiceFailed)
+            observed.has_failed.then_some(ReconnectServiceFailure::ServiceFailed)
         }
     }
 
     /// Extends a script so that it installs and starts the reconnect service, or removes it if it is not desired.
-    pub fn add_apply_steps(&self, script: Script) -> Script {
-        let script = script.set("reconnect", &self.name);
-        let Some(watched) = &self.watched else {
-            return script.include(REMOVE_FUNCTION).line("remove_reconnect \"$reconnect\"");
+    pub fn add_install_or_remove_steps(&self, script: Script) -> Script {
+        let script = script.set("reconnect", &self.unit_instance_name);
+        let Some(watched) = &self.watched_connections else {
+            return script
+                .include(REMOVE_SERVICE_SHELL_FUNCTION)
+                .line("remove_reconnect \"$reconnect\"");
         };
         let [text, unit] = self.render_script_and_unit(watched);
         script
-            .include(INSTALL_FUNCTIONS)
+            .include(INSTALL_SERVICE_SHELL_FUNCTIONS)
             .line("prepare_reconnect \"$reconnect\"")
-            .write_file(&FileSpec::owned_by_root(script_file(&self.name), 0o644, text))
-            .write_file(&FileSpec::owned_by_root(unit_path(&unit_name(&self.name)), 0o644, unit))
+            .write_file(&FileToWrite::owned_by_root(
+                script_file(&self.unit_instance_name),
+                0o644,
+                text,
+            ))
+            .write_file(&FileToWrite::owned_by_root(
+                unit_path(&unit_name(&self.unit_instance_name)),
+                0o644,
+                unit,
+            ))
             .line("start_reconnect \"$reconnect\"")
     }
 }

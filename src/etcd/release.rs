@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::layout::ServerPath;
 use super::version::{MinorVersion, Version};
-use crate::host::{DOWNLOAD_FUNCTION, Fragment};
+use crate::host::{DOWNLOAD_FUNCTION, ShellFragment};
 
 /// Where the etcd project publishes its releases.
 pub const OFFICIAL_RELEASES_URL: &str = "https://github.com/etcd-io/etcd/releases/download";
@@ -103,7 +103,7 @@ pub enum ReleaseError {
 /// The binaries that an archive of this version must contain. `etcdutl` exists from 3.5 on.
 #[must_use]
 pub fn required_binaries(version: &Version) -> &'static [&'static str] {
-    if version.minor() >= MinorVersion::V3_5 {
+    if version.nearest_known_minor() >= MinorVersion::V3_5 {
         &["etcd", "etcdctl", "etcdutl"]
     } else {
         &["etcd", "etcdctl"]
@@ -121,11 +121,12 @@ pub fn required_binaries(version: &Version) -> &'static [&'static str] {
 /// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error
 /// gives the reason. The binaries may be at the top of the archive, or in one directory. It needs
 /// [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
-pub const FETCH_ETCD_FUNCTION: Fragment = Fragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
+pub const FETCH_ETCD_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The arguments of `fetch_etcd` for an archive of this version, not yet quoted for a shell.
 #[must_use]
-pub fn fetch_arguments(archive: &Archive, version: &Version, dir: &ServerPath) -> Vec<String> {
+pub fn fetch_etcd_shell_arguments(archive: &Archive, version: &Version, dir: &ServerPath) -> Vec<String> {
     let sum = archive.sha256.as_ref().map(Sha256Sum::as_str).unwrap_or_default();
     let own = [dir.as_str(), &archive.url, sum].map(str::to_owned);
     let programs = required_binaries(version).iter().map(|program| (*program).to_owned());

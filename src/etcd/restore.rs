@@ -2,16 +2,16 @@
 
 use super::version::{MinorVersion, Version};
 use crate::core::topology::ClusterName;
-use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
+use crate::host::{PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment};
 
 /// The shell functions `made_for MEMBER_FOLDER` and `tell_made_for DATA`, which return and report the token of the
 /// cluster that data was restored for.
-pub const RESTORED_FOR_FUNCTIONS: Fragment =
-    Fragment::functions(include_str!("restore/made_for.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const RESTORED_CLUSTER_TOKEN_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("restore/made_for.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The token of the cluster that a member's data was restored for, as `tell_made_for` reports it.
 #[must_use]
-pub fn restored_for_token(output: &Output) -> Option<&str> {
+pub fn cluster_token_of_restored_data(output: &ScriptOutput) -> Option<&str> {
     output.value("restored")
 }
 
@@ -20,13 +20,13 @@ pub fn restored_for_token(output: &Output) -> Option<&str> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreInstructions {
     /// The token of the cluster that is bootstrapped from the snapshot.
-    pub token: String,
+    pub new_cluster_token: String,
     /// The path of the snapshot on the server.
     pub snapshot_path: String,
     /// The amount that the restore adds to the snapshot's revision.
     pub bump_revision: Option<u64>,
     /// The minor version of etcd that is needed to read the snapshot.
-    pub min_minor_version: Option<u64>,
+    pub min_etcd_minor_version: Option<u64>,
     /// Whether the member is the only one at first, as in a rollback.
     pub starts_as_only_member: bool,
 }
@@ -37,10 +37,10 @@ impl RestoreInstructions {
         let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
         format!(
             "token={}\nsnapshot={}\nbump={}\nminor={}{}",
-            self.token,
+            self.new_cluster_token,
             self.snapshot_path,
             number(self.bump_revision),
-            number(self.min_minor_version),
+            number(self.min_etcd_minor_version),
             if self.starts_as_only_member { "\nalone=yes" } else { "" }
         )
     }
@@ -50,10 +50,10 @@ impl RestoreInstructions {
     pub fn parse(line: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let number = |key| line(key).and_then(|text| text.parse().ok());
         Some(Self {
-            token: line("token")?,
+            new_cluster_token: line("token")?,
             snapshot_path: line("snapshot")?,
             bump_revision: number("bump"),
-            min_minor_version: number("minor"),
+            min_etcd_minor_version: number("minor"),
             starts_as_only_member: line("alone").is_some(),
         })
     }
@@ -68,7 +68,7 @@ pub fn snapshot_upload_dir(cluster: &ClusterName) -> String {
 /// The name of the binary, next to etcd's, that restores snapshots: `etcdctl` in 3.4, and else `etcdutl`.
 #[must_use]
 pub fn restore_tool_name(version: &Version) -> &'static str {
-    if version.minor() == MinorVersion::V3_4 {
+    if version.nearest_known_minor() == MinorVersion::V3_4 {
         "etcdctl"
     } else {
         "etcdutl"
@@ -82,12 +82,12 @@ pub fn can_bump_revision(version: &Version) -> bool {
 }
 
 /// The shell function `tell_database_status`, which reports a database's status for [`database_revision`].
-pub const DATABASE_STATUS_FUNCTION: Fragment =
-    Fragment::functions(include_str!("restore/database_status.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const DATABASE_STATUS_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("restore/database_status.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// The database's revision, as `tell_database_status` reports it.
 #[must_use]
-pub fn database_revision(output: &Output) -> Option<i64> {
+pub fn database_revision(output: &ScriptOutput) -> Option<i64> {
     let status: serde_json::Value = serde_json::from_str(output.value("status")?).ok()?;
     // An etcd without keys is at revision 1, and the tool reports 0.
     Some(status["revision"].as_i64()?.max(1))
@@ -95,8 +95,8 @@ pub fn database_revision(output: &Output) -> Option<i64> {
 
 /// The shell function `restore_data`, which restores a member's data into the subdirectory `restoring` of its data
 /// directory. The script documents its inputs.
-pub const RESTORE_DATA_FUNCTION: Fragment =
-    Fragment::functions(include_str!("restore/restore_data.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const RESTORE_DATA_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("restore/restore_data.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 #[cfg(test)]
 mod tests {
@@ -104,13 +104,13 @@ mod tests {
 
     #[test]
     fn restore_instructions_survive_a_round_trip() {
-        for (bump_revision, min_minor_version) in [(None, None), (Some(1_000_000_000), Some(6))] {
+        for (bump_revision, min_etcd_minor_version) in [(None, None), (Some(1_000_000_000), Some(6))] {
             let order = RestoreInstructions {
-                token: "t".into(),
+                new_cluster_token: "t".into(),
                 snapshot_path: "/var/lib/etcd-restore/main/snapshot.db".into(),
                 bump_revision,
-                min_minor_version,
-                starts_as_only_member: min_minor_version.is_some(),
+                min_etcd_minor_version,
+                starts_as_only_member: min_etcd_minor_version.is_some(),
             };
             let text = order.render();
             let line = |key: &str| {

@@ -10,15 +10,15 @@ pub mod bucket;
 use super::layout::{Layout, PathError, ServerPath};
 use super::snapshot::name;
 use super::version::Version;
-use super::{binary, restore, textfile_metrics};
+use super::{binary_version, restore, textfile_metrics};
 use crate::core::topology::ClusterName;
 use crate::host::sandbox::{AllowedPrograms, Sandbox, WritablePaths};
-use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 use bucket::Bucket;
 
 /// How many mebibytes a snapshot must leave free on the disk.
-const MIN_FREE_SPACE_MIB: u32 = 512;
+const MIN_FREE_MIB_AFTER_SNAPSHOT: u32 = 512;
 /// Directories whose files the provider deletes with the member, so that they can't hold snapshots.
 const DIRS_DELETED_WITH_MEMBER: [&str; 5] = [
     textfile_metrics::METRICS_DIR,
@@ -30,9 +30,9 @@ const DIRS_DELETED_WITH_MEMBER: [&str; 5] = [
 
 /// The settings of a server's scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SnapshotSchedule {
+pub struct ScheduledSnapshotSettings {
     /// When snapshots are taken, as a systemd calendar expression.
-    pub schedule: String,
+    pub calendar_expression: String,
     /// How many snapshots are kept on the server.
     pub keep: u32,
     pub directory: ServerPath,
@@ -40,7 +40,7 @@ pub struct SnapshotSchedule {
     pub etcd_binary: ServerPath,
     pub version: Version,
     /// The URL at which the member listens for clients on the server itself.
-    pub endpoint: String,
+    pub local_client_url: String,
     /// Whether `endpoint` requires a client certificate.
     pub uses_tls: bool,
     /// The bucket that snapshots are copied to, if any.
@@ -49,7 +49,7 @@ pub struct SnapshotSchedule {
     pub publishes_metrics: bool,
 }
 
-impl SnapshotSchedule {
+impl ScheduledSnapshotSettings {
     /// The directories that the snapshot services write to.
     fn writable_dirs(&self) -> Vec<&str> {
         let metrics = self.publishes_metrics.then_some(textfile_metrics::METRICS_DIR);
@@ -142,14 +142,14 @@ pub fn render_timer(cluster: &ClusterName, schedule: &str) -> String {
 /// The text of the service unit that takes a snapshot. It runs as root, since only root can read the operator's
 /// certificate, but without any capabilities.
 #[must_use]
-pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
+pub fn render_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable_dirs());
     let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
-    let mut unit = Unit::service(description, StartedWhen::Finished)
+    let mut unit = Unit::service(description, StartedWhen::Exited)
         .documentation("https://etcd.io/docs/")
         .after(&[&layout.unit_name()]);
     if what.bucket.is_some() {
-        unit = unit.wants(&[&bucket::service_name(cluster)]);
+        unit = unit.wants(&[&bucket::copy_service_name(cluster)]);
     }
     unit.requires_mounts_for(&what.directory)
         .without_start_limit()
@@ -157,7 +157,7 @@ pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
         .start_timeout("1h")
         .syslog_identifier("etcd-snapshot")
         .low_priority()
-        .without_proxies()
+        .unset_proxy_variables()
         .sandbox(&sandbox(&writable, Some(etcd_binaries_dir(what))))
         .to_string()
 }
@@ -169,7 +169,7 @@ pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sa
         allowed_programs: Some(AllowedPrograms {
             unit_file_comment: None,
             allows_system_programs: true,
-            extra_path: tools,
+            extra_program_or_dir: tools,
             no_exec_dirs: writable,
         }),
         ..Sandbox::default()
@@ -177,12 +177,12 @@ pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sa
 }
 
 /// The directory of the member's etcd binaries.
-fn etcd_binaries_dir(what: &SnapshotSchedule) -> &str {
+fn etcd_binaries_dir(what: &ScheduledSnapshotSettings) -> &str {
     what.etcd_binary.as_str().rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
 #[must_use]
-pub fn render_script(layout: &Layout, what: &SnapshotSchedule) -> String {
+pub fn render_script(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
     let tools = etcd_binaries_dir(what);
     let pki = if what.uses_tls {
         layout.pki_dir().to_string()
@@ -191,10 +191,13 @@ pub fn render_script(layout: &Layout, what: &SnapshotSchedule) -> String {
     };
     let (mut first, mut after) = (String::new(), String::new());
     if what.bucket.is_some() {
-        after += bucket::RECORD_NEWEST_SCRIPT;
+        after += bucket::RECORD_NEWEST_SNAPSHOT_SCRIPT;
     }
     if what.publishes_metrics {
-        first = format!("{}count_attempt server\n", textfile_metrics::PUBLISH_FUNCTIONS);
+        first = format!(
+            "{}count_attempt server\n",
+            textfile_metrics::SNAPSHOT_METRICS_SHELL_FUNCTIONS
+        );
         first.extend(what.bucket.as_ref().map(|_| "count_attempt bucket\n"));
         after += "publish_time server \"$(date +%s)\"\n";
     }
@@ -205,7 +208,7 @@ cluster={}
 unit={}
 directory={}
 keep={}
-reserve={MIN_FREE_SPACE_MIB}
+reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 endpoint={}
 pki={pki}
 tools={tools}
@@ -215,9 +218,9 @@ reader={}
         layout.unit_name(),
         what.directory,
         what.keep,
-        what.endpoint,
+        what.local_client_url,
         restore::restore_tool_name(&what.version),
-        binary::BINARY_VERSION_FUNCTIONS,
+        binary_version::BINARY_VERSION_FUNCTIONS,
         name::SNAPSHOT_NAME_FUNCTIONS,
         include_str!("scheduled_snapshots/snapshot.sh")
     )

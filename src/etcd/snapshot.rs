@@ -1,6 +1,6 @@
 //! Snapshot files as etcd sends them: its database, followed by the SHA-256 of that database.
 
-mod database;
+mod bbolt_reader;
 pub mod encryption;
 pub mod name;
 
@@ -17,7 +17,7 @@ use super::version::Version;
 const CHECKSUM_LEN: usize = 32;
 /// The database's size is a multiple of this, so a file's length shows whether it has a checksum (`hasChecksum` in
 /// etcd's `etcdutl/snapshot`).
-const SECTOR_SIZE: u64 = 512;
+const DATABASE_SIZE_MULTIPLE: u64 = 512;
 /// How many bytes of a snapshot file are read at once.
 const READ_BUFFER_SIZE: usize = 256 * 1024;
 
@@ -38,7 +38,7 @@ pub struct SnapshotInfo {
 impl SnapshotInfo {
     /// The oldest minor version of etcd that can read the snapshot. `None` if the snapshot does not record it.
     #[must_use]
-    pub fn min_minor_version(&self) -> Option<u64> {
+    pub fn min_etcd_minor_version(&self) -> Option<u64> {
         Some(Version::parse(self.storage_version.as_deref()?).ok()?.major_minor().1)
     }
 }
@@ -85,7 +85,7 @@ impl SnapshotError {
 pub struct SnapshotHasher {
     file_hash: Context,
     database_hash: Context,
-    held_back_bytes: Vec<u8>,
+    possible_checksum_tail: Vec<u8>,
     size: u64,
 }
 
@@ -94,7 +94,7 @@ impl Default for SnapshotHasher {
         Self {
             file_hash: Context::new(&SHA256),
             database_hash: Context::new(&SHA256),
-            held_back_bytes: Vec::new(),
+            possible_checksum_tail: Vec::new(),
             size: 0,
         }
     }
@@ -106,15 +106,15 @@ impl SnapshotHasher {
         self.size += bytes.len() as u64;
         // The last bytes may be the checksum itself, so they are held back.
         if bytes.len() >= CHECKSUM_LEN {
-            self.database_hash.update(&self.held_back_bytes);
+            self.database_hash.update(&self.possible_checksum_tail);
             let (body, tail) = bytes.split_at(bytes.len() - CHECKSUM_LEN);
             self.database_hash.update(body);
-            self.held_back_bytes = tail.to_vec();
+            self.possible_checksum_tail = tail.to_vec();
         } else {
-            self.held_back_bytes.extend_from_slice(bytes);
-            let body = self.held_back_bytes.len().saturating_sub(CHECKSUM_LEN);
-            self.database_hash.update(&self.held_back_bytes[..body]);
-            self.held_back_bytes.drain(..body);
+            self.possible_checksum_tail.extend_from_slice(bytes);
+            let body = self.possible_checksum_tail.len().saturating_sub(CHECKSUM_LEN);
+            self.database_hash.update(&self.possible_checksum_tail[..body]);
+            self.possible_checksum_tail.drain(..body);
         }
     }
 
@@ -123,19 +123,19 @@ impl SnapshotHasher {
     /// # Errors
     ///
     /// [`SnapshotError::Truncated`], [`SnapshotError::ChecksumMismatch`]; both name `path`.
-    pub fn finish(self, path: &str) -> Result<(u64, String), SnapshotError> {
+    pub fn verify_into_size_and_sha256(self, path: &str) -> Result<(u64, String), SnapshotError> {
         let size = self.size;
-        if size % SECTOR_SIZE != CHECKSUM_LEN as u64 {
+        if size % DATABASE_SIZE_MULTIPLE != CHECKSUM_LEN as u64 {
             return Err(SnapshotError::Truncated {
                 path: path.to_owned(),
                 size,
             });
         }
         let found = self.database_hash.finish();
-        if found.as_ref() != self.held_back_bytes {
+        if found.as_ref() != self.possible_checksum_tail {
             return Err(SnapshotError::ChecksumMismatch {
                 path: path.to_owned(),
-                stored_checksum: HEXLOWER.encode(&self.held_back_bytes),
+                stored_checksum: HEXLOWER.encode(&self.possible_checksum_tail),
                 computed_checksum: HEXLOWER.encode(found.as_ref()),
             });
         }
@@ -166,7 +166,7 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     };
     let mut file = open_regular_file(path)?;
     // Check the format first, so that a file of another kind is not reported as truncated.
-    database::Database::open(&mut file).map_err(|error| to_snapshot_error(&name, error))?;
+    bbolt_reader::Database::open(&mut file).map_err(|error| to_snapshot_error(&name, error))?;
     let mut checking = SnapshotHasher::default();
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
     let mut piece = vec![0; READ_BUFFER_SIZE];
@@ -177,8 +177,8 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
         }
         checking.update(&piece[..count]);
     }
-    let (size, sha256) = checking.finish(&name)?;
-    let inside = read_metadata(path)?;
+    let (size, sha256) = checking.verify_into_size_and_sha256(&name)?;
+    let inside = read_revision_and_versions(path)?;
     Ok(SnapshotInfo {
         size,
         sha256,
@@ -193,10 +193,10 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
 /// # Errors
 ///
 /// [`SnapshotError::Unreadable`], [`SnapshotError::NotASnapshot`].
-pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
+pub fn read_revision_and_versions(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let name = path.display().to_string();
     let mut file = open_regular_file(path)?;
-    let looked = database::Database::open(&mut file).and_then(|pages| pages.read_metadata(&mut file));
+    let looked = bbolt_reader::Database::open(&mut file).and_then(|pages| pages.read_revision_and_versions(&mut file));
     looked.map_err(|error| to_snapshot_error(&name, error))
 }
 
@@ -213,11 +213,11 @@ fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
     }
 }
 
-fn to_snapshot_error(path: &str, error: database::DatabaseError) -> SnapshotError {
+fn to_snapshot_error(path: &str, error: bbolt_reader::DatabaseError) -> SnapshotError {
     let path = path.to_owned();
     match error {
-        database::DatabaseError::Io(source) => SnapshotError::Unreadable { path, source },
-        database::DatabaseError::InvalidFormat(reason) => SnapshotError::NotASnapshot { path, reason },
+        bbolt_reader::DatabaseError::Io(source) => SnapshotError::Unreadable { path, source },
+        bbolt_reader::DatabaseError::InvalidFormat(reason) => SnapshotError::NotASnapshot { path, reason },
     }
 }
 

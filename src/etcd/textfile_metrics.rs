@@ -10,7 +10,7 @@ use crate::core::topology::ClusterName;
 pub const METRICS_DIR: &str = "/var/lib/etcd-metrics";
 /// The shell functions `publish_time PLACE SECONDS` and `count_attempt PLACE`, which write the metrics of scheduled
 /// snapshots.
-pub const PUBLISH_FUNCTIONS: &str = include_str!("textfile.sh");
+pub const SNAPSHOT_METRICS_SHELL_FUNCTIONS: &str = include_str!("textfile.sh");
 
 /// A shell pattern that matches all metric files of a cluster.
 #[must_use]
@@ -20,7 +20,7 @@ pub fn all_files_glob(cluster: &ClusterName) -> String {
 
 /// The path of the member's metric file, which an apply writes.
 #[must_use]
-pub fn member_file(cluster: &ClusterName) -> String {
+pub fn member_metrics_file(cluster: &ClusterName) -> String {
     format!("{METRICS_DIR}/{cluster}.member.prom")
 }
 

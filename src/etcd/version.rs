@@ -54,7 +54,7 @@ pub enum VersionWarning {
     NewerThanKnown { version: Version },
     /// The version is below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
     #[strum(serialize = "vulnerable")]
-    BelowSecurePatchLevel {
+    LacksPeerSecurityFix {
         version: Version,
         /// The first patch release of this minor version that has the fix; `None` if none is known.
         first_secure_version: Option<Version>,
@@ -69,7 +69,7 @@ impl fmt::Display for VersionWarning {
                 "etcd {version} is newer than the versions that this provider knows, so its configuration is written as for {}",
                 MinorVersion::NEWEST
             ),
-            Self::BelowSecurePatchLevel {
+            Self::LacksPeerSecurityFix {
                 version,
                 first_secure_version: floor,
             } => {
@@ -107,23 +107,24 @@ pub enum VersionRefusal {
     #[error(
         "the cluster has converted its data for etcd {}, or the provider could not check whether it has. etcd {to} does not start on such data. Set \
          `version` to {from} again, and apply. {}",
-        .from.minor(),
-        match (.from.major_minor().1.abs_diff(.to.major_minor().1), .from.minor()) {
+        .from.nearest_known_minor(),
+        match (.from.major_minor().1.abs_diff(.to.major_minor().1), .from.nearest_known_minor()) {
             (_, MinorVersion::V3_4 | MinorVersion::V3_5) => "etcd can't downgrade a cluster to 3.4",
             (1, _) => "To have etcd downgrade the cluster, set the older `version` and `allow_downgrade = true` on all members",
             _ => "etcd must be downgraded one minor version at a time",
         }
     )]
-    Downgrade { from: Version, to: Version },
+    #[strum(serialize = "downgrade")]
+    DowngradeAfterDataConversion { from: Version, to: Version },
     /// The cluster has data of etcd's v2 API. `curl` is a command that reaches the member on its server, and `url` is
     /// its URL there.
     #[error(
         "the cluster has keys or users of etcd's v2 API, and etcd 3.6 does not start with them. Keep `version` at 3.5, with `enable-v2 = true` in \
-         `config`. Move the clients of that API to v3. Then list the v2 keys on a server, as root, and delete each one:\n\n  {curl} {url}/v2/keys/\n  \
-         {curl} -X DELETE '{url}/v2/keys/KEY?recursive=true'\n\nThen remove `enable-v2`, set the new `version`, and apply"
+         `config`. Move the clients of that API to v3. Then list the v2 keys on a server, as root, and delete each one:\n\n  {curl_command} {member_url}/v2/keys/\n  \
+         {curl_command} -X DELETE '{member_url}/v2/keys/KEY?recursive=true'\n\nThen remove `enable-v2`, set the new `version`, and apply"
     )]
     #[strum(serialize = "has-v2-data")]
-    HasV2Data { curl: String, url: String },
+    ClusterHasV2ApiData { curl_command: String, member_url: String },
     /// The upgrade spans more than one minor version.
     #[error(
         "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next_minor} first, and then to {to}"
@@ -136,19 +137,21 @@ pub enum VersionRefusal {
     },
     /// The running patch level is too old for the next minor version.
     #[error(
-        "etcd {from} is too old to be upgraded to {to}. Set `version` to {min_source_version} or a later patch level first, and apply. Then upgrade to {to}"
+        "etcd {from} is too old to be upgraded to {to}. Set `version` to {min_version_to_upgrade_from} or a later patch level first, and apply. Then upgrade to {to}"
     )]
-    SourceTooOld {
+    #[strum(serialize = "source-too-old")]
+    RunningPatchLevelTooOld {
         from: Version,
         to: Version,
         /// The oldest patch level that may be upgraded.
-        min_source_version: Version,
+        min_version_to_upgrade_from: Version,
     },
     #[error(
         "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from that version afterwards. Set `version` to \
          {min_target_version} or a later patch level of that minor version"
     )]
-    TargetTooOld {
+    #[strum(serialize = "target-too-old")]
+    TargetPatchLevelTooOld {
         from: Version,
         to: Version,
         min_target_version: Version,
@@ -176,7 +179,7 @@ impl Version {
 
     /// The known minor version whose rules apply to this version. A newer one gets the rules of the newest.
     #[must_use]
-    pub fn minor(&self) -> MinorVersion {
+    pub fn nearest_known_minor(&self) -> MinorVersion {
         match (self.0.major, self.0.minor) {
             (3, 4) => MinorVersion::V3_4,
             (3, 5) => MinorVersion::V3_5,
@@ -210,7 +213,7 @@ impl Version {
         if self.is_newer_than_known() {
             return Some(VersionWarning::NewerThanKnown { version });
         }
-        let floor = match self.minor() {
+        let floor = match self.nearest_known_minor() {
             MinorVersion::V3_4 => None,
             MinorVersion::V3_5 => Some(Self(semver::Version::new(3, 5, 33))),
             MinorVersion::V3_6 => Some(Self(semver::Version::new(3, 6, 14))),
@@ -219,7 +222,7 @@ impl Version {
         if floor.as_ref().is_some_and(|floor| self >= floor) {
             return None;
         }
-        Some(VersionWarning::BelowSecurePatchLevel {
+        Some(VersionWarning::LacksPeerSecurityFix {
             version,
             first_secure_version: floor,
         })
@@ -240,10 +243,10 @@ impl Version {
         let (from, to) = (self.clone(), to.clone());
         if (to_line.0, to_line.1 + 1) == from_line {
             return match to.classify_change_to(&from) {
-                Err(VersionRefusal::SourceTooOld {
-                    min_source_version: floor,
+                Err(VersionRefusal::RunningPatchLevelTooOld {
+                    min_version_to_upgrade_from: floor,
                     ..
-                }) => Err(VersionRefusal::TargetTooOld {
+                }) => Err(VersionRefusal::TargetPatchLevelTooOld {
                     from,
                     to,
                     min_target_version: floor,
@@ -252,7 +255,7 @@ impl Version {
             };
         }
         if to_line < from_line {
-            return Err(VersionRefusal::Downgrade { from, to });
+            return Err(VersionRefusal::DowngradeAfterDataConversion { from, to });
         }
         if to_line != (from_line.0, from_line.1 + 1) {
             let next_minor = format!("{}.{}", from_line.0, from_line.1 + 1);
@@ -266,10 +269,10 @@ impl Version {
         };
         if self.0 < floor {
             let floor = Self(floor);
-            return Err(VersionRefusal::SourceTooOld {
+            return Err(VersionRefusal::RunningPatchLevelTooOld {
                 from,
                 to,
-                min_source_version: floor,
+                min_version_to_upgrade_from: floor,
             });
         }
         Ok(VersionChange::NextMinor)
@@ -301,7 +304,7 @@ mod tests {
     fn versions_are_read_with_and_without_v() {
         assert_eq!(parse_version("v3.6.5"), parse_version("3.6.5"));
         assert_eq!(parse_version("v3.6.5").to_string(), "3.6.5");
-        assert_eq!(parse_version("3.6.0-rc.1").minor(), MinorVersion::V3_6);
+        assert_eq!(parse_version("3.6.0-rc.1").nearest_known_minor(), MinorVersion::V3_6);
         for bad in ["", "3.6", "3", "vv3.6.5", "3.6.5+x", "latest", "3.6.5 ", "../3.6.5"] {
             assert!(matches!(Version::parse(bad), Err(VersionError::Malformed(_))), "{bad}");
         }
@@ -313,7 +316,7 @@ mod tests {
 
     #[test]
     fn newer_than_known_follows_the_newest_rules() {
-        assert_eq!(parse_version("3.9.0").minor(), MinorVersion::V3_7);
+        assert_eq!(parse_version("3.9.0").nearest_known_minor(), MinorVersion::V3_7);
         assert!(
             parse_version("3.8.0")
                 .warning()

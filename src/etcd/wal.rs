@@ -3,19 +3,19 @@
 //! Source: etcd `server/storage/wal/encoder.go` (a frame is a length and a record) and `walpb`. A segment begins with a
 //! record of its checksum and one of metadata, which is etcd's `Metadata { NodeID, ClusterID }`.
 
-use crate::host::Fragment;
+use crate::host::ShellFragment;
 use prost::Message;
 
 /// The shell function `has_log DATA`, which tests whether a data directory has a write-ahead log.
-pub const HAS_WAL_FUNCTION: Fragment = Fragment::functions(include_str!("wal/has_log.sh"), &[]);
+pub const HAS_WAL_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("wal/has_log.sh"), &[]);
 
 /// The shell function `tell_log_head DATA [COMMAND...]`, which reports the first bytes of the write-ahead log.
 /// [`member_id_from_hex`] decodes them.
-pub const REPORT_WAL_HEAD_FUNCTION: Fragment =
-    Fragment::functions(include_str!("wal/tell_head.sh"), &[HAS_WAL_FUNCTION]);
+pub const REPORT_FIRST_WAL_BYTES_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("wal/tell_head.sh"), &[HAS_WAL_FUNCTION]);
 
 /// How many bytes at the start of a segment are enough to contain its metadata.
-pub const HEAD_LEN: usize = 128;
+pub const METADATA_PREFIX_BYTES: usize = 128;
 
 const METADATA_RECORD_TYPE: i64 = 1;
 
@@ -38,7 +38,7 @@ struct WalMetadata {
 }
 
 /// The ID of the member that wrote a log, from the first bytes of a segment; `None` if they have no metadata.
-pub fn member_id(head: &[u8]) -> Option<u64> {
+pub fn member_id_from_first_bytes(head: &[u8]) -> Option<u64> {
     parse_metadata(head)?.member_id
 }
 
@@ -71,7 +71,7 @@ fn parse_metadata(mut head: &[u8]) -> Option<WalMetadata> {
 
 /// The ID of the member that wrote a log, from the first bytes of a segment in hexadecimal.
 pub fn member_id_from_hex(text: &str) -> Option<u64> {
-    member_id(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
+    member_id_from_first_bytes(&data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
 }
 
 #[cfg(test)]
@@ -105,13 +105,13 @@ mod tests {
             data: Some(metadata.encode_to_vec()),
         });
         let head = [checksum, metadata].concat();
-        assert!(head.len() <= HEAD_LEN);
-        assert_eq!(member_id(&head), Some(0x8e9e_05c5_2164_694d));
+        assert!(head.len() <= METADATA_PREFIX_BYTES);
+        assert_eq!(member_id_from_first_bytes(&head), Some(0x8e9e_05c5_2164_694d));
         for cut in 0..head.len() {
             // A truncated file gives the same ID or none, and never panics.
-            assert!(member_id(&head[..cut]).is_none_or(|id| id == 0x8e9e_05c5_2164_694d));
+            assert!(member_id_from_first_bytes(&head[..cut]).is_none_or(|id| id == 0x8e9e_05c5_2164_694d));
         }
-        assert_eq!(member_id(&[0xff; HEAD_LEN]), None);
-        assert_eq!(member_id(&[0; HEAD_LEN]), None);
+        assert_eq!(member_id_from_first_bytes(&[0xff; METADATA_PREFIX_BYTES]), None);
+        assert_eq!(member_id_from_first_bytes(&[0; METADATA_PREFIX_BYTES]), None);
     }
 }

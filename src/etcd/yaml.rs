@@ -72,7 +72,7 @@ struct OpenCollection {
     contents: CollectionContents,
     anchor_id: usize,
     /// The remaining budget when the collection began.
-    budget_at_start: usize,
+    size_budget_at_start: usize,
 }
 
 enum CollectionContents {
@@ -84,7 +84,7 @@ enum CollectionContents {
 /// A value that aliases can repeat, and its cost in the budget.
 struct AnchoredValue {
     value: Value,
-    cost: usize,
+    expanded_size: usize,
 }
 
 struct ValueBuilder {
@@ -92,7 +92,7 @@ struct ValueBuilder {
     anchors: HashMap<usize, AnchoredValue>,
     /// How much data may still be produced. It starts at a few times the file's length, which limits the expansion of
     /// aliases.
-    remaining_budget: usize,
+    remaining_size_budget: usize,
     root_value: Option<Value>,
 }
 
@@ -101,7 +101,7 @@ impl ValueBuilder {
         Self {
             open_collections: Vec::new(),
             anchors: HashMap::new(),
-            remaining_budget: 4 * length + 64,
+            remaining_size_budget: 4 * length + 64,
             root_value: None,
         }
     }
@@ -118,8 +118,8 @@ impl ValueBuilder {
                     }
                 }
                 Event::Scalar(text, style, anchor, tag) => {
-                    let left = self.remaining_budget;
-                    self.spend_budget(1 + text.len())?;
+                    let left = self.remaining_size_budget;
+                    self.spend_size_budget(1 + text.len())?;
                     if self.expects_key() {
                         if text == "<<" && style == saphyr_parser::ScalarStyle::Plain {
                             return Err(YamlError::UnsupportedMergeKey);
@@ -147,11 +147,15 @@ impl ValueBuilder {
                 Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
                 Event::Alias(anchor) => {
                     // An alias inside its own anchor would expand forever.
-                    let Some(AnchoredValue { value, cost: size }) = self.anchors.get(&anchor) else {
+                    let Some(AnchoredValue {
+                        value,
+                        expanded_size: size,
+                    }) = self.anchors.get(&anchor)
+                    else {
                         return Err(YamlError::AliasesExpandTooMuch);
                     };
                     let (value, size) = (value.clone(), *size);
-                    self.spend_budget(1 + size)?;
+                    self.spend_size_budget(1 + size)?;
                     match value {
                         Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
                         _ if self.expects_key() => return Err(YamlError::KeyIsNotAString),
@@ -164,9 +168,9 @@ impl ValueBuilder {
         Ok(self.root_value)
     }
 
-    fn spend_budget(&mut self, size: usize) -> Result<(), YamlError> {
-        self.remaining_budget = self
-            .remaining_budget
+    fn spend_size_budget(&mut self, size: usize) -> Result<(), YamlError> {
+        self.remaining_size_budget = self
+            .remaining_size_budget
             .checked_sub(size)
             .ok_or(YamlError::AliasesExpandTooMuch)?;
         Ok(())
@@ -174,8 +178,8 @@ impl ValueBuilder {
 
     fn record_anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, left_before: usize) {
         if anchor > 0 {
-            let (value, cost) = (value(), left_before - self.remaining_budget);
-            self.anchors.insert(anchor, AnchoredValue { value, cost });
+            let (value, expanded_size) = (value(), left_before - self.remaining_size_budget);
+            self.anchors.insert(anchor, AnchoredValue { value, expanded_size });
         }
     }
 
@@ -223,12 +227,12 @@ impl ValueBuilder {
         if self.open_collections.len() == MAX_NESTING_DEPTH {
             return Err(YamlError::TooDeep);
         }
-        let budget_at_start = self.remaining_budget;
-        self.spend_budget(1)?;
+        let size_budget_at_start = self.remaining_size_budget;
+        self.spend_size_budget(1)?;
         self.open_collections.push(OpenCollection {
             contents,
             anchor_id,
-            budget_at_start,
+            size_budget_at_start,
         });
         Ok(())
     }
@@ -237,7 +241,7 @@ impl ValueBuilder {
         let Some(OpenCollection {
             contents,
             anchor_id,
-            budget_at_start,
+            size_budget_at_start,
         }) = self.open_collections.pop()
         else {
             return;
@@ -246,7 +250,7 @@ impl ValueBuilder {
             CollectionContents::List(all) => Value::Array(all),
             CollectionContents::Mapping(options, _) => Value::Object(options),
         };
-        self.record_anchor(anchor_id, || value.clone(), budget_at_start);
+        self.record_anchor(anchor_id, || value.clone(), size_budget_at_start);
         self.add_value(value);
     }
 }

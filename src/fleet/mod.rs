@@ -2,15 +2,15 @@
 //!
 //! * [`servers`]: this process's connections, and queries to all servers.
 //! * [`members`]: queries and requests to the members of a running cluster.
-//! * [`links`]: the SSH links of `outbound_only` servers.
-//! * [`scripts`]: shell functions for a cluster's files on a server.
-//! * [`newest_objects`]: which Terraform object was created last in this process.
+//! * [`ssh_links`]: the SSH links of `outbound_only` servers.
+//! * [`shell_fragments`]: shell functions for a cluster's files on a server.
+//! * [`newest_terraform_objects`]: which Terraform object was created last in this process.
 //! * [`run_notes`], [`terraform_command`]: what the other processes of this run plan, and Terraform's command line.
 
-pub mod links;
 pub mod members;
-pub mod newest_objects;
+pub mod newest_terraform_objects;
 pub mod run_notes;
-pub mod scripts;
 pub mod servers;
+pub mod shell_fragments;
+pub mod ssh_links;
 pub mod terraform_command;

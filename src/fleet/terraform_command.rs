@@ -11,14 +11,14 @@ use crate::host::platform;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TerraformCommand {
     is_destroy: bool,
-    skips_refresh: bool,
-    plans_each_block_once: bool,
-    replaces_k3s_server: bool,
-    replaces_cluster: bool,
+    has_refresh_false_option: bool,
+    plans_each_block_once_per_process: bool,
+    has_replace_option_for_k3s_server: bool,
+    has_replace_option_for_cluster: bool,
 }
 
 /// The command line of the parent Terraform process. `None` if the operating system does not reveal it.
-static PARENT_COMMAND: LazyLock<Option<TerraformCommand>> = LazyLock::new(|| {
+static PARENT_TERRAFORM_COMMAND: LazyLock<Option<TerraformCommand>> = LazyLock::new(|| {
     Some(TerraformCommand::parse(&platform::parent_arguments()?, |name| {
         std::env::var(name).ok()
     }))
@@ -49,10 +49,10 @@ impl TerraformCommand {
         let is_destroy = name == Some("destroy") || switch("destroy") == Some(true);
         Self {
             is_destroy,
-            skips_refresh: switch("refresh") == Some(false),
-            plans_each_block_once: matches!(name, Some("plan" | "apply")) && !is_destroy,
-            replaces_k3s_server: replaces("etcd_k3s_server."),
-            replaces_cluster: replaces("etcd_cluster."),
+            has_refresh_false_option: switch("refresh") == Some(false),
+            plans_each_block_once_per_process: matches!(name, Some("plan" | "apply")) && !is_destroy,
+            has_replace_option_for_k3s_server: replaces("etcd_k3s_server."),
+            has_replace_option_for_cluster: replaces("etcd_cluster."),
         }
     }
 }
@@ -60,29 +60,29 @@ impl TerraformCommand {
 /// Whether Terraform's command line has `-refresh=false`; `None` if it is unknown. The apply of a saved plan refreshes
 /// nothing either, but does not have that option.
 pub fn has_refresh_false_option() -> Option<bool> {
-    PARENT_COMMAND.map(|command| command.skips_refresh)
+    PARENT_TERRAFORM_COMMAND.map(|command| command.has_refresh_false_option)
 }
 
 /// Whether Terraform's command is a destroy. Terraform first makes a normal plan, and a refusal there would stop the
 /// destroy.
 pub fn is_destroy() -> bool {
-    PARENT_COMMAND.is_some_and(|command| command.is_destroy)
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.is_destroy)
 }
 
 /// Whether Terraform's command line has `-replace` for any k3s server. A block does not know its address, so it can't
 /// tell whether it is that one.
-pub(crate) fn replaces_k3s_server() -> bool {
-    PARENT_COMMAND.is_some_and(|command| command.replaces_k3s_server)
+pub(crate) fn has_replace_option_for_k3s_server() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_replace_option_for_k3s_server)
 }
 
 /// Whether Terraform's command line has `-replace` for any `etcd_cluster`.
-pub(crate) fn replaces_cluster() -> bool {
-    PARENT_COMMAND.is_some_and(|command| command.replaces_cluster)
+pub(crate) fn has_replace_option_for_cluster() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_replace_option_for_cluster)
 }
 
 /// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.
-pub(crate) fn plans_each_block_once() -> bool {
-    PARENT_COMMAND.is_some_and(|command| command.plans_each_block_once)
+pub(crate) fn plans_each_block_once_per_process() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.plans_each_block_once_per_process)
 }
 
 #[cfg(test)]
@@ -106,19 +106,19 @@ mod tests {
         ] {
             let command = parse(line, ("", ""));
             assert_eq!(
-                (command.is_destroy, command.plans_each_block_once),
+                (command.is_destroy, command.plans_each_block_once_per_process),
                 (destroys, !destroys),
                 "{line}"
             );
         }
-        assert!(!parse("terraform test", ("", "")).plans_each_block_once);
+        assert!(!parse("terraform test", ("", "")).plans_each_block_once_per_process);
     }
 
     #[test]
     fn tf_cli_args_of_a_command_apply_only_to_that_command() {
         assert!(parse("terraform plan", ("TF_CLI_ARGS_plan", "-no-color -destroy")).is_destroy);
         assert!(!parse("terraform apply", ("TF_CLI_ARGS_plan", "-destroy")).is_destroy);
-        assert!(parse("terraform destroy", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
-        assert!(!parse("terraform plan -refresh", ("TF_CLI_ARGS", "-refresh=false")).skips_refresh);
+        assert!(parse("terraform destroy", ("TF_CLI_ARGS", "-refresh=false")).has_refresh_false_option);
+        assert!(!parse("terraform plan -refresh", ("TF_CLI_ARGS", "-refresh=false")).has_refresh_false_option);
     }
 }

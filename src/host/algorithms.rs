@@ -1,7 +1,7 @@
 //! The algorithms of the SSH handshake: those that the provider accepts, and those that a server offers. PURE.
 
 /// Host key algorithms, the best first. SHA-1 and DSA are left out, as OpenSSH does since 8.8.
-pub(super) const HOST_KEYS: &[&str] = &[
+pub(super) const HOST_KEY_ALGORITHMS: &[&str] = &[
     "ssh-ed25519",
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
@@ -11,7 +11,7 @@ pub(super) const HOST_KEYS: &[&str] = &[
 ];
 
 /// Host key algorithms with certificates, the best first.
-pub(super) const HOST_CERTIFICATES: &[&str] = &[
+pub(super) const HOST_CERTIFICATE_ALGORITHMS: &[&str] = &[
     "ssh-ed25519-cert-v01@openssh.com",
     "ecdsa-sha2-nistp256-cert-v01@openssh.com",
     "ecdsa-sha2-nistp384-cert-v01@openssh.com",
@@ -60,16 +60,16 @@ pub(super) const MACS: &[&str] = &[
 const MAX_PACKET_BYTES: usize = 35_000;
 /// The SSH messages that may precede `SSH_MSG_KEXINIT`, and are skipped: IGNORE and DEBUG.
 const SKIPPED_MESSAGE_TYPES: [u8; 2] = [2, 4];
-const KEXINIT: u8 = 20;
+const KEXINIT_MESSAGE_TYPE: u8 = 20;
 
 /// The algorithms that a server offers (`SSH_MSG_KEXINIT`; RFC 4253, 7.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerOffer {
+pub struct ServerAlgorithmOffer {
     key_exchanges: Vec<String>,
-    host_keys: Vec<String>,
+    host_key_algorithms: Vec<String>,
     /// The offered ciphers for each direction: client to server, and server to client.
-    ciphers: [Vec<String>; 2],
-    macs: [Vec<String>; 2],
+    ciphers_per_direction: [Vec<String>; 2],
+    macs_per_direction: [Vec<String>; 2],
 }
 
 /// The result of parsing a server's first bytes.
@@ -77,7 +77,7 @@ pub struct ServerOffer {
 pub enum OfferParseResult {
     Incomplete,
     /// The server's offer has arrived completely.
-    Complete(ServerOffer),
+    Complete(ServerAlgorithmOffer),
     /// The bytes are not a valid offer, and more bytes won't change that.
     Invalid,
 }
@@ -91,7 +91,7 @@ pub struct AlgorithmMismatch {
     pub supported: &'static [&'static str],
 }
 
-impl ServerOffer {
+impl ServerAlgorithmOffer {
     /// Parses the first bytes that an SSH server sends: its version line and its offer of algorithms.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> OfferParseResult {
@@ -123,7 +123,7 @@ impl ServerOffer {
                 return OfferParseResult::Incomplete;
             };
             match packet[1..] {
-                [KEXINIT, ref lists @ ..] => {
+                [KEXINIT_MESSAGE_TYPE, ref lists @ ..] => {
                     return Self::parse_name_lists(lists).map_or(OfferParseResult::Invalid, OfferParseResult::Complete);
                 }
                 [message, ..] if SKIPPED_MESSAGE_TYPES.contains(&message) => rest = next,
@@ -146,9 +146,9 @@ impl ServerOffer {
         };
         Some(Self {
             key_exchanges: list()?,
-            host_keys: list()?,
-            ciphers: [list()?, list()?],
-            macs: [list()?, list()?],
+            host_key_algorithms: list()?,
+            ciphers_per_direction: [list()?, list()?],
+            macs_per_direction: [list()?, list()?],
         })
     }
 
@@ -169,8 +169,8 @@ impl ServerOffer {
             agreed.copied()
         };
         compare("key exchange", &self.key_exchanges, KEY_EXCHANGES);
-        compare("host key algorithm", &self.host_keys, HOST_KEYS);
-        for (ciphers, macs) in self.ciphers.iter().zip(&self.macs) {
+        compare("host key algorithm", &self.host_key_algorithms, HOST_KEY_ALGORITHMS);
+        for (ciphers, macs) in self.ciphers_per_direction.iter().zip(&self.macs_per_direction) {
             let cipher = compare("cipher", ciphers, CIPHERS);
             // AES in GCM mode needs no MAC of its own.
             if cipher.is_none_or(|cipher| !cipher.contains("-gcm@")) {
@@ -189,7 +189,7 @@ mod tests {
 
     /// Encodes a banner, a version line and an offer of these algorithm lists, as a server sends them.
     fn encode_server_offer(lists: [&str; 6]) -> Vec<u8> {
-        let mut payload = vec![KEXINIT];
+        let mut payload = vec![KEXINIT_MESSAGE_TYPE];
         payload.extend([7; 16]);
         for list in lists.into_iter().chain(["none", "none", "", ""]) {
             payload.extend(u32::try_from(list.len()).expect("short").to_be_bytes());
@@ -212,7 +212,7 @@ mod tests {
     }
 
     fn mismatched_kinds(lists: [&str; 6]) -> Vec<&'static str> {
-        let OfferParseResult::Complete(offer) = ServerOffer::parse(&encode_server_offer(lists)) else {
+        let OfferParseResult::Complete(offer) = ServerAlgorithmOffer::parse(&encode_server_offer(lists)) else {
             panic!("it is whole")
         };
         offer.mismatches().iter().map(|gap| gap.kind).collect()
@@ -249,7 +249,9 @@ mod tests {
 
     #[test]
     fn no_legacy_algorithm_is_accepted() {
-        let all = [KEY_EXCHANGES, CIPHERS, MACS, HOST_KEYS].into_iter().flatten();
+        let all = [KEY_EXCHANGES, CIPHERS, MACS, HOST_KEY_ALGORITHMS]
+            .into_iter()
+            .flatten();
         for method in all {
             let old = [
                 "cbc", "sha1", "md5", "ripemd", "arcfour", "3des", "group1-", "ssh-rsa", "ssh-dss",
@@ -263,30 +265,34 @@ mod tests {
         let greeting = encode_server_offer(["a,b", "c", "d", "e", "f", "g\u{1b}[2J,h"]);
         for length in 0..greeting.len() - 4 {
             assert_eq!(
-                ServerOffer::parse(&greeting[..length]),
+                ServerAlgorithmOffer::parse(&greeting[..length]),
                 OfferParseResult::Incomplete,
                 "{length}"
             );
         }
-        let OfferParseResult::Complete(offer) = ServerOffer::parse(&greeting) else {
+        let OfferParseResult::Complete(offer) = ServerAlgorithmOffer::parse(&greeting) else {
             panic!("it is whole")
         };
         assert_eq!(offer.key_exchanges, ["a", "b"]);
-        assert_eq!(offer.macs[1], ["h"], "a name that would reach the terminal raw");
+        assert_eq!(
+            offer.macs_per_direction[1],
+            ["h"],
+            "a name that would reach the terminal raw"
+        );
         let mut later = b"SSH-2.0-test\r\n".to_vec();
         later.extend(encode_packet(&[4, 0, 0]));
         let start = greeting.iter().position(|byte| *byte == 0).expect("a length");
         later.extend(&greeting[start..]);
-        assert_eq!(ServerOffer::parse(&later), OfferParseResult::Complete(offer));
+        assert_eq!(ServerAlgorithmOffer::parse(&later), OfferParseResult::Complete(offer));
         assert_eq!(
-            ServerOffer::parse(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),
+            ServerAlgorithmOffer::parse(b"SSH-2.0-test\r\n\0\0\0\x05\x04\x01\0\0\0"),
             OfferParseResult::Invalid
         );
         assert_eq!(
-            ServerOffer::parse(b"SSH-2.0-test\r\n\xff\xff\xff\xff"),
+            ServerAlgorithmOffer::parse(b"SSH-2.0-test\r\n\xff\xff\xff\xff"),
             OfferParseResult::Invalid
         );
-        assert_eq!(ServerOffer::parse(&[b'x'; 40_000]), OfferParseResult::Invalid);
+        assert_eq!(ServerAlgorithmOffer::parse(&[b'x'; 40_000]), OfferParseResult::Invalid);
     }
 
     proptest! {
@@ -294,7 +300,7 @@ mod tests {
         fn no_bytes_make_the_parser_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), version in any::<bool>()) {
             let mut all = if version { b"SSH-2.0-x\n".to_vec() } else { Vec::new() };
             all.extend(bytes);
-            if let OfferParseResult::Complete(offer) = ServerOffer::parse(&all) {
+            if let OfferParseResult::Complete(offer) = ServerAlgorithmOffer::parse(&all) {
                 let _ = offer.mismatches();
             }
         }

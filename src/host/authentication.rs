@@ -1,25 +1,25 @@
 //! Turns a new socket into an authenticated SSH session: handshake, host key check and credentials. This code blocks,
 //! so it runs on its own thread.
 
-mod changed_key;
+mod changed_host_key_advice;
 
 use std::time::Duration;
 
 use super::algorithms;
 use super::errors::ConnectError;
 use super::host_certificate::HostCertificate;
-use super::identity::Identity;
-use super::known_hosts::{self, HostKey, HostKeyCheckResult, KnownKeys};
-use super::remote_text::to_single_line;
-use super::target::{Credential, Target};
+use super::known_hosts::{self, HostKey, HostKeyCheckResult, KnownKeysOfHost};
+use super::login_identity::LoginIdentity;
+use super::server_text_sanitizing::to_single_line;
+use super::target::{Credential, SshTarget};
 use crate::ambient::clock;
 use crate::host::platform::Socket;
 use crate::host::ssh::{AuthOutcome, RemainingAuthMethods, Session, Transport, TransportError};
 use crate::input;
-use changed_key::ExpectedKeySource;
+use changed_host_key_advice::ExpectedKeySource;
 
-const PINNED_KEY_ORIGIN: &str = "the pinned host key";
-const SAME_RUN_KEY_ORIGIN: &str = "shown earlier in this run";
+const PINNED_KEY_ORIGIN_TEXT: &str = "the pinned host key";
+const EARLIER_IN_RUN_KEY_ORIGIN_TEXT: &str = "shown earlier in this run";
 
 /// The host key that a server presented in the handshake.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl From<ConnectError> for LoginFailure {
 /// Performs the SSH handshake over `socket`, checks the host key and authenticates. `time` limits the wait for each
 /// response. `earlier_key` is the key that this server presented earlier in this process, which must not change.
 pub(super) fn handshake_and_authenticate(
-    target: &Target,
+    target: &SshTarget,
     socket: Socket,
     time: Duration,
     earlier_key: Option<&HostKey>,
@@ -72,7 +72,7 @@ pub(super) fn handshake_and_authenticate(
         })?;
     let certificate = session.host_key().and_then(HostCertificate::parse);
     let certified = certificate.as_ref().map(|certificate| certificate.key.clone());
-    let Some(key) = certified.or_else(|| HostKey::from_blob(session.host_key()?)) else {
+    let Some(key) = certified.or_else(|| HostKey::from_wire_format(session.host_key()?)) else {
         return Err(broken(
             "performing the SSH handshake",
             TransportError::ConnectionBroken("the host key can't be parsed".to_owned()),
@@ -80,7 +80,7 @@ pub(super) fn handshake_and_authenticate(
         .into());
     };
     // No secret is sent before the host key has passed this check.
-    let unusable_known_hosts_lines = match known.ca_keys() {
+    let unusable_known_hosts_lines = match known.ca_keys_with_origin() {
         [] => verify_host_key(target, &known, &key)?,
         _ => verify_host_key_with_cas(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
     };
@@ -96,7 +96,7 @@ pub(super) fn handshake_and_authenticate(
 }
 
 /// Collects the machine's known host keys. The known_hosts files are read for a pinned key too: they may revoke it.
-fn load_known_keys(target: &Target, earlier_key: Option<&HostKey>) -> Result<KnownKeys, ConnectError> {
+fn load_known_keys(target: &SshTarget, earlier_key: Option<&HostKey>) -> Result<KnownKeysOfHost, ConnectError> {
     let unusable = |detail: String| ConnectError::HostKeySourceUnreadable {
         server: target.to_string(),
         detail,
@@ -104,32 +104,34 @@ fn load_known_keys(target: &Target, earlier_key: Option<&HostKey>) -> Result<Kno
     let entries = known_hosts::read(target.host_key_policy.known_hosts())
         .map_err(|(path, error)| unusable(format!("{} can't be read: {error}", path.display())))?;
     let (host, port) = target.known_hosts_host_and_port();
-    let known = KnownKeys::from_entries(entries, host, port).map_err(|error| unusable(error.to_string()))?;
+    let known = KnownKeysOfHost::from_entries(entries, host, port).map_err(|error| unusable(error.to_string()))?;
     if let Some(key) = earlier_key {
-        return Ok(known.with_pinned_key(key.clone(), SAME_RUN_KEY_ORIGIN));
+        return Ok(known.trusting_only_pinned_key(key.clone(), EARLIER_IN_RUN_KEY_ORIGIN_TEXT));
     }
     Ok(match pinned_key(target)? {
-        Some(key) => known.with_pinned_key(key, PINNED_KEY_ORIGIN),
+        Some(key) => known.trusting_only_pinned_key(key, PINNED_KEY_ORIGIN_TEXT),
         None => known,
     })
 }
 
-fn pinned_key(target: &Target) -> Result<Option<HostKey>, ConnectError> {
+fn pinned_key(target: &SshTarget) -> Result<Option<HostKey>, ConnectError> {
     let parse = |line| {
-        HostKey::from_line(&input::normalize_whitespace(line)).ok_or_else(|| ConnectError::HostKeySourceUnreadable {
-            server: target.to_string(),
-            detail: format!("the pinned host key is not a line like `ssh-ed25519 AAAA…`: {line}"),
+        HostKey::from_openssh_line(&input::normalize_whitespace(line)).ok_or_else(|| {
+            ConnectError::HostKeySourceUnreadable {
+                server: target.to_string(),
+                detail: format!("the pinned host key is not a line like `ssh-ed25519 AAAA…`: {line}"),
+            }
         })
     };
-    target.host_key_policy.pinned().map(parse).transpose()
+    target.host_key_policy.pinned_key().map(parse).transpose()
 }
 
 /// Checks that the presented `key` is the target's pinned host key. Succeeds if no key is pinned.
-pub(super) fn check_pinned_key(target: &Target, key: &HostKey) -> Result<(), ConnectError> {
+pub(super) fn check_pinned_key(target: &SshTarget, key: &HostKey) -> Result<(), ConnectError> {
     match pinned_key(target)? {
         Some(pinned) => verify_host_key(
             target,
-            &KnownKeys::default().with_pinned_key(pinned, PINNED_KEY_ORIGIN),
+            &KnownKeysOfHost::default().trusting_only_pinned_key(pinned, PINNED_KEY_ORIGIN_TEXT),
             key,
         )
         .map(drop),
@@ -140,7 +142,7 @@ pub(super) fn check_pinned_key(target: &Target, key: &HostKey) -> Result<(), Con
 /// Orders the host key algorithms for the handshake, with those of the known keys first: a server has several keys, and
 /// presents the one that the client prefers. A server may have only a certificate. If no CA is known, the key in that
 /// certificate is checked like any other.
-fn preferred_host_key_algorithms(known: &KnownKeys) -> Vec<&'static str> {
+fn preferred_host_key_algorithms(known: &KnownKeysOfHost) -> Vec<&'static str> {
     let algorithms = known.trusted_algorithms();
     let is_known = |method: &&str| {
         let plain = method.trim_end_matches("-cert-v01@openssh.com");
@@ -150,18 +152,21 @@ fn preferred_host_key_algorithms(known: &KnownKeys) -> Vec<&'static str> {
     };
     let split =
         |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
-    let ((keys, other_keys), (certified, other_certified)) =
-        (split(algorithms::HOST_KEYS), split(algorithms::HOST_CERTIFICATES));
-    match known.ca_keys() {
+    let ((keys, other_keys), (certified, other_certified)) = (
+        split(algorithms::HOST_KEY_ALGORITHMS),
+        split(algorithms::HOST_CERTIFICATE_ALGORITHMS),
+    );
+    match known.ca_keys_with_origin() {
         [] => [keys, certified, other_keys, other_certified].concat(),
         _ => [keys, certified, other_certified, other_keys].concat(),
     }
 }
 
 /// Returns a message for each known_hosts file, if a file is expected and none of them exists.
-fn missing_known_hosts_messages(target: &Target) -> Vec<String> {
+fn missing_known_hosts_messages(target: &SshTarget) -> Vec<String> {
     let files = target.host_key_policy.known_hosts();
-    let is_expected = target.host_key_origin.known_hosts_is_explicit || !target.host_key_policy.accepts_new();
+    let is_expected =
+        target.host_key_config_location.user_named_known_hosts_file || !target.host_key_policy.accepts_unknown_hosts();
     match is_expected && !files.iter().any(|file| file.exists()) {
         true => files
             .iter()
@@ -173,29 +178,29 @@ fn missing_known_hosts_messages(target: &Target) -> Vec<String> {
 
 /// Checks the presented host key against the known keys and the target's policy. If it accepts a new key, it returns
 /// the known_hosts lines that could not be used.
-fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<Vec<String>, ConnectError> {
+fn verify_host_key(target: &SshTarget, known: &KnownKeysOfHost, key: &HostKey) -> Result<Vec<String>, ConnectError> {
     let (server, presented_key) = (target.to_string(), Box::new(key.clone()));
     match known.check_key(key) {
         HostKeyCheckResult::Trusted => Ok(Vec::new()),
-        HostKeyCheckResult::Unknown { unusable_lines } if target.host_key_policy.accepts_new() => {
+        HostKeyCheckResult::Unknown { unusable_lines } if target.host_key_policy.accepts_unknown_hosts() => {
             Ok([unusable_lines, missing_known_hosts_messages(target)].concat())
         }
         HostKeyCheckResult::Unknown { unusable_lines } => Err(ConnectError::HostKeyUnknown {
             server,
             known_hosts_name: target.known_hosts_name(),
             presented_key,
-            unusable_lines: [unusable_lines, missing_known_hosts_messages(target)].concat(),
+            unusable_known_hosts_lines: [unusable_lines, missing_known_hosts_messages(target)].concat(),
         }),
         HostKeyCheckResult::Changed {
             expected_fingerprints,
             expected_key_origin,
         } => {
             let source = match expected_key_origin.as_str() {
-                PINNED_KEY_ORIGIN => ExpectedKeySource::Pinned,
-                SAME_RUN_KEY_ORIGIN => ExpectedKeySource::EarlierInRun,
+                PINNED_KEY_ORIGIN_TEXT => ExpectedKeySource::Pinned,
+                EARLIER_IN_RUN_KEY_ORIGIN_TEXT => ExpectedKeySource::PresentedEarlierInRun,
                 lines => ExpectedKeySource::KnownHosts(lines),
             };
-            let advice = changed_key::advice(target, source, key);
+            let advice = changed_host_key_advice::advice(target, source, key);
             Err(ConnectError::HostKeyChanged {
                 server,
                 expected_fingerprints,
@@ -203,9 +208,11 @@ fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<
                 presented_key,
             })
         }
-        HostKeyCheckResult::Revoked { revoking_line } => Err(ConnectError::HostKeyRevoked {
+        HostKeyCheckResult::Revoked {
+            revocation_file_and_line,
+        } => Err(ConnectError::HostKeyRevoked {
             server,
-            revoking_line,
+            revocation_file_and_line,
             presented_key,
         }),
     }
@@ -214,8 +221,8 @@ fn verify_host_key(target: &Target, known: &KnownKeys, key: &HostKey) -> Result<
 /// Checks the host key of a server for which known_hosts names a CA. A known key needs no certificate. An unknown key
 /// needs a valid one, even with `accept_new`.
 fn verify_host_key_with_cas(
-    target: &Target,
-    known: &KnownKeys,
+    target: &SshTarget,
+    known: &KnownKeysOfHost,
     key: &HostKey,
     certificate: Option<&HostCertificate>,
 ) -> Result<(), ConnectError> {
@@ -235,7 +242,7 @@ fn verify_host_key_with_cas(
     let now = clock::since_unix_epoch().as_secs();
     let reason = match certificate {
         None => "the server presented no host certificate".to_owned(),
-        Some(shown) if known.ca_keys().iter().all(|(key, _)| *key != shown.ca_key) => {
+        Some(shown) if known.ca_keys_with_origin().iter().all(|(key, _)| *key != shown.ca_key) => {
             format!(
                 "the server's host certificate is from a different CA, {}",
                 shown.ca_key.fingerprint()
@@ -246,10 +253,14 @@ fn verify_host_key_with_cas(
             Err(flaw) => format!("the server's host certificate {flaw}"),
         },
     };
-    let lines: Vec<&str> = known.ca_keys().iter().map(|(_, origin)| origin.as_str()).collect();
+    let lines: Vec<&str> = known
+        .ca_keys_with_origin()
+        .iter()
+        .map(|(_, origin)| origin.as_str())
+        .collect();
     Err(ConnectError::HostKeyNotCertified {
         server: target.to_string(),
-        ca_lines: lines.join(", "),
+        known_hosts_ca_locations: lines.join(", "),
         reason,
         presented_key: Box::new(key.clone()),
     })
@@ -259,7 +270,7 @@ fn verify_host_key_with_cas(
 /// have failed, since that costs a round trip.
 fn authenticate(
     session: &impl Transport,
-    target: &Target,
+    target: &SshTarget,
     broken: impl FnOnce(TransportError) -> ConnectError,
 ) -> Result<(), ConnectError> {
     let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
@@ -270,8 +281,12 @@ fn authenticate(
         if let (Credential::PrivateKey { key, certificates, .. }, Some(AuthOutcome::Refused(_))) =
             (credential, attempts.last())
         {
-            refused_keys.extend(Identity::from_private_key(key.expose()));
-            refused_keys.extend(certificates.iter().filter_map(|text| Identity::from_public_key(text)));
+            refused_keys.extend(LoginIdentity::from_private_key(key.expose()));
+            refused_keys.extend(
+                certificates
+                    .iter()
+                    .filter_map(|text| LoginIdentity::from_public_key(text)),
+            );
         }
         attempts
     };
@@ -279,9 +294,9 @@ fn authenticate(
         let was_asked = !matches!(attempt, AuthOutcome::UnusableCredential(_));
         match attempt {
             AuthOutcome::LoggedIn => return Ok(()),
-            AuthOutcome::KeyKnownButInsufficient(key) => known.push(key),
+            AuthOutcome::KeyAcceptedButLoginIncomplete(key) => known.push(key),
             AuthOutcome::Refused(why) | AuthOutcome::UnusableCredential(why) => tried.push(why),
-            AuthOutcome::DisconnectedAtKey(key) => {
+            AuthOutcome::DisconnectedWhileOfferingKey(key) => {
                 tried.push(format!(
                     "{key}: the server closed the connection, so no further key was offered"
                 ));
@@ -299,17 +314,16 @@ fn authenticate(
     }
     let methods = session.remaining_auth_methods(&target.user);
     // With `AuthenticationMethods`, OpenSSH no longer names a method that has succeeded.
-    let wants_more =
-        matches!(&methods, RemainingAuthMethods::Listed(names) if !names.split(',').any(|name| name == "publickey"));
+    let wants_more = matches!(&methods, RemainingAuthMethods::CommaSeparatedMethods(names) if !names.split(',').any(|name| name == "publickey"));
     let verdict = match wants_more {
         true => "accepted, but the server asks for a second method",
         false => "refused by the server",
     };
     tried.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
-    let server_methods = match methods {
-        RemainingAuthMethods::NotNeeded => return Ok(()),
-        RemainingAuthMethods::Listed(names) if names.is_empty() => "nothing".to_owned(),
-        RemainingAuthMethods::Listed(names) => to_single_line(&names),
+    let accepted_auth_methods = match methods {
+        RemainingAuthMethods::NoAuthenticationNeeded => return Ok(()),
+        RemainingAuthMethods::CommaSeparatedMethods(names) if names.is_empty() => "nothing".to_owned(),
+        RemainingAuthMethods::CommaSeparatedMethods(names) => to_single_line(&names),
         RemainingAuthMethods::ConnectionClosed => {
             "(unknown: the server closed the connection first. If an agent has many keys, name one and set `identities_only`)"
                 .to_owned()
@@ -322,7 +336,7 @@ fn authenticate(
         .any(|credential| matches!(credential, Credential::Password(_)));
     if wants_more && !known.is_empty() && !has_password {
         let detail = format!(
-            "authentication failed. Tried: {}. The server accepts: {server_methods}. Set `password` in `ssh` too",
+            "authentication failed. Tried: {}. The server accepts: {accepted_auth_methods}. Set `password` in `ssh` too",
             tried.join("; ")
         );
         return Err(ConnectError::Misconfigured { server, detail });
@@ -331,12 +345,12 @@ fn authenticate(
         true => ConnectError::Authentication {
             server,
             failed_attempts: tried,
-            server_methods,
+            accepted_auth_methods,
         },
         false => ConnectError::NoUsableCredentials {
             server,
             credential_errors: tried,
-            server_methods,
+            accepted_auth_methods,
         },
     })
 }
@@ -348,7 +362,8 @@ mod tests {
     #[test]
     fn algorithms_of_known_keys_come_first() {
         let ed25519 = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
-        let known = KnownKeys::default().with_pinned_key(HostKey::from_line(ed25519).expect("a key"), "test");
+        let known = KnownKeysOfHost::default()
+            .trusting_only_pinned_key(HostKey::from_openssh_line(ed25519).expect("a key"), "test");
         assert!(
             preferred_host_key_algorithms(&known)
                 .join(",")
@@ -356,7 +371,8 @@ mod tests {
         );
         let mut blob = b"\0\0\0\x07ssh-rsa".to_vec();
         blob.extend([0; 8]);
-        let known = KnownKeys::default().with_pinned_key(HostKey::from_blob(&blob).expect("a key"), "test");
+        let known = KnownKeysOfHost::default()
+            .trusting_only_pinned_key(HostKey::from_wire_format(&blob).expect("a key"), "test");
         assert!(
             preferred_host_key_algorithms(&known)
                 .join(",")

@@ -9,14 +9,14 @@ use flate2::write::GzEncoder;
 /// The approximate throughput of gzip's default level. On a faster network, that level would slow the upload down.
 const GZIP_BYTES_PER_SECOND: u64 = 20_000_000;
 /// About how many bytes the buffers on the way to the server accept at once, however slow the network is.
-const NETWORK_BUFFER_BYTES: u64 = 8 << 20;
+const ASSUMED_NETWORK_BUFFER_BYTES: u64 = 8 << 20;
 
 /// Chooses the compression level for the next chunk. `waited` is how long the network has delayed the first `bytes` of
 /// the file.
 pub(super) fn choose_level(bytes: u64, waited: Duration) -> Compression {
     if waited > Duration::from_millis(bytes / (GZIP_BYTES_PER_SECOND / 1000)) {
         Compression::default()
-    } else if bytes < NETWORK_BUFFER_BYTES {
+    } else if bytes < ASSUMED_NETWORK_BUFFER_BYTES {
         Compression::fast()
     } else {
         Compression::none()

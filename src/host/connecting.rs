@@ -10,13 +10,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::algorithms::{OfferParseResult, ServerOffer};
+use super::algorithms::{OfferParseResult, ServerAlgorithmOffer};
 use super::authentication::{LoginFailure, PresentedHostKey, handshake_and_authenticate};
 use super::errors::ConnectError;
 use super::known_hosts::HostKey;
-use super::target::Target;
+use super::target::SshTarget;
 use crate::host::platform::{Socket, Stream};
-use crate::host::ssh::{ConnectionStatus, QuickAck, SessionSocket, Ssh};
+use crate::host::ssh::{ConnectionStatus, QuickAckReader, SessionSocket, SshConnection};
 
 /// The time limit of one connection attempt, so that a server that drops packets does not use up the overall timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Pause after the server has refused the credentials. OpenSSH 9.8 and later adds 5 s of penalty for each such login,
 /// and takes no more connections from 15 s on (`PerSourcePenalties` in sshd_config(5)).
-const REFUSED_LOGIN_DELAY: Duration = Duration::from_secs(6);
+const RETRY_DELAY_AFTER_REFUSED_LOGIN: Duration = Duration::from_secs(6);
 /// How many refused logins end the retries. A cloud's agent may add the key some seconds after the SSH server starts,
 /// but fail2ban bans at the fifth refusal (`maxretry`).
 const MAX_REFUSED_LOGINS: u32 = 4;
@@ -36,13 +36,13 @@ const MAX_REFUSED_LOGINS: u32 = 4;
 /// forbids forwarding. The name or the bastion may just have been created.
 const CONFIG_ERROR_RETRY_PERIOD: Duration = Duration::from_secs(30);
 /// How long to wait for one address of a host name before also dialing the next (RFC 8305 suggests 250 ms).
-const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(300);
+const DELAY_BEFORE_DIALING_NEXT_ADDRESS: Duration = Duration::from_millis(300);
 
 /// Returns the time until which `error` is retried. DNS errors and forbidden forwarding get less time: a new name may
 /// still be propagating, but a misspelled one never resolves.
 fn retry_deadline(error: &ConnectError, started: Instant, deadline: Instant) -> Instant {
     match error.root_cause() {
-        ConnectError::Resolve { .. } | ConnectError::BastionForbidsForwarding { .. } => {
+        ConnectError::NameResolutionFailed { .. } | ConnectError::BastionForbidsForwarding { .. } => {
             deadline.min(started + CONFIG_ERROR_RETRY_PERIOD)
         }
         _ => deadline,
@@ -90,9 +90,9 @@ where
         } else {
             tracing::debug!(server, attempts, %error, "not connected yet");
         }
-        if error.is_refusal() {
+        if error.is_login_or_host_key_refusal() {
             refused.get_or_insert_with(|| error.clone());
-            pause = REFUSED_LOGIN_DELAY * (1 << refusals);
+            pause = RETRY_DELAY_AFTER_REFUSED_LOGIN * (1 << refusals);
             refusals += 1;
         }
         if Instant::now() + pause >= deadline || refusals == MAX_REFUSED_LOGINS {
@@ -100,7 +100,7 @@ where
             let cut_off = until == deadline && matches!(error, ConnectError::TimedOut { .. });
             // A server that has refused us too often ends further connections without a reason.
             let reason = refused.or(before.filter(|_| cut_off)).unwrap_or(error);
-            return Err(ConnectError::GaveUp {
+            return Err(ConnectError::RetriesExhausted {
                 attempts,
                 waited: started.elapsed(),
                 reason: Box::new(reason),
@@ -114,7 +114,7 @@ where
 
 /// Opens a direct TCP connection to the target, and returns the socket for its SSH session.
 pub(super) async fn dial(
-    target: &Target,
+    target: &SshTarget,
     status: Arc<ConnectionStatus>,
     until: Instant,
 ) -> Result<SessionSocket, ConnectError> {
@@ -128,7 +128,7 @@ pub(super) async fn dial(
     let addresses: Vec<SocketAddr> = timeout_at(until, tokio::net::lookup_host((target.host.as_str(), target.port)))
         .await
         .map_err(|_| timed_out("resolving its name"))?
-        .map_err(|error| ConnectError::Resolve {
+        .map_err(|error| ConnectError::NameResolutionFailed {
             server: server.clone(),
             host: target.host.clone(),
             detail: error.to_string(),
@@ -139,7 +139,7 @@ pub(super) async fn dial(
         .await
         .map_err(|_| ConnectError::TimedOut {
             server: server.clone(),
-            step: super::errors::TCP_CONNECT_STEP,
+            step: super::errors::TCP_CONNECT_STEP_DESCRIPTION,
             waited: dialled.elapsed(),
         })?
         .map_err(|error| ConnectError::Unreachable {
@@ -152,10 +152,10 @@ pub(super) async fn dial(
     };
     tcp.set_nodelay(true).map_err(unusable)?;
     let (reader, writer) = tcp.into_split();
-    SessionSocket::connected_to(tokio::io::join(QuickAck(reader), writer), status).map_err(unusable)
+    SessionSocket::spawn_relay_to(tokio::io::join(QuickAckReader(reader), writer), status).map_err(unusable)
 }
 
-impl Target {
+impl SshTarget {
     /// Whether a TCP connection to the target's SSH port opens within the given time.
     pub async fn accepts_tcp_connections(&self, within: Duration) -> bool {
         let opening = async {
@@ -179,7 +179,7 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
         .into_iter()
         .zip(0u32..)
         .map(|(address, position)| async move {
-            sleep(NEXT_ADDRESS_DELAY * position).await;
+            sleep(DELAY_BEFORE_DIALING_NEXT_ADDRESS * position).await;
             TcpStream::connect(address).await
         })
         .collect();
@@ -196,13 +196,13 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
 /// Performs the SSH handshake and authentication, and returns the connection and the presented host key. Gives up at
 /// `until`.
 pub(super) async fn log_in(
-    target: &Target,
+    target: &SshTarget,
     session_socket: SessionSocket,
     status: Arc<ConnectionStatus>,
     until: Instant,
     earlier_key: Option<HostKey>,
     spare_channel: bool,
-) -> Result<(Ssh, PresentedHostKey), LoginFailure> {
+) -> Result<(SshConnection, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
     let asked = Instant::now();
     let broken = |error: std::io::Error| ConnectError::ConnectionBroken {
@@ -244,7 +244,8 @@ pub(super) async fn log_in(
             None => error,
         })?;
     status.mark_logged_in();
-    let ssh = Ssh::start(session, watched, target.keep_alive_interval, status, spare_channel).map_err(broken)?;
+    let ssh =
+        SshConnection::start(session, watched, target.keep_alive_interval, status, spare_channel).map_err(broken)?;
     breaker.disarm();
     Ok((ssh, shown))
 }
@@ -252,7 +253,7 @@ pub(super) async fn log_in(
 /// Reads the algorithms that a server offers, over a new socket, after a failed handshake. Returns an error that names
 /// the mismatches, or `None` if there are none.
 pub(super) async fn diagnose_algorithm_mismatch(
-    target: &Target,
+    target: &SshTarget,
     session_socket: SessionSocket,
     until: Instant,
 ) -> Option<ConnectError> {
@@ -262,7 +263,7 @@ pub(super) async fn diagnose_algorithm_mismatch(
         socket.write_all(b"SSH-2.0-terraform_provider_etcd\r\n").await.ok()?;
         let mut bytes = Vec::new();
         loop {
-            match ServerOffer::parse(&bytes) {
+            match ServerAlgorithmOffer::parse(&bytes) {
                 OfferParseResult::Complete(offer) => return Some(offer.mismatches()),
                 OfferParseResult::Invalid => return None,
                 OfferParseResult::Incomplete => {}
@@ -307,7 +308,7 @@ mod tests {
     #[test]
     fn dns_errors_are_retried_for_a_shorter_time() {
         let (server, detail) = ("a".to_owned(), "no".to_owned());
-        let resolve = ConnectError::Resolve {
+        let resolve = ConnectError::NameResolutionFailed {
             server: server.clone(),
             host: "a.example".to_owned(),
             detail: detail.clone(),
@@ -316,14 +317,14 @@ mod tests {
             server: server.clone(),
             detail,
         };
-        let bastion = ConnectError::Bastion {
+        let bastion = ConnectError::BastionConnectionFailed {
             server: server.clone(),
             source: Box::new(resolve.clone()),
         };
         let unusable = ConnectError::NoUsableCredentials {
             server,
             credential_errors: Vec::new(),
-            server_methods: "publickey".to_owned(),
+            accepted_auth_methods: "publickey".to_owned(),
         };
         let started = Instant::now();
         let deadline = started + Duration::from_secs(300);
@@ -339,12 +340,12 @@ mod tests {
         ConnectError::Authentication {
             server: "a".to_owned(),
             failed_attempts: Vec::new(),
-            server_methods: "publickey".to_owned(),
+            accepted_auth_methods: "publickey".to_owned(),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_attempt_that_was_cut_off_does_not_hide_the_reason() {
+    async fn a_timeout_of_the_last_attempt_does_not_hide_the_earlier_error() {
         let unreachable = |detail: &str| ConnectError::Unreachable {
             server: "a".to_owned(),
             detail: detail.to_owned(),
@@ -368,14 +369,14 @@ mod tests {
         });
         let error = gave_up.await.expect_err("never let in");
         assert!(
-            matches!(&error, ConnectError::GaveUp { reason, attempts: 2, .. } if matches!(**reason, ConnectError::Unreachable { .. })),
+            matches!(&error, ConnectError::RetriesExhausted { reason, attempts: 2, .. } if matches!(**reason, ConnectError::Unreachable { .. })),
             "{error}"
         );
     }
 
     /// Connects to a simulated OpenSSH 9.8 server, which adds a penalty for each refused login and drops connections
     /// from 15 s of penalty on. Returns the result and the number of dropped connections.
-    async fn connect_to_penalizing_server(
+    async fn connect_to_sshd_with_login_penalties(
         each: Duration,
         knows_the_key_after: Duration,
     ) -> (Result<(), ConnectError>, usize) {
@@ -404,26 +405,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retries_stay_below_the_penalty_limit_of_sshd() {
-        let (outcome, ignored) = connect_to_penalizing_server(Duration::from_secs(5), Duration::from_secs(40)).await;
+        let (outcome, ignored) =
+            connect_to_sshd_with_login_penalties(Duration::from_secs(5), Duration::from_secs(40)).await;
         assert!(outcome.is_ok() && ignored == 0, "{outcome:?}, {ignored}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_wrong_key_is_offered_too_seldom_for_fail2ban() {
-        let (outcome, _) = connect_to_penalizing_server(Duration::ZERO, Duration::MAX).await;
+        let (outcome, _) = connect_to_sshd_with_login_penalties(Duration::ZERO, Duration::MAX).await;
         assert!(
-            matches!(outcome, Err(ConnectError::GaveUp { attempts: 4, waited, .. }) if waited.as_secs() == 42),
+            matches!(outcome, Err(ConnectError::RetriesExhausted { attempts: 4, waited, .. }) if waited.as_secs() == 42),
             "{outcome:?}"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lockout_does_not_hide_the_refused_login() {
-        let (outcome, ignored) = connect_to_penalizing_server(Duration::from_secs(86400), Duration::MAX).await;
+        let (outcome, ignored) = connect_to_sshd_with_login_penalties(Duration::from_secs(86400), Duration::MAX).await;
         let error = outcome.expect_err("never let in");
         assert!(
             ignored > 0
-                && matches!(&error, ConnectError::GaveUp { reason, .. } if matches!(**reason, ConnectError::Authentication { .. })),
+                && matches!(&error, ConnectError::RetriesExhausted { reason, .. } if matches!(**reason, ConnectError::Authentication { .. })),
             "{error}"
         );
     }

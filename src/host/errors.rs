@@ -8,7 +8,7 @@ use super::algorithms::AlgorithmMismatch;
 use super::known_hosts::HostKey;
 
 /// The `step` of [`ConnectError::TimedOut`] for opening the TCP connection, where a firewall is the likely cause.
-pub(super) const TCP_CONNECT_STEP: &str = "opening a TCP connection";
+pub(super) const TCP_CONNECT_STEP_DESCRIPTION: &str = "opening a TCP connection";
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
@@ -16,7 +16,7 @@ pub enum ConnectError {
     #[error(
         "{server}: the name {host} can't be resolved: {detail}. Check the name's spelling, and that the name resolves on the machine that runs Terraform"
     )]
-    Resolve {
+    NameResolutionFailed {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         host: String,
@@ -31,7 +31,7 @@ pub enum ConnectError {
         server: String,
         detail: String,
     },
-    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == TCP_CONNECT_STEP { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
+    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == TCP_CONNECT_STEP_DESCRIPTION { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
     TimedOut {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
@@ -52,7 +52,7 @@ pub enum ConnectError {
          /etc/ssh/ssh_host_*_key.pub` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
          \"{}\"\nor this line into a known_hosts file:\n  {known_hosts_name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
          accepted and pinned{}",
-        .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.to_openssh_line(), .presented_key.to_openssh_line(), format_unusable_lines(.unusable_lines)
+        .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.to_openssh_line(), .presented_key.to_openssh_line(), format_unusable_known_hosts_lines(.unusable_known_hosts_lines)
     )]
     HostKeyUnknown {
         /// The server's SSH destination, as `user@host:port`.
@@ -61,11 +61,11 @@ pub enum ConnectError {
         known_hosts_name: String,
         presented_key: Box<HostKey>,
         /// The known_hosts lines about the server that can't be used, each with the reason.
-        unusable_lines: Vec<String>,
+        unusable_known_hosts_lines: Vec<String>,
     },
     /// A known_hosts file names a CA for the server, but the server presented no valid certificate from that CA.
     #[error(
-        "{server}: {ca_lines} names an SSH CA for this server, but {reason}. Nothing was sent. Sign the server's host key for this name. Or check the \
+        "{server}: {known_hosts_ca_locations} names an SSH CA for this server, but {reason}. Nothing was sent. Sign the server's host key for this name. Or check the \
          fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
         .presented_key.fingerprint(), .presented_key.to_openssh_line()
     )]
@@ -73,7 +73,7 @@ pub enum ConnectError {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// The known_hosts files and lines that name the CAs.
-        ca_lines: String,
+        known_hosts_ca_locations: String,
         /// What is wrong with the server's host certificate.
         reason: String,
         presented_key: Box<HostKey>,
@@ -95,14 +95,14 @@ pub enum ConnectError {
     },
     /// A key that a known_hosts file marks `@revoked`.
     #[error(
-        "{server}: its host key {} is marked as revoked ({revoking_line}). Nothing was sent. Give the machine a new host key, and pin the new key",
+        "{server}: its host key {} is marked as revoked ({revocation_file_and_line}). Nothing was sent. Give the machine a new host key, and pin the new key",
         .presented_key.fingerprint()
     )]
     HostKeyRevoked {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// The known_hosts file and line that revoke the key.
-        revoking_line: String,
+        revocation_file_and_line: String,
         presented_key: Box<HostKey>,
     },
     /// A known_hosts file or the pinned host key can't be read.
@@ -123,7 +123,7 @@ pub enum ConnectError {
     },
     /// The server accepted none of the credentials.
     #[error(
-        "{server}: authentication failed. Tried: {}. The server accepts: {server_methods}. Check the user and its key or password in `ssh`",
+        "{server}: authentication failed. Tried: {}. The server accepts: {accepted_auth_methods}. Check the user and its key or password in `ssh`",
         if .failed_attempts.is_empty() { "nothing (no credentials were given)".to_owned() } else { .failed_attempts.join("; ") }
     )]
     Authentication {
@@ -132,11 +132,11 @@ pub enum ConnectError {
         /// Each authentication method that was tried, with the reason for its failure.
         failed_attempts: Vec<String>,
         /// The authentication methods that the server accepts.
-        server_methods: String,
+        accepted_auth_methods: String,
     },
     /// None of the credentials could be tried. The fault is local, so a retry won't help.
     #[error(
-        "{server}: no usable credentials: {}. The server accepts: {server_methods}. Nothing was sent. Correct the credentials in `ssh` of the etcd_server or of \
+        "{server}: no usable credentials: {}. The server accepts: {accepted_auth_methods}. Nothing was sent. Correct the credentials in `ssh` of the etcd_server or of \
          the provider",
         if .credential_errors.is_empty() { "no credentials were given".to_owned() } else { .credential_errors.join("; ") }
     )]
@@ -146,11 +146,11 @@ pub enum ConnectError {
         /// Each credential, with what is wrong with it.
         credential_errors: Vec<String>,
         /// The authentication methods that the server accepts.
-        server_methods: String,
+        accepted_auth_methods: String,
     },
     /// The connection or the login to the bastion failed.
     #[error("{server}: its bastion: {source}")]
-    Bastion {
+    BastionConnectionFailed {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// The error of the connection to the bastion.
@@ -159,7 +159,7 @@ pub enum ConnectError {
     },
     /// The bastion refused to open a connection to the machine.
     #[error("{server}: the bastion {bastion} could not reach the server: {detail}")]
-    BastionRefused {
+    BastionCannotReachServer {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         bastion: String,
@@ -185,7 +185,7 @@ pub enum ConnectError {
         detail: String,
     },
     #[error("{reason} (gave up after {attempts} attempts in {}s)", waited.as_secs())]
-    GaveUp {
+    RetriesExhausted {
         attempts: u32,
         waited: Duration,
         /// The server's refusal, if there was one. Otherwise the error of the last attempt.
@@ -203,14 +203,16 @@ impl ConnectError {
     /// Returns the underlying error, without the wrappers for bastions and for exhausted retries.
     pub fn root_cause(&self) -> &Self {
         match self {
-            Self::Bastion { source: inner, .. } | Self::GaveUp { reason: inner, .. } => inner.root_cause(),
+            Self::BastionConnectionFailed { source: inner, .. } | Self::RetriesExhausted { reason: inner, .. } => {
+                inner.root_cause()
+            }
             other => other,
         }
     }
 
     /// Whether the error is a rejection and not a lack of response: the server or its bastion refused the login, or the
     /// provider refused the host key or the settings.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_login_or_host_key_refusal(&self) -> bool {
         match self {
             Self::HostKeyUnknown { .. }
             | Self::HostKeyNotCertified { .. }
@@ -221,13 +223,13 @@ impl ConnectError {
             | Self::NoUsableCredentials { .. }
             | Self::Misconfigured { .. }
             | Self::Authentication { .. } => true,
-            Self::Bastion { source, .. } => source.is_refusal(),
-            Self::GaveUp { reason, .. } => reason.is_refusal(),
-            Self::Resolve { .. }
+            Self::BastionConnectionFailed { source, .. } => source.is_login_or_host_key_refusal(),
+            Self::RetriesExhausted { reason, .. } => reason.is_login_or_host_key_refusal(),
+            Self::NameResolutionFailed { .. }
             | Self::Unreachable { .. }
             | Self::TimedOut { .. }
             | Self::ConnectionBroken { .. }
-            | Self::BastionRefused { .. }
+            | Self::BastionCannotReachServer { .. }
             | Self::BastionForbidsForwarding { .. }
             | Self::Cancelled { .. } => false,
         }
@@ -237,14 +239,14 @@ impl ConnectError {
     /// authentication counts, since cloud-init may not have written the key yet. A wrong host key never does.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Resolve { .. }
+            Self::NameResolutionFailed { .. }
             | Self::Unreachable { .. }
             | Self::TimedOut { .. }
             | Self::ConnectionBroken { .. }
             | Self::Authentication { .. }
-            | Self::BastionRefused { .. }
+            | Self::BastionCannotReachServer { .. }
             | Self::BastionForbidsForwarding { .. } => true,
-            Self::Bastion { source, .. } => source.is_retryable(),
+            Self::BastionConnectionFailed { source, .. } => source.is_retryable(),
             Self::HostKeyUnknown { .. }
             | Self::HostKeyNotCertified { .. }
             | Self::HostKeyChanged { .. }
@@ -253,7 +255,7 @@ impl ConnectError {
             | Self::NoCommonAlgorithm { .. }
             | Self::NoUsableCredentials { .. }
             | Self::Misconfigured { .. }
-            | Self::GaveUp { .. }
+            | Self::RetriesExhausted { .. }
             | Self::Cancelled { .. } => false,
         }
     }
@@ -319,72 +321,72 @@ pub enum RunError {
     },
     /// The connection ended before the script's result arrived. If `sent` is true, the script still runs to completion
     /// on the server.
-    #[error("{server}: the connection was lost {} \"{title}\": {detail}", if *.sent { "while running" } else { "before it could run" })]
+    #[error("{server}: the connection was lost {} \"{script_title}\": {detail}", if *.script_was_sent { "while running" } else { "before it could run" })]
     ConnectionLost {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         /// Whether all of the script was sent.
-        sent: bool,
+        script_was_sent: bool,
         detail: String,
     },
     /// The script's output exceeded a size limit. The connection is not used again.
     #[error(
-        "{server}: \"{title}\" returned {exceeded_limit}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
+        "{server}: \"{script_title}\" returned {exceeded_limit}. The connection was closed, but the step may have run on the server anyway. None of the provider's \
          scripts prints that much: check that server's login scripts and its sshd"
     )]
     OutputTooLarge {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         /// Names the limit that was exceeded, and its size.
         exceeded_limit: String,
     },
     /// The script did not finish within its time limit. It may still be running on the server.
-    #[error("{server}: \"{title}\" did not finish within {}s (it may still be running on the server). If the server is only slow, raise \
+    #[error("{server}: \"{script_title}\" did not finish within {}s (it may still be running on the server). If the server is only slow, raise \
         `timeouts`, and apply again", waited.as_secs())]
     TimedOut {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         waited: Duration,
     },
     /// An earlier script was still running on the server, so this one was not sent.
-    #[error("{server}: \"{title}\" did not begin within {}s, since an earlier step is still running on the server. Wait for that step to finish, and apply \
+    #[error("{server}: \"{script_title}\" did not begin within {}s, since an earlier step is still running on the server. Wait for that step to finish, and apply \
         again", waited.as_secs())]
-    Busy {
+    EarlierScriptStillRunning {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         waited: Duration,
     },
     /// The script ended with a nonzero exit code.
-    #[error("{server}: \"{title}\" failed with exit code {exit_code}{}", if .last_lines.is_empty() { String::new() } else { format!(":\n  {}", .last_lines) })]
-    Failed {
+    #[error("{server}: \"{script_title}\" failed with exit code {exit_code}{}", if .last_output_lines.is_empty() { String::new() } else { format!(":\n  {}", .last_output_lines) })]
+    NonzeroExitCode {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         exit_code: i32,
         /// The last lines of the script's standard error, or of its standard output if there are none.
-        last_lines: String,
+        last_output_lines: String,
     },
     /// The script ran, but the values that it reported can't be parsed.
     #[error(
-        "{server}: the output of \"{title}\" can't be used: {parse_error}. Either the server is damaged, or it is not the server that you expect. Check the \
+        "{server}: the output of \"{script_title}\" can't be used: {parse_error}. Either the server is damaged, or it is not the server that you expect. Check the \
          server's address, and log in to check the machine"
     )]
-    InvalidReport {
+    InvalidReportedValues {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
         parse_error: super::reported_values::ReportParseError,
     },
     /// The user asked to stop, and the script had not been sent.
-    #[error("{server}: stopped on request before \"{title}\"")]
+    #[error("{server}: stopped on request before \"{script_title}\"")]
     Cancelled {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
-        title: String,
+        script_title: String,
     },
 }
 
@@ -423,9 +425,9 @@ pub enum TunnelError {
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     #[error(transparent)]
-    Run(#[from] RunError),
+    ScriptFailed(#[from] RunError),
     #[error("{path}: {source}")]
-    LocalFile {
+    LocalFileUnreadable {
         path: String,
         #[source]
         source: std::io::Error,
@@ -453,7 +455,7 @@ pub enum UploadError {
     },
 }
 
-fn format_unusable_lines(lines: &[String]) -> String {
+fn format_unusable_known_hosts_lines(lines: &[String]) -> String {
     match lines {
         [] => String::new(),
         lines => format!(". Not used: {}", lines.join("; ")),
@@ -472,4 +474,4 @@ fn describe_algorithm_mismatch(gap: &AlgorithmMismatch) -> String {
 }
 
 // Scripts have their own messages for it.
-pub(super) use super::remote_text::last_lines;
+pub(super) use super::server_text_sanitizing::last_lines;

@@ -6,13 +6,13 @@ use std::time::SystemTime;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-use super::clock::ClockOffset;
+use super::clock_offset::ClockOffset;
+use super::connection_pool::Host;
 use super::errors::RunError;
-use super::hosts::Host;
 use super::init::{self, InitSystem};
-use super::output::Output;
+use super::output::ScriptOutput;
 use super::script::Script;
-use super::{remote_text, shell_tunnel};
+use super::{server_text_sanitizing, shell_tunnel};
 use crate::ambient::clock;
 
 /// The facts that a machine reports about itself.
@@ -32,18 +32,18 @@ pub struct HostFacts {
     pub init_system: InitSystem,
     /// The sandbox settings of a service that the server can't apply. `None` if they could not be tested.
     pub unsupported_sandbox_settings: Option<Vec<String>>,
-    /// Whether [`Host::open_bastion_tunnel`] works on this server.
-    pub supports_tunnels: bool,
+    /// Whether [`Host::open_tunnel`] works on this server.
+    pub supports_tcp_tunnels: bool,
     pub hostname: String,
     /// Identifies the machine: a digest of its machine ID, its hardware's UUID, and the times at which its ID and host
     /// keys were written. It outlives a reboot. It changes with the machine, also if an image brings the ID along and
     /// cloud-init gives it the old host key.
-    pub machine_identity: String,
+    pub machine_identity_digest: String,
     /// Addresses of all interfaces, loopback included.
     pub addresses: Vec<IpAddr>,
     /// The subset of `addresses` that is not stable: those of the loopback interface, of containers and services, and
     /// temporary ones.
-    pub transient_addresses: Vec<IpAddr>,
+    pub loopback_and_temporary_addresses: Vec<IpAddr>,
     /// The server's clock minus the local clock, in milliseconds.
     pub clock_offset_ms: i64,
     /// The maximum error of `clock_offset_ms`: half of the network round trip, plus one second if the server's `date`
@@ -73,27 +73,28 @@ impl Host {
         let mut facts = parse(&output, clock::system_time());
         // Most machines have bash and ten sessions. They are spared the round trips.
         if output.value("few_means").is_some() {
-            facts.supports_tunnels = shell_tunnel::can_open_tunnels(&self.ssh_and_sudo().await?.0).await;
+            facts.supports_tcp_tunnels =
+                shell_tunnel::can_open_tunnels(&self.connection_and_sudo_settings().await?.0).await;
         }
         Ok(facts)
     }
 
-    /// Queries only [`HostFacts::machine_identity`], without the other facts.
+    /// Queries only [`HostFacts::machine_identity_digest`], without the other facts.
     ///
     /// # Errors
     ///
     /// [`RunError`].
-    pub async fn machine_identity(&self) -> Result<String, RunError> {
-        let script = Script::new("asking the machine for its identity").line(IDENTITY_SCRIPT);
+    pub async fn query_machine_identity_digest(&self) -> Result<String, RunError> {
+        let script = Script::new("asking the machine for its identity").line(MACHINE_IDENTITY_SCRIPT);
         Ok(machine_identity_digest(&self.run_checked(&script).await?))
     }
 }
 
-const IDENTITY_SCRIPT: &str = r#"tell_first_line machine_id /etc/machine-id
+const MACHINE_IDENTITY_SCRIPT: &str = r#"tell_first_line machine_id /etc/machine-id
 tell_first_line product_uuid /sys/class/dmi/id/product_uuid
 tell installed "$(stat -c %Y /etc/machine-id /etc/ssh/ssh_host_*_key 2>/dev/null | tr '\n' ' ')"
 "#;
-const ADDRESSES_SCRIPT: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
+const INTERFACE_ADDRESSES_SCRIPT: &str = concat!(include_str!("interfaces.sh"), include_str!("addresses.sh"));
 
 /// Builds the script that reports a server's facts, using only commands that busybox has. It reads cloud-init's files
 /// directly, since `cloud-init status` starts Python and takes a second. In a container without namespaces, the sandbox
@@ -110,14 +111,14 @@ read -r kernel </proc/sys/kernel/osrelease && tell kernel "$kernel"
 read -r hostname </proc/sys/kernel/hostname && tell hostname "$hostname"
 "#,
     )
-    .line(IDENTITY_SCRIPT)
+    .line(MACHINE_IDENTITY_SCRIPT)
     .line(init::DETECT_INIT_SYSTEM_SCRIPT)
     .line(
         r#"if ! command -v bash >/dev/null || grep -qsiE '^[[:space:]]*MaxSessions[[:space:]=]+[0-3]([^0-9]|$)' /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*; then tell few_means yes; fi
 "#,
     )
-    .line(init::PROBE_SANDBOX_SCRIPT)
-    .line(ADDRESSES_SCRIPT)
+    .line(init::PROBE_SANDBOX_SUPPORT_SCRIPT)
+    .line(INTERFACE_ADDRESSES_SCRIPT)
     .line(
         r#"if [ -e /run/cloud-init/disabled ]; then tell cloud_init disabled
 elif [ -e /var/lib/cloud/instance/boot-finished ] || [ -e /run/cloud-init/result.json ]; then tell cloud_init done
@@ -129,20 +130,20 @@ exit 0"#,
 }
 
 /// Parses the addresses of a server's interfaces from the output of `interfaces.sh` or `addresses.sh`.
-pub fn interface_addresses(output: &Output) -> Vec<IpAddr> {
+pub fn interface_addresses(output: &ScriptOutput) -> Vec<IpAddr> {
     parse_addresses(output, "address")
 }
 
-fn parse_addresses(output: &Output, key: &str) -> Vec<IpAddr> {
+fn parse_addresses(output: &ScriptOutput, key: &str) -> Vec<IpAddr> {
     let parsed = |address: &str| address.split('%').next()?.parse().ok();
     output.values(key).filter_map(parsed).collect()
 }
 
 /// Parses the output of the facts script. `received` is the local time at which the output arrived.
-fn parse(output: &Output, received: SystemTime) -> HostFacts {
+fn parse(output: &ScriptOutput, received: SystemTime) -> HostFacts {
     let text = |key| output.value(key).unwrap_or_default().trim().to_owned();
-    let clock = ClockOffset::from_two_readings(output, received).unwrap_or(ClockOffset {
-        ms: 0,
+    let clock = ClockOffset::from_script_start_and_end_times(output, received).unwrap_or(ClockOffset {
+        server_minus_local_ms: 0,
         uncertainty_ms: i64::MAX,
     });
     HostFacts {
@@ -155,15 +156,15 @@ fn parse(output: &Output, received: SystemTime) -> HostFacts {
         unsupported_sandbox_settings: output.value("sandbox_omits").map(|all| {
             all.split_whitespace()
                 .take(50)
-                .map(remote_text::sanitize_name)
+                .map(server_text_sanitizing::sanitize_name)
                 .collect()
         }),
-        supports_tunnels: true,
+        supports_tcp_tunnels: true,
         hostname: text("hostname"),
-        machine_identity: machine_identity_digest(output),
+        machine_identity_digest: machine_identity_digest(output),
         addresses: interface_addresses(output),
-        transient_addresses: parse_addresses(output, "passing"),
-        clock_offset_ms: clock.ms,
+        loopback_and_temporary_addresses: parse_addresses(output, "passing"),
+        clock_offset_ms: clock.server_minus_local_ms,
         clock_uncertainty_ms: clock.uncertainty_ms,
         cloud_init: match output.value("cloud_init") {
             Some("running") => Some(CloudInitStatus::Running),
@@ -176,7 +177,7 @@ fn parse(output: &Output, received: SystemTime) -> HostFacts {
 
 /// Hashes the reported machine ID, hardware UUID and installation times. It is a digest because machine-id(5) asks to
 /// keep the ID itself confidential.
-fn machine_identity_digest(output: &Output) -> String {
+fn machine_identity_digest(output: &ScriptOutput) -> String {
     let parts = ["machine_id", "product_uuid", "installed"].map(|key| output.value(key).unwrap_or_default().trim());
     HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..8])
 }
@@ -195,8 +196,8 @@ mod tests {
     use super::*;
     use std::time::{Duration, UNIX_EPOCH};
 
-    fn script_output(stdout: &str, elapsed_ms: u64) -> Output {
-        let mut output = Output::from_reported_lines(stdout);
+    fn script_output(stdout: &str, elapsed_ms: u64) -> ScriptOutput {
+        let mut output = ScriptOutput::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(elapsed_ms);
         output
     }
@@ -212,14 +213,14 @@ mod tests {
                      inet6 2001:db8::77/64 scope global temporary dynamic\n    inet6 2001:db8::11/64 scope global dynamic\n\
                      3: docker0: <NO-CARRIER>\n    inet 172.17.0.1/16 scope global docker0\n";
         let script = format!(
-            "{}\nip() {{ printf '%s' '{shown}'; }}\n{ADDRESSES_SCRIPT}",
+            "{}\nip() {{ printf '%s' '{shown}'; }}\n{INTERFACE_ADDRESSES_SCRIPT}",
             include_str!("answers.sh")
         );
         let ran = std::process::Command::new("sh")
             .args(["-euc", &script])
             .output()
             .unwrap();
-        let output = Output::from_reported_lines(&String::from_utf8(ran.stdout).unwrap());
+        let output = ScriptOutput::from_reported_lines(&String::from_utf8(ran.stdout).unwrap());
         let all = interface_addresses(&output);
         let passing = parse_addresses(&output, "passing");
         let stays: Vec<String> = all
@@ -249,7 +250,7 @@ mod tests {
         assert_eq!(facts.init_system, InitSystem::Systemd { version: 252 });
         assert!(facts.addresses.contains(&"10.0.0.11".parse().expect("an address")));
         assert_eq!(facts.addresses.len(), 5);
-        assert_eq!(facts.transient_addresses.len(), 2);
+        assert_eq!(facts.loopback_and_temporary_addresses.len(), 2);
         assert_eq!(facts.cloud_init, Some(CloudInitStatus::Running));
         // 120 ms, of which 20 in the script: 50 ms on the way back. The host wrote 5.020 when we had 0.020.
         assert_eq!((facts.clock_offset_ms, facts.clock_uncertainty_ms), (5000, 51));
@@ -266,18 +267,18 @@ mod tests {
         );
         assert_eq!(
             (facts.arch.as_str(), facts.init_system, facts.cloud_init),
-            ("arm64", InitSystem::Other("init".to_owned()), None)
+            ("arm64", InitSystem::Unsupported("init".to_owned()), None)
         );
         assert_eq!((facts.clock_offset_ms, facts.clock_uncertainty_ms), (0, 1006));
     }
 
     #[test]
     fn the_script_runs_in_every_shell() {
-        for shell in crate::host::test_shells() {
+        for shell in crate::host::installed_shells_for_tests() {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .arg("-c")
-                .arg(facts_script().render(crate::host::init::InitFlavor::Systemd))
+                .arg(facts_script().render(crate::host::init::ScriptInitSystem::Systemd))
                 .output()
                 .expect("the shell runs");
             let facts = parse(

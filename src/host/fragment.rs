@@ -8,13 +8,13 @@ use std::fmt;
 /// `Display` gives only the fragment's own text. That is for scripts that servers store, whose bytes must not depend on
 /// what other scripts need.
 #[derive(Clone, Copy)]
-pub struct Fragment {
+pub struct ShellFragment {
     pub(super) text: &'static str,
-    pub(super) dependencies: &'static [Fragment],
+    pub(super) dependencies: &'static [ShellFragment],
     pub(super) only_defines_functions: bool,
 }
 
-impl Fragment {
+impl ShellFragment {
     /// Creates a fragment that only defines shell functions. A script includes it once, however many fragments need it.
     pub const fn functions(text: &'static str, dependencies: &'static [Self]) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Fragment {
     }
 }
 
-impl fmt::Display for Fragment {
+impl fmt::Display for ShellFragment {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(self.text)
     }
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn functions_come_once_and_before_their_callers() {
-        const INNER: Fragment = Fragment::functions("inner", &[]);
-        const OUTER: Fragment = Fragment::functions("outer", &[INNER]);
-        const STEP: Fragment = Fragment::commands("step", &[OUTER, INNER]);
+        const INNER: ShellFragment = ShellFragment::functions("inner", &[]);
+        const OUTER: ShellFragment = ShellFragment::functions("outer", &[INNER]);
+        const STEP: ShellFragment = ShellFragment::commands("step", &[OUTER, INNER]);
         let script = Script::new("test").include(STEP).include(INNER).include(STEP);
-        assert_eq!(script.render_body(), "inner\nouter\nstep\nstep\n");
+        assert_eq!(script.render_without_shared_functions(), "inner\nouter\nstep\nstep\n");
     }
 }

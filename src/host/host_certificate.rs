@@ -4,9 +4,9 @@ use aws_lc_rs::signature::{self as checks, RsaPublicKeyComponents, UnparsedPubli
 use ssh_key::public::KeyData;
 use ssh_key::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKey};
 
-use super::identity::read_ssh_string;
 use super::known_hosts::HostKey;
-use super::remote_text::to_single_line;
+use super::login_identity::read_ssh_string;
+use super::server_text_sanitizing::to_single_line;
 
 /// The host certificate that a server presented in the handshake.
 pub(super) struct HostCertificate {
@@ -23,7 +23,7 @@ pub(super) enum HostCertificateError {
     #[error("has a signature that is wrong, or uses SHA-1 or a security key")]
     InvalidSignature,
     #[error("is for a user, or has critical options")]
-    NotForHosts,
+    NotAPlainHostCertificate,
     #[error("has expired, or is not valid yet")]
     OutsideValidityPeriod,
     #[error("is for other names: {0}")]
@@ -34,7 +34,7 @@ impl HostCertificate {
     /// Parses a host certificate from SSH's wire format. `None` if `blob` is a plain key or is malformed.
     pub(super) fn parse(blob: &[u8]) -> Option<Self> {
         let certificate = Certificate::from_bytes(blob).ok()?;
-        let plain = |key: &KeyData| HostKey::from_blob(&PublicKey::from(key.clone()).to_bytes().ok()?);
+        let plain = |key: &KeyData| HostKey::from_wire_format(&PublicKey::from(key.clone()).to_bytes().ok()?);
         // The signature is the last field: a length, and two strings with theirs.
         let signature = certificate.signature();
         let tail = 12 + signature.algorithm().as_str().len() + signature.as_bytes().len();
@@ -52,7 +52,7 @@ impl HostCertificate {
         let certificate = &self.certificate;
         self.verify_signature().ok_or(HostCertificateError::InvalidSignature)?;
         if !certificate.cert_type().is_host() || !certificate.critical_options().is_empty() {
-            return Err(HostCertificateError::NotForHosts);
+            return Err(HostCertificateError::NotAPlainHostCertificate);
         }
         if !(certificate.valid_after()..certificate.valid_before()).contains(&now) {
             return Err(HostCertificateError::OutsideValidityPeriod);
@@ -130,17 +130,17 @@ mod tests {
             let made: Vec<HostKey> = String::from_utf8(made.stdout)
                 .unwrap()
                 .lines()
-                .filter_map(HostKey::from_line)
+                .filter_map(HostKey::from_openssh_line)
                 .collect();
             let check = |blob: &[u8]| HostCertificate::parse(blob).map(|certificate| certificate.check("a1", 1));
-            assert_eq!(check(made[0].blob()), Some(Ok(())), "{kind}");
+            assert_eq!(check(made[0].wire_format_bytes()), Some(Ok(())), "{kind}");
             assert_eq!(
-                check(made[1].blob()),
-                Some(Err(HostCertificateError::NotForHosts)),
+                check(made[1].wire_format_bytes()),
+                Some(Err(HostCertificateError::NotAPlainHostCertificate)),
                 "{kind}"
             );
-            for at in 0..made[0].blob().len() {
-                let mut forged = made[0].blob().to_vec();
+            for at in 0..made[0].wire_format_bytes().len() {
+                let mut forged = made[0].wire_format_bytes().to_vec();
                 forged[at] ^= 1;
                 assert_ne!(check(&forged), Some(Ok(())), "{kind}, byte {at}");
             }

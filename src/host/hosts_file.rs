@@ -5,16 +5,16 @@
 //! file that is bind-mounted into a container never sees a file that replaces it.
 
 pub mod look_up;
-pub mod watcher;
+pub mod restore_watcher;
 
 use std::time::Duration;
 
-use super::files::FileSpec;
-use super::output::Output;
-use super::privilege::PRIVILEGE_FUNCTIONS;
+use super::atomic_file_writes::FileToWrite;
+use super::output::ScriptOutput;
+use super::privilege_safety::PRIVILEGE_FUNCTIONS;
 use super::script::Script;
-use crate::core::topology::{ClusterName, PeerAddressView, Topology};
-use crate::host::Fragment;
+use crate::core::topology::{ClusterName, PeerAddressesOfServer, Topology};
+use crate::host::ShellFragment;
 
 /// The path of the hosts file on every server.
 pub const PATH: &str = "/etc/hosts";
@@ -22,12 +22,13 @@ pub const PATH: &str = "/etc/hosts";
 const WRITE_CAPABILITIES: &str = "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER";
 /// How long the members may take to see a changed hosts file: Go keeps what it read of it for 5 s
 /// (`net/hosts.go`, `cacheMaxAge`).
-pub const RESOLVER_CACHE_DELAY: Duration = Duration::from_secs(6);
+pub const GO_HOSTS_FILE_CACHE_TIME: Duration = Duration::from_secs(6);
 /// The script line that reports the seconds since the server's hosts file was modified.
-pub const REPORT_AGE_SCRIPT: &str = "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
+pub const REPORT_HOSTS_FILE_AGE_SCRIPT: &str =
+    "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
 
-/// Parses the age of the hosts file from the output of [`REPORT_AGE_SCRIPT`]. Zero if it is missing.
-pub fn parse_age(said: &Output) -> Duration {
+/// Parses the age of the hosts file from the output of [`REPORT_HOSTS_FILE_AGE_SCRIPT`]. Zero if it is missing.
+pub fn parse_hosts_file_age(said: &ScriptOutput) -> Duration {
     let seconds = said.value("age").and_then(|age| age.parse().ok());
     Duration::from_secs(seconds.unwrap_or(0))
 }
@@ -74,7 +75,7 @@ pub const EDIT_HOSTS_FUNCTION: &str = include_str!("hosts_file/edit.sh");
 
 /// The shell function `edit_templates BEGIN_MARK END_MARK BLOCK`, for programs that write the hosts file from a
 /// template.
-const EDIT_TEMPLATES_FUNCTION: &str = include_str!("hosts_file/template.sh");
+const EDIT_HOSTS_TEMPLATES_FUNCTION: &str = include_str!("hosts_file/template.sh");
 
 /// A POSIX shell function that checks that the block's names resolve correctly for users other than root:
 ///
@@ -83,19 +84,20 @@ const EDIT_TEMPLATES_FUNCTION: &str = include_str!("hosts_file/template.sh");
 /// ```
 ///
 /// It ends the script with the reason if a name has another address than the block says.
-const CHECK_NAMES_FUNCTION: &str = include_str!("hosts_file/names.sh");
+const CHECK_NAME_RESOLUTION_FUNCTION: &str = include_str!("hosts_file/names.sh");
 
 /// POSIX shell functions that look up the names of servers whose address may change:
 ///
 /// ```text
 /// look_up_names BLOCK KNOWN; all_known BLOCK; at_present PLACE...
 /// ```
-pub const DNS_LOOKUP_FUNCTIONS: Fragment =
-    Fragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const DNS_LOOKUP_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("hosts_file/look_up.sh"), &[PRIVILEGE_FUNCTIONS]);
 
-/// The script that reports the lines of the cluster's block in the hosts file. It needs [`with_block_marks`].
+/// The script that reports the lines of the cluster's block in the hosts file. It needs
+/// [`with_block_delimiter_variables`].
 pub const REPORT_BLOCK_SCRIPT: &str = include_str!("hosts_file/tell.sh");
-/// The shell function `remove_block CLUSTER`. Needs [`with_edit_functions`] and [`with_block_marks`].
+/// The shell function `remove_block CLUSTER`. Needs [`with_edit_functions`] and [`with_block_delimiter_variables`].
 pub const REMOVE_BLOCK_FUNCTION: &str = concat!(
     include_str!("hosts_file/look_up/forget.sh"),
     include_str!("hosts_file/remove.sh")
@@ -106,60 +108,62 @@ pub fn with_edit_functions(script: Script) -> Script {
     script
         .include(PRIVILEGE_FUNCTIONS)
         .line(EDIT_HOSTS_FUNCTION)
-        .line(EDIT_TEMPLATES_FUNCTION)
+        .line(EDIT_HOSTS_TEMPLATES_FUNCTION)
 }
 
 /// Sets the script's variables `begin_mark` and `end_mark` to the first and the last line of the cluster's block.
-pub fn with_block_marks(script: Script, cluster: &ClusterName) -> Script {
+pub fn with_block_delimiter_variables(script: Script, cluster: &ClusterName) -> Script {
     script
         .set("begin_mark", begin_mark(cluster))
         .set("end_mark", end_mark(cluster))
 }
 
-fn peer_address_view(topology: &Topology, server: &str) -> Option<PeerAddressView> {
-    topology.peer_address_view(topology.find_server(server).ok()?.0).ok()
+fn peer_addresses_used_by_server(topology: &Topology, server: &str) -> Option<PeerAddressesOfServer> {
+    topology
+        .peer_addresses_used_by(topology.find_server(server).ok()?.0)
+        .ok()
 }
 
-fn render_server_block(topology: &Topology, server: &str, kept: &[String]) -> String {
-    let lines = peer_address_view(topology, server).map(|view| view.hosts_lines);
+fn render_block_for_server(topology: &Topology, server: &str, kept: &[String]) -> String {
+    let lines = peer_addresses_used_by_server(topology, server).map(|view| view.hosts_lines);
     render_block(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
 }
 
-/// The path of the file with a copy of the cluster's block, from which the [`watcher`] restores it.
-fn block_copy_path(cluster: &ClusterName) -> String {
+/// The path of the file with a copy of the cluster's block, from which the [`restore_watcher`] restores it.
+fn block_backup_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/hosts")
 }
 
 /// The script line that checks the block's names while it holds the lock on the hosts file. Another cluster's run may
 /// be writing the file, which is empty for a moment then.
-const LOCKED_NAME_CHECK_SCRIPT: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
+const CHECK_NAMES_UNDER_LOCK_SCRIPT: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
 
 /// Adds the steps that write the server's peer addresses to its hosts file, and check that the names resolve.
 /// `make_dir` adds the steps that create the cluster's directory, which gets a copy of the block. `kept` are additional
 /// lines of the block.
-pub fn add_write_steps(
+pub fn add_steps_to_write_peer_addresses(
     script: Script,
     topology: &Topology,
     server: &str,
     kept: &[String],
     make_dir: impl FnOnce(Script) -> Script,
 ) -> Script {
-    let (cluster, block) = (topology.cluster_name(), render_server_block(topology, server, kept));
-    let looks_up = look_up::is_needed_on(topology, server);
+    let (cluster, block) = (topology.cluster_name(), render_block_for_server(topology, server, kept));
+    let looks_up = look_up::server_has_peers_with_dns_names(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
-    let script = make_dir(with_block_marks(with_edit_functions(script), cluster).set("block", &block));
+    let script = make_dir(with_block_delimiter_variables(with_edit_functions(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.
     let script = match looks_up {
-        true => look_up::add_resolve_steps(script, topology)
-            .set("copy", block_copy_path(cluster))
+        true => look_up::add_steps_to_resolve_dns_names(script, topology)
+            .set("copy", block_backup_path(cluster))
             .line("write_text \"$copy\" \"$block\""),
-        false => script.write_file(&FileSpec::owned_by_root(block_copy_path(cluster), 0o600, block)),
+        false => script.write_file(&FileToWrite::owned_by_root(block_backup_path(cluster), 0o600, block)),
     };
     let script = script
         .line("edit_hosts /etc/hosts \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
-        .line(CHECK_NAMES_FUNCTION)
-        .line(LOCKED_NAME_CHECK_SCRIPT);
+        .line(CHECK_NAME_RESOLUTION_FUNCTION)
+        .line(CHECK_NAMES_UNDER_LOCK_SCRIPT);
     match looks_up {
         true => look_up::add_install_steps(script, topology),
         false => script
@@ -183,12 +187,12 @@ pub struct BlockEntry<'a> {
     pub address: &'a str,
     pub member_host_name: &'a str,
     /// The DNS name from which `address` was resolved, if the server is configured by name.
-    pub dns_name: Option<&'a str>,
+    pub resolved_from_dns_name: Option<&'a str>,
 }
 
 impl<'a> BlockEntry<'a> {
     /// Parses the entries from the output of [`REPORT_BLOCK_SCRIPT`].
-    pub fn parse_all(output: &'a Output) -> impl Iterator<Item = Self> {
+    pub fn parse_all(output: &'a ScriptOutput) -> impl Iterator<Item = Self> {
         output.values("hosts").filter_map(Self::parse)
     }
 
@@ -202,14 +206,14 @@ impl<'a> BlockEntry<'a> {
         Some(Self {
             address,
             member_host_name,
-            dns_name: name,
+            resolved_from_dns_name: name,
         })
     }
 
     /// The address as the configuration has it: the DNS name if there is one, otherwise the IP address.
     #[must_use]
-    pub fn configured_address(&self) -> &'a str {
-        self.dns_name.unwrap_or(self.address)
+    pub fn configured_dns_name_or_address(&self) -> &'a str {
+        self.resolved_from_dns_name.unwrap_or(self.address)
     }
 }
 

@@ -32,33 +32,34 @@
 //! | `schedule_fault EXPRESSION` | prints why a timer can't use it, or nothing |
 //! | `sandbox_omits` | sets `omitted` to the settings of the sandbox that the machine lacks. Fails if it can't tell |
 
-pub mod calendar;
+pub mod calendar_expression;
 pub mod manual_commands;
 pub mod sandbox;
-pub(super) mod state;
-pub mod unit;
+pub mod unit_file_builder;
+pub(super) mod unit_properties;
 
 use std::sync::LazyLock;
 
-use self::unit::MANAGED_BY_TERRAFORM_HEADER;
-use super::Fragment;
-use super::output::Output;
-use super::privilege::PRIVILEGE_FUNCTIONS;
-use super::remote_text;
-use super::shell::{quote, without_comments};
+use self::unit_file_builder::MANAGED_BY_TERRAFORM_HEADER;
+use super::ShellFragment;
+use super::output::ScriptOutput;
+use super::privilege_safety::PRIVILEGE_FUNCTIONS;
+use super::server_text_sanitizing;
+use super::shell_quoting::{quote, without_comments};
 
 /// The text that a script rendered for systemd prints on a server with OpenRC, instead of running.
-const OPENRC_DETECTED_MARKER: &str = "tpe:openrc";
+const SERVER_RUNS_OPENRC_MARKER: &str = "tpe:openrc";
 
 /// Defines the shell function `has_package_of_etcd`, which checks whether a distribution's etcd package is installed.
-pub const ETCD_PACKAGE_CHECK_FUNCTION: Fragment = Fragment::functions(include_str!("init/packaged.sh"), &[]);
+pub const ETCD_PACKAGE_CHECK_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("init/packaged.sh"), &[]);
 
 /// The shell function `service_state UNIT`, for scripts that a server runs by itself.
 pub const SERVICE_STATE_FUNCTION: &str = "service_state() { if [ -d /run/etcd-services ]; then /bin/sh /etc/etcd-services state \"$1\"; \
     else systemctl is-active \"$1\" || true; fi; }\n";
 
 /// The shell function `try_as_service UNIT SETTINGS FOLDER`.
-pub const TRY_AS_SERVICE_FUNCTION: super::Fragment = super::Fragment::functions(include_str!("init/trial.sh"), &[]);
+pub const RUN_IN_SERVICE_SANDBOX_FUNCTION: super::ShellFragment =
+    super::ShellFragment::functions(include_str!("init/trial.sh"), &[]);
 
 /// The oldest supported systemd version. The units filter system calls by the group `@system-service`, which came with
 /// this version (systemd's NEWS).
@@ -76,7 +77,7 @@ fi
 "#;
 
 /// The script that reports the server's unsupported sandbox settings as `sandbox_omits`, if they can be tested.
-pub(super) const PROBE_SANDBOX_SCRIPT: &str = r#"if sandbox_omits; then
+pub(super) const PROBE_SANDBOX_SUPPORT_SCRIPT: &str = r#"if sandbox_omits; then
   for old in /etc/systemd/system/etcd-*.service.d/terraform-sandbox.conf; do
     if [ -z "$omitted" ] && [ -f "$old" ]; then omitted=$(sed -n 's/=.*//p' "$old" | tr '\n' ' '); fi
   done
@@ -95,19 +96,22 @@ pub enum InitSystem {
         missing_packages: Vec<String>,
     },
     /// An unsupported init system, with the name of process 1.
-    Other(String),
+    Unsupported(String),
 }
 
 impl InitSystem {
-    pub(super) fn from_output(output: &Output) -> Self {
+    pub(super) fn from_output(output: &ScriptOutput) -> Self {
         match output.value("systemd") {
             Some(version) => Self::Systemd {
                 version: version.trim().parse().unwrap_or(0),
             },
             None if output.value("openrc").is_some() => Self::OpenRc {
-                missing_packages: output.values("lacks").map(remote_text::sanitize_name).collect(),
+                missing_packages: output
+                    .values("lacks")
+                    .map(server_text_sanitizing::sanitize_name)
+                    .collect(),
             },
-            None => Self::Other(output.value("init").unwrap_or_default().trim().to_owned()),
+            None => Self::Unsupported(output.value("init").unwrap_or_default().trim().to_owned()),
         }
     }
 
@@ -116,12 +120,12 @@ impl InitSystem {
         match self {
             Self::Systemd { .. } => "systemd",
             Self::OpenRc { .. } => "openrc",
-            Self::Other(name) => name,
+            Self::Unsupported(name) => name,
         }
     }
 
     /// The summary and the detail of an error, if this server can't run the provider's services.
-    pub fn unsupported_error(&self, server: &str) -> Option<(String, String)> {
+    pub fn summary_and_detail_if_unsupported(&self, server: &str) -> Option<(String, String)> {
         match self {
             Self::Systemd {
                 version: version @ 1..MIN_SYSTEMD_VERSION,
@@ -139,7 +143,7 @@ impl InitSystem {
                     missing_packages.join(" ")
                 ),
             )),
-            Self::Other(name) => Some((
+            Self::Unsupported(name) => Some((
                 format!("Server {server} runs neither systemd nor OpenRC"),
                 format!(
                     "The server's init process (PID 1) is {name}. Members run as services, so a server needs systemd or OpenRC. Use a machine or an image \
@@ -157,20 +161,22 @@ impl InitSystem {
                 "This container does not allow these sandbox settings: {}. To enable them, allow nesting for the container.",
                 omits.join(", ")
             ),
-            Self::OpenRc { .. } | Self::Other(_) => "OpenRC has no sandbox for files and system calls.".to_owned(),
+            Self::OpenRc { .. } | Self::Unsupported(_) => {
+                "OpenRC has no sandbox for files and system calls.".to_owned()
+            }
         }
     }
 }
 
 /// The init system that a script is rendered for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum InitFlavor {
+pub(super) enum ScriptInitSystem {
     #[default]
     Systemd,
     OpenRc,
 }
 
-impl InitFlavor {
+impl ScriptInitSystem {
     pub(super) fn shell_functions(self) -> &'static str {
         static SYSTEMD_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
             let functions = without_comments(concat!(
@@ -180,7 +186,7 @@ impl InitFlavor {
                 include_str!("init/sandbox.sh")
             ));
             format!(
-                "if [ ! -d /run/systemd/system ] && [ -f /run/openrc/softlevel ]; then echo {OPENRC_DETECTED_MARKER} >&2; exit 1; fi\n{functions}"
+                "if [ ! -d /run/systemd/system ] && [ -f /run/openrc/softlevel ]; then echo {SERVER_RUNS_OPENRC_MARKER} >&2; exit 1; fi\n{functions}"
             )
         });
         static OPENRC_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
@@ -217,8 +223,8 @@ impl InitFlavor {
     }
 
     /// The server's init system, if the script did not run because it was rendered for another one.
-    pub(super) fn detect_mismatch(self, output: &Output) -> Option<Self> {
-        (self == Self::Systemd && output.stderr.trim_end() == OPENRC_DETECTED_MARKER).then_some(Self::OpenRc)
+    pub(super) fn actual_init_system_if_different(self, output: &ScriptOutput) -> Option<Self> {
+        (self == Self::Systemd && output.stderr.trim_end() == SERVER_RUNS_OPENRC_MARKER).then_some(Self::OpenRc)
     }
 }
 

@@ -14,27 +14,27 @@ use crate::input;
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct HostKey {
     algorithm: String,
-    blob: Vec<u8>,
+    wire_format_bytes: Vec<u8>,
 }
 
 impl HostKey {
     /// Parses a key in SSH's wire format (RFC 4253, 6.6). `None` if it does not start with the name of an algorithm.
-    pub fn from_blob(blob: &[u8]) -> Option<Self> {
+    pub fn from_wire_format(blob: &[u8]) -> Option<Self> {
         let length = u32::from_be_bytes(blob.get(..4)?.try_into().ok()?) as usize;
         let algorithm = std::str::from_utf8(blob.get(4..4usize.checked_add(length)?)?).ok()?;
         let sane = !algorithm.is_empty() && algorithm.bytes().all(|byte| byte.is_ascii_graphic());
         sane.then(|| Self {
             algorithm: algorithm.to_owned(),
-            blob: blob.to_vec(),
+            wire_format_bytes: blob.to_vec(),
         })
     }
 
     /// Parses an OpenSSH line, `ssh-ed25519 AAAA… [comment]`. `None` if the line is malformed, or names a different
     /// algorithm than its key has.
-    pub fn from_line(line: &str) -> Option<Self> {
+    pub fn from_openssh_line(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let algorithm = words.next()?;
-        let key = Self::from_blob(&STANDARD.decode(words.next()?).ok()?)?;
+        let key = Self::from_wire_format(&STANDARD.decode(words.next()?).ok()?)?;
         (key.algorithm == algorithm).then_some(key)
     }
 
@@ -44,23 +44,26 @@ impl HostKey {
     }
 
     /// Whether a FIDO device holds its private part.
-    pub fn is_security_key(&self) -> bool {
+    pub fn is_fido_key(&self) -> bool {
         self.algorithm.starts_with("sk-")
     }
 
     /// The key in SSH's wire format.
-    pub fn blob(&self) -> &[u8] {
-        &self.blob
+    pub fn wire_format_bytes(&self) -> &[u8] {
+        &self.wire_format_bytes
     }
 
     /// The OpenSSH line, `ssh-ed25519 AAAA…`. Keys are pinned in this form.
     pub fn to_openssh_line(&self) -> String {
-        format!("{} {}", self.algorithm, STANDARD.encode(&self.blob))
+        format!("{} {}", self.algorithm, STANDARD.encode(&self.wire_format_bytes))
     }
 
     /// The key's fingerprint, `SHA256:…`, as OpenSSH prints it.
     pub fn fingerprint(&self) -> String {
-        format!("SHA256:{}", STANDARD_NO_PAD.encode(Sha256::digest(&self.blob)))
+        format!(
+            "SHA256:{}",
+            STANDARD_NO_PAD.encode(Sha256::digest(&self.wire_format_bytes))
+        )
     }
 }
 
@@ -74,7 +77,7 @@ impl fmt::Debug for HostKey {
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The file and line number of the entry, for messages.
-    origin: String,
+    file_and_line: String,
     hosts: EntryHosts,
     kind: EntryKind,
 }
@@ -96,14 +99,14 @@ enum EntryKind {
     CaKey(HostKey),
     RevokedKey(HostKey),
     /// A malformed line that could at most have trusted a key, so it is safe to skip. The text is the reason.
-    Unusable(&'static str),
+    MalformedButSafeToSkip(&'static str),
     /// A malformed line that may revoke a key, so it is not safe to skip. The text is the reason.
     UnreadableRevocation(&'static str),
 }
 
 impl Entry {
     /// Parses a line. `None` for comments and empty lines; every other line is an entry, whether it can be read or not.
-    pub fn parse(line: &str, origin: String) -> Option<Self> {
+    pub fn parse(line: &str, file_and_line: String) -> Option<Self> {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             return None;
@@ -118,24 +121,26 @@ impl Entry {
         let (names, key) = rest.split_once(blank).unwrap_or((rest, ""));
         let names = EntryHosts::parse(names);
         let unreadable = matches!(names, EntryHosts::Unreadable);
-        let kind = match (marker, HostKey::from_line(key)) {
+        let kind = match (marker, HostKey::from_openssh_line(key)) {
             (Some("@cert-authority"), Some(key)) if !unreadable => EntryKind::CaKey(key),
-            (Some("@cert-authority"), _) => EntryKind::Unusable("its CA key or its host names can't be read"),
+            (Some("@cert-authority"), _) => {
+                EntryKind::MalformedButSafeToSkip("its CA key or its host names can't be read")
+            }
             (Some("@revoked"), Some(key)) => EntryKind::RevokedKey(key),
             (Some("@revoked"), None) => EntryKind::UnreadableRevocation("its key can't be read"),
             (Some(_), _) => EntryKind::UnreadableRevocation("its marker is neither @revoked nor @cert-authority"),
-            (None, _) if unreadable => EntryKind::Unusable("its host names can't be read"),
+            (None, _) if unreadable => EntryKind::MalformedButSafeToSkip("its host names can't be read"),
             (None, Some(key)) => EntryKind::TrustedKey(key),
-            (None, None) => EntryKind::Unusable("its key can't be read"),
+            (None, None) => EntryKind::MalformedButSafeToSkip("its key can't be read"),
         };
         Some(Self {
-            origin,
+            file_and_line,
             hosts: names,
             kind,
         })
     }
 
-    /// Whether this entry applies to the host `name`, which has the form that [`lookup_name`] returns.
+    /// Whether this entry applies to the host `name`, which has the form that [`known_hosts_name`] returns.
     pub fn applies_to_host(&self, name: &str) -> bool {
         match &self.hosts {
             EntryHosts::Unreadable => true,
@@ -174,7 +179,7 @@ impl EntryHosts {
 }
 
 /// The name under which a machine appears in known_hosts: the host, or `[host]:port` for another port than 22.
-pub fn lookup_name(host: &str, port: u16) -> String {
+pub fn known_hosts_name(host: &str, port: u16) -> String {
     let host = host.to_ascii_lowercase();
     if port == 22 { host } else { format!("[{host}]:{port}") }
 }
@@ -209,12 +214,12 @@ fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
 
 /// The trusted and revoked keys of one machine.
 #[derive(Clone, Debug, Default)]
-pub struct KnownKeys {
-    trusted: Vec<(HostKey, String)>,
+pub struct KnownKeysOfHost {
+    trusted_keys_with_origin: Vec<(HostKey, String)>,
     /// The keys of the same host at port 22. OpenSSH accepts them at another port of which it knows no key.
-    trusted_at_port_22: Vec<HostKey>,
-    ca_keys: Vec<(HostKey, String)>,
-    revoked: Vec<(HostKey, String)>,
+    fallback_keys_of_port_22: Vec<HostKey>,
+    ca_keys_with_origin: Vec<(HostKey, String)>,
+    revoked_keys_with_origin: Vec<(HostKey, String)>,
     unusable_lines: Vec<String>,
 }
 
@@ -234,22 +239,22 @@ pub enum HostKeyCheckResult {
     },
     /// A known_hosts file marks the presented key as `@revoked`.
     Revoked {
-        revoking_line: String,
+        revocation_file_and_line: String,
     },
 }
 
 /// A known_hosts line that may revoke a key, but can't be parsed. Skipping it could accept a revoked key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{origin} may revoke a host key and can't be read: {problem}. A server could present the revoked key, so the provider does not connect to any \
+    "{file_and_line} may revoke a host key and can't be read: {problem}. A server could present the revoked key, so the provider does not connect to any \
      server. Correct the line or remove it"
 )]
 pub struct UnreadableRevocation {
-    origin: String,
+    file_and_line: String,
     problem: &'static str,
 }
 
-impl KnownKeys {
+impl KnownKeysOfHost {
     /// Collects the `entries` that apply to the machine.
     ///
     /// # Errors
@@ -259,8 +264,8 @@ impl KnownKeys {
         host: &str,
         port: u16,
     ) -> Result<Self, UnreadableRevocation> {
-        let name = lookup_name(host, port);
-        let without_port = lookup_name(host, 22);
+        let name = known_hosts_name(host, port);
+        let without_port = known_hosts_name(host, 22);
         let mut known = Self::default();
         for entry in entries {
             let about = entry.applies_to_host(&name);
@@ -269,15 +274,22 @@ impl KnownKeys {
                 matches!(entry.kind, EntryKind::RevokedKey(_)) && (about || entry.applies_to_host(&without_port));
             // OpenSSH falls back to the name without its port.
             let elsewhere = port != 22 && entry.applies_to_host(&without_port);
-            let origin = entry.origin;
+            let file_and_line = entry.file_and_line;
             match entry.kind {
-                EntryKind::UnreadableRevocation(problem) => return Err(UnreadableRevocation { origin, problem }),
-                EntryKind::RevokedKey(key) if revokes => known.revoked.push((key, origin)),
-                EntryKind::TrustedKey(key) if about => known.trusted.push((key, origin)),
-                EntryKind::TrustedKey(key) if elsewhere => known.trusted_at_port_22.push(key),
-                EntryKind::Unusable(reason) if about => known.unusable_lines.push(format!("{origin}: {reason}")),
-                EntryKind::CaKey(key) if about || elsewhere => known.ca_keys.push((key, origin)),
-                EntryKind::CaKey(_) | EntryKind::RevokedKey(_) | EntryKind::TrustedKey(_) | EntryKind::Unusable(_) => {}
+                EntryKind::UnreadableRevocation(problem) => {
+                    return Err(UnreadableRevocation { file_and_line, problem });
+                }
+                EntryKind::RevokedKey(key) if revokes => known.revoked_keys_with_origin.push((key, file_and_line)),
+                EntryKind::TrustedKey(key) if about => known.trusted_keys_with_origin.push((key, file_and_line)),
+                EntryKind::TrustedKey(key) if elsewhere => known.fallback_keys_of_port_22.push(key),
+                EntryKind::MalformedButSafeToSkip(reason) if about => {
+                    known.unusable_lines.push(format!("{file_and_line}: {reason}"))
+                }
+                EntryKind::CaKey(key) if about || elsewhere => known.ca_keys_with_origin.push((key, file_and_line)),
+                EntryKind::CaKey(_)
+                | EntryKind::RevokedKey(_)
+                | EntryKind::TrustedKey(_)
+                | EntryKind::MalformedButSafeToSkip(_) => {}
             }
         }
         Ok(known)
@@ -285,50 +297,54 @@ impl KnownKeys {
 
     /// Makes `key` the only trusted key. Revocations still apply.
     #[must_use]
-    pub fn with_pinned_key(mut self, key: HostKey, origin: &str) -> Self {
-        self.trusted = vec![(key, origin.to_owned())];
+    pub fn trusting_only_pinned_key(mut self, key: HostKey, origin: &str) -> Self {
+        self.trusted_keys_with_origin = vec![(key, origin.to_owned())];
         self.unusable_lines.clear();
-        self.ca_keys.clear();
+        self.ca_keys_with_origin.clear();
         self
     }
 
     /// The algorithms of the trusted keys. The handshake must prefer them, or a server with several keys would seem to
     /// have a changed key.
     pub fn trusted_algorithms(&self) -> Vec<&str> {
-        match self.trusted.as_slice() {
-            [] => self.trusted_at_port_22.iter().map(HostKey::algorithm).collect(),
+        match self.trusted_keys_with_origin.as_slice() {
+            [] => self.fallback_keys_of_port_22.iter().map(HostKey::algorithm).collect(),
             right => right.iter().map(|(key, _)| key.algorithm()).collect(),
         }
     }
 
     /// The keys of the CAs that may certify the server, each with its file and line.
-    pub fn ca_keys(&self) -> &[(HostKey, String)] {
-        &self.ca_keys
+    pub fn ca_keys_with_origin(&self) -> &[(HostKey, String)] {
+        &self.ca_keys_with_origin
     }
 
     /// Checks the host key that the server presented. This is stricter than OpenSSH: if any key of the server is known,
     /// a key of another algorithm counts as changed.
     pub fn check_key(&self, seen: &HostKey) -> HostKeyCheckResult {
-        if let Some((_, origin)) = self.revoked.iter().find(|(key, _)| key == seen) {
+        if let Some((_, origin)) = self.revoked_keys_with_origin.iter().find(|(key, _)| key == seen) {
             return HostKeyCheckResult::Revoked {
-                revoking_line: origin.clone(),
+                revocation_file_and_line: origin.clone(),
             };
         }
-        if self.trusted.iter().any(|(key, _)| key == seen) {
+        if self.trusted_keys_with_origin.iter().any(|(key, _)| key == seen) {
             return HostKeyCheckResult::Trusted;
         }
-        if self.trusted.is_empty() && self.trusted_at_port_22.contains(seen) {
+        if self.trusted_keys_with_origin.is_empty() && self.fallback_keys_of_port_22.contains(seen) {
             return HostKeyCheckResult::Trusted;
         }
-        if self.trusted.is_empty() {
+        if self.trusted_keys_with_origin.is_empty() {
             return HostKeyCheckResult::Unknown {
                 unusable_lines: self.unusable_lines.clone(),
             };
         }
         HostKeyCheckResult::Changed {
-            expected_fingerprints: self.trusted.iter().map(|(key, _)| key.fingerprint()).collect(),
+            expected_fingerprints: self
+                .trusted_keys_with_origin
+                .iter()
+                .map(|(key, _)| key.fingerprint())
+                .collect(),
             expected_key_origin: self
-                .trusted
+                .trusted_keys_with_origin
                 .iter()
                 .map(|(_, origin)| origin.as_str())
                 .collect::<Vec<_>>()

@@ -1,16 +1,16 @@
 //! Detects a disk that should be mounted but is not. An empty mount point proves nothing about the data on its disk.
 //! PURE.
 
-use super::{Output, remote_text};
-use crate::host::Fragment;
+use super::{ScriptOutput, server_text_sanitizing};
+use crate::host::ShellFragment;
 
 /// Shell functions that detect an unmounted disk: `missing_mount FOLDER`, and `tell_missing_mount FOLDER` and
-/// `lacks_mount FOLDER`, whose report [`parse`] decodes.
-pub const SHELL_FUNCTIONS: Fragment = Fragment::functions(include_str!("missing_mount.sh"), &[]);
+/// `lacks_mount FOLDER`, whose report [`reported_missing_mount_point`] decodes.
+pub const SHELL_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("missing_mount.sh"), &[]);
 
 /// Returns the mount point that a script reported as not mounted, if any.
-pub fn parse(output: &Output) -> Option<String> {
-    output.value("unmounted").map(remote_text::to_single_line)
+pub fn reported_missing_mount_point(output: &ScriptOutput) -> Option<String> {
+    output.value("unmounted").map(server_text_sanitizing::to_single_line)
 }
 
 #[cfg(test)]
@@ -18,12 +18,12 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::test_shells;
+    use crate::host::installed_shells_for_tests;
 
     /// Returns what `missing_mount` prints for `/data/member` in a temporary directory, with these mount points in
     /// fstab and in units.
     fn run_missing_mount(prepare: &str, fstab: &str, unit: &str) -> String {
-        let said = test_shells().map(|shell| {
+        let said = installed_shells_for_tests().map(|shell| {
             let folder = tempfile::tempdir().expect("a folder");
             let root = folder.path().canonicalize().expect("it is there").display().to_string();
             std::fs::write(format!("{root}/fstab"), fstab.replace('@', &root)).expect("a file");

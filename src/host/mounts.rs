@@ -1,15 +1,15 @@
 //! Finds mounts below directories, and deletes without crossing them. PURE.
 
-use crate::host::Fragment;
+use crate::host::ShellFragment;
 
 /// Shell functions that find mounts and delete without crossing them: `mounts`, `decode`, `nothing_mounted_below`,
-/// `delete_trees`, `close_folders`. They need [`super::REPORT_FUNCTIONS`], which every script has.
-pub const MOUNT_FUNCTIONS: Fragment = Fragment::functions(include_str!("mounts.sh"), &[]);
+/// `delete_trees`, `close_folders`. They need [`super::VALUE_REPORTING_SHELL_FUNCTIONS`], which every script has.
+pub const MOUNT_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("mounts.sh"), &[]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::{DISK_SYNC_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
+    use crate::host::{DISK_SYNC_FUNCTIONS, VALUE_REPORTING_SHELL_FUNCTIONS, installed_shells_for_tests};
     use std::process::{Command, Output};
 
     /// Runs the shell text in a private mount namespace, once in each installed shell. Runs nothing without root.
@@ -24,13 +24,15 @@ mod tests {
             command
                 .args([
                     "-euc",
-                    &format!("cd \"$1\"\n{REPORT_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{MOUNT_FUNCTIONS}{text}"),
+                    &format!(
+                        "cd \"$1\"\n{VALUE_REPORTING_SHELL_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{MOUNT_FUNCTIONS}{text}"
+                    ),
                     "sh",
                 ])
                 .arg(folder.path());
             command.output().expect("it runs")
         };
-        test_shells().map(run).collect()
+        installed_shells_for_tests().map(run).collect()
     }
 
     fn stdout_of_success(output: &Output) -> String {

@@ -6,7 +6,7 @@ use super::errors::last_lines;
 use super::reported_values::{ReportParseError, ReportedValues};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Output {
+pub struct ScriptOutput {
     /// Standard output, without the lines of reported values.
     pub stdout: String,
     pub stderr: String,
@@ -17,7 +17,7 @@ pub struct Output {
     reported_values: Result<ReportedValues, ReportParseError>,
 }
 
-impl Output {
+impl ScriptOutput {
     /// Parses a script's raw output. `mark` is the prefix of the lines that report values.
     pub fn new(stdout: &str, stderr: String, exit_code: i32, mark: &str) -> Self {
         let (reported_values, stdout) = ReportedValues::parse(stdout, mark);
@@ -37,7 +37,7 @@ impl Output {
     }
 
     /// The error, if the reported values can't be parsed. The output has no values then.
-    pub fn parse_error(&self) -> Option<&ReportParseError> {
+    pub fn reported_values_error(&self) -> Option<&ReportParseError> {
         self.reported_values.as_ref().err()
     }
 
@@ -49,13 +49,13 @@ impl Output {
 
     /// Returns the value that the script reported for a key (`tell`), as one line.
     pub fn value(&self, key: &str) -> Option<&str> {
-        self.reported_values.as_ref().ok()?.value(key)
+        self.reported_values.as_ref().ok()?.single_line_value(key)
     }
 
     /// Returns the value that the script reported for a key with all its lines, such as a file (`tell_file`) or part of
     /// a log.
     pub fn multiline_value(&self, key: &str) -> Option<&str> {
-        self.reported_values.as_ref().ok()?.text(key)
+        self.reported_values.as_ref().ok()?.multiline_value(key)
     }
 
     /// The last lines of standard error, or of standard output where that is empty: for messages.

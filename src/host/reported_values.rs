@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 /// The shell functions, such as `tell`, with which a script reports values.
-pub const REPORT_FUNCTIONS: &str = include_str!("answers.sh");
+pub const VALUE_REPORTING_SHELL_FUNCTIONS: &str = include_str!("answers.sh");
 
 /// The maximum number of different keys that a script may report. Real scripts have a few dozen at most.
 const MAX_KEYS: usize = 1000;
@@ -38,8 +38,8 @@ pub enum ReportParseError {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReportedValues {
-    single_valued: BTreeMap<String, ReportedValue>,
-    multi_valued: BTreeMap<String, Vec<ReportedValue>>,
+    single_values_by_key: BTreeMap<String, ReportedValue>,
+    value_lists_by_key: BTreeMap<String, Vec<ReportedValue>>,
 }
 
 /// One decoded value that a script reported.
@@ -47,12 +47,12 @@ pub(super) struct ReportedValues {
 struct ReportedValue {
     text: String,
     /// The text as one line with its control characters escaped. `None` if it has no control characters.
-    escaped_line: Option<String>,
+    escaped_if_has_control_chars: Option<String>,
 }
 
 impl ReportedValue {
     fn as_single_line(&self) -> &str {
-        self.escaped_line.as_deref().unwrap_or(&self.text)
+        self.escaped_if_has_control_chars.as_deref().unwrap_or(&self.text)
     }
 }
 
@@ -67,7 +67,9 @@ impl ReportedValues {
         for line in output.split_inclusive('\n') {
             match line.strip_prefix(mark) {
                 Some(answer) => {
-                    fault = fault.or(answers.insert_line(answer.strip_suffix('\n').unwrap_or(answer)).err())
+                    fault = fault.or(answers
+                        .parse_and_insert_line(answer.strip_suffix('\n').unwrap_or(answer))
+                        .err())
                 }
                 None => rest.push_str(line),
             }
@@ -75,7 +77,7 @@ impl ReportedValues {
         (fault.map_or(Ok(answers), Err), rest)
     }
 
-    fn insert_line(&mut self, line: &str) -> Result<(), ReportParseError> {
+    fn parse_and_insert_line(&mut self, line: &str) -> Result<(), ReportParseError> {
         let no_answer = || ReportParseError::MalformedLine(excerpt_for_error(line));
         let (key, value) = line.split_once('=').ok_or_else(no_answer)?;
         let (key, encoded) = key.strip_suffix(':').map_or((key, false), |key| (key, true));
@@ -95,36 +97,36 @@ impl ReportedValues {
             value.to_owned()
         };
         let told = ReportedValue {
-            escaped_line: text
+            escaped_if_has_control_chars: text
                 .chars()
                 .any(char::is_control)
                 .then(|| escape_control_characters(&text)),
             text,
         };
-        if self.single_valued.len() + self.multi_valued.len() >= MAX_KEYS {
+        if self.single_values_by_key.len() + self.value_lists_by_key.len() >= MAX_KEYS {
             return Err(ReportParseError::TooManyKeys);
         }
         if each {
-            self.multi_valued.entry(key.to_owned()).or_default().push(told);
-        } else if self.single_valued.insert(key.to_owned(), told).is_some() {
+            self.value_lists_by_key.entry(key.to_owned()).or_default().push(told);
+        } else if self.single_values_by_key.insert(key.to_owned(), told).is_some() {
             return Err(ReportParseError::DuplicateKey(key.to_owned()));
         }
         Ok(())
     }
 
     /// Returns the value of a single-valued key as one line: control characters are shown as `\n` or `\u{1b}`.
-    pub(super) fn value<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.single_valued.get(key).map(ReportedValue::as_single_line)
+    pub(super) fn single_line_value<'a>(&'a self, key: &str) -> Option<&'a str> {
+        self.single_values_by_key.get(key).map(ReportedValue::as_single_line)
     }
 
     /// Returns the value of a single-valued key unchanged, with all its lines, such as the contents of a file.
-    pub(super) fn text<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.single_valued.get(key).map(|told| told.text.as_str())
+    pub(super) fn multiline_value<'a>(&'a self, key: &str) -> Option<&'a str> {
+        self.single_values_by_key.get(key).map(|told| told.text.as_str())
     }
 
     /// Returns all values of a multi-valued key, each as one line.
     pub(super) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.multi_valued
+        self.value_lists_by_key
             .get(key)
             .into_iter()
             .flatten()
@@ -151,7 +153,7 @@ fn excerpt_for_error(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_shells;
+    use crate::host::installed_shells_for_tests;
     use proptest::prelude::*;
     use std::os::unix::ffi::OsStrExt as _;
     use std::process::Command;
@@ -166,13 +168,16 @@ mod tests {
             ReportedValues::parse("mport=1\nport=2\nmfile[]=a b\nnoise\nmfile[]=\nmtext:=YQpi\n", "m");
         let answers = answers.unwrap();
         assert_eq!(rest, "port=2\nnoise\n");
-        assert_eq!(answers.value("port"), Some("1"));
+        assert_eq!(answers.single_line_value("port"), Some("1"));
         assert_eq!(answers.values("file").collect::<Vec<_>>(), ["a b", ""]);
         assert_eq!(
-            (answers.text("text"), answers.value("text")),
+            (answers.multiline_value("text"), answers.single_line_value("text")),
             (Some("a\nb"), Some("a\\nb"))
         );
-        assert_eq!((answers.value("file"), answers.values("port").count()), (None, 0));
+        assert_eq!(
+            (answers.single_line_value("file"), answers.values("port").count()),
+            (None, 0)
+        );
     }
 
     #[test]
@@ -209,7 +214,8 @@ mod tests {
 
     /// Runs the shell text `call` with `values` as its arguments, and parses the values that it reports.
     fn values_reported_by_shell(shell: &[&str], call: &str, values: &[&std::ffi::OsStr]) -> ReportedValues {
-        let script = format!("LC_ALL=C; export LC_ALL; set -eu\n{REPORT_FUNCTIONS}tell_mark=mark-\n{call}");
+        let script =
+            format!("LC_ALL=C; export LC_ALL; set -eu\n{VALUE_REPORTING_SHELL_FUNCTIONS}tell_mark=mark-\n{call}");
         let mut command = Command::new(shell[0]);
         let ran = command
             .args(&shell[1..])
@@ -234,14 +240,14 @@ mod tests {
         fn no_value_can_forge_or_change_another(first in proptest::collection::vec(1u8.., 0..60), second in "(\\PC|\n|\r|=|mark-|\\[\\]|:=){0,20}") {
             let first = std::ffi::OsStr::from_bytes(&first);
             let second = std::ffi::OsStr::new(&second);
-            for shell in test_shells() {
+            for shell in installed_shells_for_tests() {
                 let answers = values_reported_by_shell(shell, "tell a \"$1\"; tell_each b \"$2\"; tell_each b \"$1\"; tell c \"$2\"", &[first, second]);
                 let [one, other] = [first, second].map(std::ffi::OsStr::to_string_lossy);
-                prop_assert_eq!(answers.text("a"), Some(&*one));
-                prop_assert_eq!(answers.text("c"), Some(&*other));
-                prop_assert_eq!(answers.single_valued.len(), 2);
-                prop_assert_eq!(answers.multi_valued.len(), 1);
-                let all: Vec<&str> = answers.multi_valued["b"].iter().map(|told| told.text.as_str()).collect();
+                prop_assert_eq!(answers.multiline_value("a"), Some(&*one));
+                prop_assert_eq!(answers.multiline_value("c"), Some(&*other));
+                prop_assert_eq!(answers.single_values_by_key.len(), 2);
+                prop_assert_eq!(answers.value_lists_by_key.len(), 1);
+                let all: Vec<&str> = answers.value_lists_by_key["b"].iter().map(|told| told.text.as_str()).collect();
                 prop_assert_eq!(all, [&*other, &*one]);
                 prop_assert!(answers.values("b").all(|line| !line.chars().any(char::is_control)));
             }
@@ -253,14 +259,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         std::fs::write(&path, "one\ntwo=\u{e9}\n").unwrap();
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             let call =
                 "tell_file file \"$1\"; tell_file none \"$1.not\"; tell_lines line <\"$1\"; tell_pairs p. <\"$1\"";
             let answers = values_reported_by_shell(shell, call, &[path.as_os_str()]);
-            assert_eq!(answers.text("file"), Some("one\ntwo=\u{e9}\n"));
-            assert_eq!(answers.value("none"), None);
+            assert_eq!(answers.multiline_value("file"), Some("one\ntwo=\u{e9}\n"));
+            assert_eq!(answers.single_line_value("none"), None);
             assert_eq!(answers.values("line").collect::<Vec<_>>(), ["one", "two=\u{e9}"]);
-            assert_eq!(answers.value("p.two"), Some("\u{e9}"));
+            assert_eq!(answers.single_line_value("p.two"), Some("\u{e9}"));
         }
     }
 }

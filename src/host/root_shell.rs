@@ -11,15 +11,17 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::errors::BecomeRootError;
-use super::framing::{Frame, ScriptStdin, parse_become_root_error, password_line, root_shell_command};
-use super::init::InitFlavor;
-use super::marked_stream::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedStream, OutputLimitExceeded};
-use super::output::Output;
-use super::remote_text::{decode_lossy, last_lines};
+use super::init::ScriptInitSystem;
+use super::marked_output_parser::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedOutputParser, OutputLimitExceeded};
+use super::output::ScriptOutput;
+use super::root_shell_protocol::{
+    ScriptFrame, ScriptStdin, parse_become_root_error, root_shell_command, sudo_password_line,
+};
 use super::script::Script;
+use super::server_text_sanitizing::{decode_lossy, last_lines};
 use super::target::Sudo;
 use crate::ambient::random;
-use crate::host::ssh::{ChannelStream, RemoteCommand, Ssh};
+use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
 
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 
@@ -28,7 +30,7 @@ const READ_BUFFER_BYTES: usize = 16 * 1024;
 pub(super) enum ShellError {
     BecomeRoot(BecomeRootError),
     ConnectionLost {
-        sent: bool,
+        script_was_sent: bool,
         detail: String,
     },
     OutputTooLarge(OutputLimitExceeded),
@@ -36,7 +38,7 @@ pub(super) enum ShellError {
         waited: Duration,
     },
     /// An earlier script still runs. This one was not sent.
-    Busy {
+    EarlierScriptStillRunning {
         waited: Duration,
     },
     Cancelled,
@@ -46,13 +48,13 @@ struct QueuedScript {
     script: Script,
     /// Set by whichever comes first: the shell task that sends the script, or the caller that withdraws it.
     is_sent_or_withdrawn: Arc<AtomicBool>,
-    reply: oneshot::Sender<Result<Output, ShellError>>,
+    reply: oneshot::Sender<Result<ScriptOutput, ShellError>>,
 }
 
 /// A handle for queuing scripts on a connection's root shell.
 #[derive(Clone, Debug)]
 pub(super) struct RootShell {
-    jobs: mpsc::Sender<QueuedScript>,
+    script_queue: mpsc::Sender<QueuedScript>,
 }
 
 impl std::fmt::Debug for QueuedScript {
@@ -64,18 +66,18 @@ impl std::fmt::Debug for QueuedScript {
 impl RootShell {
     /// Creates the handle and its task. The shell opens with the first script, and ends when the last clone of the
     /// handle is dropped.
-    pub(super) fn new(ssh: Arc<Ssh>, sudo: Sudo, cancelled: CancellationToken) -> Self {
-        let (jobs, queue) = mpsc::channel(64);
+    pub(super) fn new(ssh: Arc<SshConnection>, sudo: Sudo, cancelled: CancellationToken) -> Self {
+        let (script_queue, queue) = mpsc::channel(64);
         tokio::spawn(run_queued_scripts(ssh, sudo, cancelled, queue));
-        Self { jobs }
+        Self { script_queue }
     }
 
     /// Queues a script and waits for its output. A script that was sent runs to completion, even if the returned future
     /// is dropped. It is withdrawn if it is still queued after `time_limit`.
-    pub(super) async fn run(&self, script: Script, time_limit: Duration) -> Result<Output, ShellError> {
+    pub(super) async fn run(&self, script: Script, time_limit: Duration) -> Result<ScriptOutput, ShellError> {
         let (reply, mut answer) = oneshot::channel();
         let gone = || ShellError::ConnectionLost {
-            sent: false,
+            script_was_sent: false,
             detail: "the connection was closed".to_owned(),
         };
         let taken = Arc::new(AtomicBool::new(false));
@@ -84,25 +86,25 @@ impl RootShell {
             is_sent_or_withdrawn: Arc::clone(&taken),
             reply,
         };
-        self.jobs.send(job).await.map_err(|_| gone())?;
+        self.script_queue.send(job).await.map_err(|_| gone())?;
         match timeout(time_limit, &mut answer).await {
             Ok(answered) => answered.map_err(|_| gone())?,
             Err(_) if taken.swap(true, Ordering::Relaxed) => answer.await.map_err(|_| gone())?,
-            Err(_) => Err(ShellError::Busy { waited: time_limit }),
+            Err(_) => Err(ShellError::EarlierScriptStillRunning { waited: time_limit }),
         }
     }
 }
 
 async fn run_queued_scripts(
-    ssh: Arc<Ssh>,
+    ssh: Arc<SshConnection>,
     sudo: Sudo,
     cancelled: CancellationToken,
     mut queue: mpsc::Receiver<QueuedScript>,
 ) {
-    let mut open: Option<OpenShell> = None;
+    let mut open: Option<RunningRootShell> = None;
     // Until the machine turns out to have no gzip.
     let mut packs = true;
-    let mut init = InitFlavor::default();
+    let mut init = ScriptInitSystem::default();
     while let Some(job) = queue.recv().await {
         if job.is_sent_or_withdrawn.swap(true, Ordering::Relaxed) {
             continue;
@@ -115,11 +117,11 @@ async fn run_queued_scripts(
         let started = Instant::now();
         let mut shell = match open.take() {
             Some(shell) => shell,
-            None => match OpenShell::start(&ssh, &sudo) {
+            None => match RunningRootShell::start(&ssh, &sudo) {
                 Ok(shell) => shell,
                 Err(error) => {
                     let _ = job.reply.send(Err(ShellError::ConnectionLost {
-                        sent: false,
+                        script_was_sent: false,
                         detail: error.to_string(),
                     }));
                     continue;
@@ -127,22 +129,31 @@ async fn run_queued_scripts(
             },
         };
         let (mut result, size) = loop {
-            let (frame, text) = (Frame::new(random_nonce()), job.script.render(init));
+            let (frame, text) = (ScriptFrame::new(random_nonce()), job.script.render(init));
             let packed = if packs { frame.encode_compressed(&text) } else { None };
             let is_packed = packed.is_some();
             let bytes = packed.unwrap_or_else(|| frame.encode(&text, ScriptStdin::Empty));
             let mut answer = PartialOutput::for_frame(&frame);
-            let result = match timeout(job.script.time_limit(), shell.exchange(&mut answer, &bytes)).await {
+            let result = match timeout(
+                job.script.time_limit(),
+                shell.send_frame_and_read_output(&mut answer, &bytes),
+            )
+            .await
+            {
                 Ok(result) => result.map_err(|ended| shell.diagnose_failure(ended, &answer, &ssh)),
                 Err(_) => Err(ShellError::TimedOut {
                     waited: job.script.time_limit(),
                 }),
             };
-            if is_packed && result.as_ref().is_ok_and(Frame::gzip_was_missing) {
+            if is_packed && result.as_ref().is_ok_and(ScriptFrame::gzip_was_missing) {
                 packs = false;
                 continue;
             }
-            if let Some(other) = result.as_ref().ok().and_then(|output| init.detect_mismatch(output)) {
+            if let Some(other) = result
+                .as_ref()
+                .ok()
+                .and_then(|output| init.actual_init_system_if_different(output))
+            {
                 init = other;
                 continue;
             }
@@ -150,7 +161,7 @@ async fn run_queued_scripts(
         };
         if let Ok(output) = &mut result {
             output.elapsed = started.elapsed();
-            shell.has_completed_script = true;
+            shell.has_completed_any_script = true;
             open = Some(shell);
         }
         tracing::debug!(
@@ -170,66 +181,70 @@ pub(super) fn random_nonce() -> u128 {
     u128::from_be_bytes(random::bytes().expect("the system gives random bytes"))
 }
 
-pub(super) struct OpenShell {
-    command: RemoteCommand,
+pub(super) struct RunningRootShell {
+    remote_shell_process: RemoteCommand,
     /// The line with the sudo password, until it has been sent.
     unsent_password_line: Option<String>,
-    has_completed_script: bool,
+    has_completed_any_script: bool,
 }
 
 /// The part of a script's output that has arrived.
 pub(super) struct PartialOutput {
-    report_prefix: String,
-    stdout: MarkedStream,
-    stderr: MarkedStream,
+    reported_value_line_prefix: String,
+    stdout: MarkedOutputParser,
+    stderr: MarkedOutputParser,
 }
 
 impl PartialOutput {
-    pub(super) fn for_frame(frame: &Frame) -> Self {
+    pub(super) fn for_frame(frame: &ScriptFrame) -> Self {
         Self {
-            report_prefix: frame.report_prefix().to_owned(),
-            stdout: frame.stream_parser(MAX_STDOUT_BYTES),
-            stderr: frame.stream_parser(MAX_STDERR_BYTES),
+            reported_value_line_prefix: frame.reported_value_line_prefix().to_owned(),
+            stdout: frame.new_output_stream_parser(MAX_STDOUT_BYTES),
+            stderr: frame.new_output_stream_parser(MAX_STDERR_BYTES),
         }
     }
 }
 
 /// Why the exchange with the shell ended before the script's output was complete.
-pub(super) enum ExchangeError {
+pub(super) enum ScriptExchangeError {
     /// The shell ended, or the connection did.
     ConnectionLost {
-        sent: bool,
+        script_was_sent: bool,
         error: Option<io::Error>,
     },
     OutputTooLarge(OutputLimitExceeded),
 }
 
-impl From<OutputLimitExceeded> for ExchangeError {
+impl From<OutputLimitExceeded> for ScriptExchangeError {
     fn from(excess: OutputLimitExceeded) -> Self {
         Self::OutputTooLarge(excess)
     }
 }
 
-impl OpenShell {
-    pub(super) fn start(ssh: &Ssh, sudo: &Sudo) -> io::Result<Self> {
-        let command = ssh.execute(root_shell_command(sudo))?;
+impl RunningRootShell {
+    pub(super) fn start(ssh: &SshConnection, sudo: &Sudo) -> io::Result<Self> {
+        let remote_shell_process = ssh.execute(root_shell_command(sudo))?;
         Ok(Self {
-            command,
-            unsent_password_line: Some(password_line(sudo)),
-            has_completed_script: false,
+            remote_shell_process,
+            unsent_password_line: Some(sudo_password_line(sudo)),
+            has_completed_any_script: false,
         })
     }
 
     /// Whether the server refused to start this shell, for example at its session limit. The check costs a round trip.
     pub(super) async fn start_was_refused(&mut self) -> bool {
-        matches!((&mut self.command.start_result).await, Ok(Err(_)))
+        matches!((&mut self.remote_shell_process.start_result_receiver).await, Ok(Err(_)))
     }
 
     /// Sends a frame, and reads until both output streams have their end marks. The sudo password and the script are
     /// sent together, without a round trip in between.
-    async fn exchange(&mut self, answer: &mut PartialOutput, bytes: &[u8]) -> Result<Output, ExchangeError> {
+    async fn send_frame_and_read_output(
+        &mut self,
+        answer: &mut PartialOutput,
+        bytes: &[u8],
+    ) -> Result<ScriptOutput, ScriptExchangeError> {
         let first = self.unsent_password_line.take().unwrap_or_default();
-        let (mut from_shell, mut to_shell) = split(&mut self.command.stdio);
+        let (mut from_shell, mut to_shell) = split(&mut self.remote_shell_process.stdio);
         let mut sent = false;
         let sending = async {
             to_shell.write_all(first.as_bytes()).await?;
@@ -239,9 +254,14 @@ impl OpenShell {
         let mut stdout_open = true;
         let mut stderr_open = true;
         let (mut out, mut err) = (vec![0; READ_BUFFER_BYTES], vec![0; READ_BUFFER_BYTES]);
-        let lost = |sent, error| ExchangeError::ConnectionLost { sent, error };
+        let lost = |sent, error| ScriptExchangeError::ConnectionLost {
+            script_was_sent: sent,
+            error,
+        };
         loop {
-            if let Some(output) = Frame::complete_output(&answer.report_prefix, &answer.stdout, &answer.stderr) {
+            if let Some(output) =
+                ScriptFrame::output_if_complete(&answer.reported_value_line_prefix, &answer.stdout, &answer.stderr)
+            {
                 return Ok(output);
             }
             if !stdout_open && !stderr_open {
@@ -252,7 +272,7 @@ impl OpenShell {
                     Ok(()) => sent = true,
                     // The shell's last output may explain why it ended.
                     Err(_) => {
-                        let said = read_remaining_output(&mut self.command.stderr, &mut answer.stderr, &mut err);
+                        let said = read_remaining_output(&mut self.remote_shell_process.stderr, &mut answer.stderr, &mut err);
                         let _ = timeout(Duration::from_secs(2), said).await;
                         return Err(lost(false, None));
                     }
@@ -262,7 +282,7 @@ impl OpenShell {
                     answer.stdout.feed(&out[..count])?;
                     stdout_open = count > 0;
                 },
-                result = self.command.stderr.read(&mut err), if stderr_open => {
+                result = self.remote_shell_process.stderr.read(&mut err), if stderr_open => {
                     let count = result.map_err(|error| lost(sent, Some(error)))?;
                     answer.stderr.feed(&err[..count])?;
                     stderr_open = count > 0;
@@ -273,33 +293,41 @@ impl OpenShell {
 
     /// Determines why the shell failed: it could not become root, lost its connection, or exceeded an output limit. In
     /// the last case this also closes the connection, since the server can't be trusted.
-    fn diagnose_failure(&mut self, ended: ExchangeError, answer: &PartialOutput, ssh: &Ssh) -> ShellError {
+    fn diagnose_failure(
+        &mut self,
+        ended: ScriptExchangeError,
+        answer: &PartialOutput,
+        ssh: &SshConnection,
+    ) -> ShellError {
         let (sent, error) = match ended {
-            ExchangeError::OutputTooLarge(excess) => {
+            ScriptExchangeError::OutputTooLarge(excess) => {
                 ssh.abort(format!("the server sent {excess}"));
                 return ShellError::OutputTooLarge(excess);
             }
-            ExchangeError::ConnectionLost { sent, error } => (sent, error),
+            ScriptExchangeError::ConnectionLost {
+                script_was_sent: sent,
+                error,
+            } => (sent, error),
         };
-        if let Ok(Err(refused)) = self.command.start_result.try_recv() {
+        if let Ok(Err(refused)) = self.remote_shell_process.start_result_receiver.try_recv() {
             return ShellError::ConnectionLost {
-                sent: false,
+                script_was_sent: false,
                 detail: format!("no command could be started: {refused}"),
             };
         }
-        let ran = self.has_completed_script || answer.stdout.has_start_mark();
+        let ran = self.has_completed_any_script || answer.stdout.has_start_mark();
         let said = decode_lossy(answer.stderr.buffered_bytes());
         match (ssh.status().close_reason(), error) {
             (Some(reason), _) => ShellError::ConnectionLost {
-                sent,
+                script_was_sent: sent,
                 detail: reason.to_owned(),
             },
             (None, Some(error)) => ShellError::ConnectionLost {
-                sent,
+                script_was_sent: sent,
                 detail: error.to_string(),
             },
             (None, None) if ran => ShellError::ConnectionLost {
-                sent,
+                script_was_sent: sent,
                 detail: format!("the root shell exited. {}", last_lines(&said, 3)),
             },
             // A forced command writes its message to standard output.
@@ -312,31 +340,35 @@ impl OpenShell {
 
     /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it
     /// shuts it down.
-    pub(super) async fn send_streaming_script(mut self, frame: &Frame, script: &str) -> io::Result<Self> {
+    pub(super) async fn send_script_that_reads_stdin(mut self, frame: &ScriptFrame, script: &str) -> io::Result<Self> {
         let first = self.unsent_password_line.take().unwrap_or_default();
-        self.command.stdio.write_all(first.as_bytes()).await?;
-        self.command
+        self.remote_shell_process.stdio.write_all(first.as_bytes()).await?;
+        self.remote_shell_process
             .stdio
-            .write_all(&frame.encode(script, ScriptStdin::RestOfChannel))
+            .write_all(&frame.encode(script, ScriptStdin::RemainingChannelInput))
             .await?;
         Ok(self)
     }
 
-    /// The standard input of the script that [`Self::send_streaming_script`] sent.
+    /// The standard input of the script that [`Self::send_script_that_reads_stdin`] sent.
     pub(super) fn script_stdin(&mut self) -> &mut ChannelStream {
-        &mut self.command.stdio
+        &mut self.remote_shell_process.stdio
     }
 
-    /// Waits for the output of the script that [`Self::send_streaming_script`] sent. The caller must have shut down the
-    /// script's input.
-    pub(super) async fn finish(mut self, frame: &Frame, ssh: &Ssh) -> Result<Output, ShellError> {
+    /// Waits for the output of the script that [`Self::send_script_that_reads_stdin`] sent. The caller must have shut
+    /// down the script's input.
+    pub(super) async fn wait_for_final_output(
+        mut self,
+        frame: &ScriptFrame,
+        ssh: &SshConnection,
+    ) -> Result<ScriptOutput, ShellError> {
         let mut answer = PartialOutput::for_frame(frame);
-        let result = self.exchange(&mut answer, &[]).await;
+        let result = self.send_frame_and_read_output(&mut answer, &[]).await;
         result.map_err(|ended| self.diagnose_failure(ended, &answer, ssh))
     }
 }
 
-async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedStream, chunk: &mut [u8]) {
+async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedOutputParser, chunk: &mut [u8]) {
     while let Ok(count) = stream.read(chunk).await {
         if count == 0 || into.feed(&chunk[..count]).is_err() {
             break;

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::clock::REPORT_CLOCK_SCRIPT;
-use super::files::{FileSpec, WRITE_FILE_FUNCTIONS, render_file_writes};
-use super::fragment::Fragment;
-use super::init::InitFlavor;
+use super::atomic_file_writes::{FileToWrite, WRITE_FILE_FUNCTIONS, shell_text_to_write_files};
+use super::clock_offset::REPORT_CLOCK_SCRIPT;
+use super::fragment::ShellFragment;
+use super::init::ScriptInitSystem;
 use super::reported_values;
-use super::shell::{is_variable_name, quote, without_comments};
+use super::shell_quoting::{is_variable_name, quote, without_comments};
 
 /// The time limit of a script that sets none. It is extended to the deadline of the Terraform operation, if that is
 /// later.
@@ -28,11 +28,11 @@ pub struct Script {
     timeout: Duration,
     /// Whether the timeout stays as it is, even if the caller has more time.
     has_fixed_timeout: bool,
-    reports_clock: bool,
+    reports_server_time: bool,
     /// Consecutive file writes that are not in `body` yet, so that they can be written together.
-    pending_files: Vec<FileSpec>,
+    pending_files: Vec<FileToWrite>,
     /// The texts of the function fragments that the script already includes.
-    included_functions: Vec<&'static str>,
+    included_function_fragments: Vec<&'static str>,
 }
 
 impl Script {
@@ -43,9 +43,9 @@ impl Script {
             body: String::new(),
             timeout: DEFAULT_TIMEOUT,
             has_fixed_timeout: false,
-            reports_clock: false,
+            reports_server_time: false,
             pending_files: Vec::new(),
-            included_functions: Vec::new(),
+            included_function_fragments: Vec::new(),
         }
     }
 
@@ -56,14 +56,14 @@ impl Script {
 
     /// Sets a fixed time limit, for a query that a slow server must not hold up. Time in the queue does not count.
     #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
+    pub fn with_fixed_timeout(mut self, timeout: Duration) -> Self {
         (self.timeout, self.has_fixed_timeout) = (timeout, true);
         self
     }
 
     /// Raises the script's time limit to at least `time`, unless [`Self::timeout`] has fixed it.
     #[must_use]
-    pub fn extend_timeout(mut self, time: Duration) -> Self {
+    pub fn extend_timeout_unless_fixed(mut self, time: Duration) -> Self {
         if !self.has_fixed_timeout {
             self.timeout = self.timeout.max(time);
         }
@@ -71,8 +71,8 @@ impl Script {
     }
 
     /// Makes the script report the server's time as `clock` before anything else.
-    pub(super) fn with_clock_report(mut self) -> Self {
-        self.reports_clock = true;
+    pub(super) fn with_server_time_report(mut self) -> Self {
+        self.reports_server_time = true;
         self
     }
 
@@ -102,11 +102,11 @@ impl Script {
 
     /// Appends a fragment, after the functions that it needs.
     #[must_use]
-    pub fn include(mut self, fragment: Fragment) -> Self {
-        if self.included_functions.contains(&fragment.text) {
+    pub fn include(mut self, fragment: ShellFragment) -> Self {
+        if self.included_function_fragments.contains(&fragment.text) {
             return self;
         }
-        self.included_functions
+        self.included_function_fragments
             .extend(fragment.only_defines_functions.then_some(fragment.text));
         fragment
             .dependencies
@@ -121,22 +121,27 @@ impl Script {
     ///
     /// Consecutive files are written together: first all temporary files, then the renames, in order.
     #[must_use]
-    pub fn write_file(mut self, file: &FileSpec) -> Self {
+    pub fn write_file(mut self, file: &FileToWrite) -> Self {
         if self.pending_files.iter().any(|other| other.path == file.path) {
-            self.flush_pending_files();
+            self.append_pending_file_writes();
         }
         self.pending_files.push(file.clone());
         self
     }
 
     /// Renders the complete script for an init system, with the shared functions. The text may hold secrets.
-    pub(super) fn render(&self, init: InitFlavor) -> String {
-        static COMMON_FUNCTIONS: LazyLock<String> =
-            LazyLock::new(|| without_comments(&[reported_values::REPORT_FUNCTIONS, WRITE_FILE_FUNCTIONS].concat()));
+    pub(super) fn render(&self, init: ScriptInitSystem) -> String {
+        static COMMON_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
+            without_comments(&[reported_values::VALUE_REPORTING_SHELL_FUNCTIONS, WRITE_FILE_FUNCTIONS].concat())
+        });
         static TIMEOUT_FUNCTIONS: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
         let seconds = self.timeout.as_secs();
-        let clock = if self.reports_clock { REPORT_CLOCK_SCRIPT } else { "" };
-        let (functions, own) = (init.shell_functions(), self.render_body());
+        let clock = if self.reports_server_time {
+            REPORT_CLOCK_SCRIPT
+        } else {
+            ""
+        };
+        let (functions, own) = (init.shell_functions(), self.render_without_shared_functions());
         format!(
             "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",
             *TIMEOUT_FUNCTIONS, *COMMON_FUNCTIONS
@@ -144,24 +149,24 @@ impl Script {
     }
 
     /// Renders the script without the functions that every script has.
-    pub(crate) fn render_body(&self) -> String {
+    pub(crate) fn render_without_shared_functions(&self) -> String {
         let last = if self.pending_files.is_empty() {
             String::new()
         } else {
-            render_file_writes(&self.pending_files)
+            shell_text_to_write_files(&self.pending_files)
         };
         format!("{}{last}", self.body)
     }
 
-    fn flush_pending_files(&mut self) {
+    fn append_pending_file_writes(&mut self) {
         if !self.pending_files.is_empty() {
-            self.body.push_str(&render_file_writes(&self.pending_files));
+            self.body.push_str(&shell_text_to_write_files(&self.pending_files));
             self.pending_files.clear();
         }
     }
 
     fn append_text(&mut self, text: &str) {
-        self.flush_pending_files();
+        self.append_pending_file_writes();
         self.body.push_str(text);
         if !text.ends_with('\n') {
             self.body.push('\n');
@@ -178,7 +183,7 @@ impl fmt::Debug for Script {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_shells;
+    use crate::host::installed_shells_for_tests;
     use proptest::prelude::*;
     use std::process::Command;
 
@@ -186,7 +191,7 @@ mod tests {
         let output = Command::new(shell[0])
             .args(&shell[1..])
             .arg("-c")
-            .arg(script.render(InitFlavor::Systemd))
+            .arg(script.render(ScriptInitSystem::Systemd))
             .output()
             .expect("the shell runs");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -206,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn files_are_written_once() {
-        for shell in test_shells() {
+    fn an_unchanged_file_is_not_written_again() {
+        for shell in installed_shells_for_tests() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = folder.path().join("it's a file").display().to_string();
-            let file = FileSpec {
+            let file = FileToWrite {
                 path: path.clone(),
                 mode: 0o640,
                 owner: current_user_and_group(),
@@ -228,7 +233,7 @@ mod tests {
             assert_eq!(stdout, "changed=0\n", "{shell:?}");
             let (_, stdout, _) = run(
                 shell,
-                &Script::new("mode").write_file(&FileSpec { mode: 0o600, ..file }),
+                &Script::new("mode").write_file(&FileToWrite { mode: 0o600, ..file }),
             );
             assert_eq!(stdout, format!("changed-file[]={path}\n"), "{shell:?}");
             assert_eq!(
@@ -242,10 +247,10 @@ mod tests {
     #[test]
     fn several_files_are_written_together() {
         use std::os::unix::fs::PermissionsExt as _;
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();
-            let file = |name: &str, mode: u32, contents: &[u8]| FileSpec {
+            let file = |name: &str, mode: u32, contents: &[u8]| FileToWrite {
                 path: path(name),
                 mode,
                 owner: current_user_and_group(),
@@ -307,16 +312,16 @@ mod tests {
     }
 
     #[test]
-    fn a_printf_that_is_a_program_gets_no_contents() {
+    fn file_contents_are_never_passed_to_an_external_printf() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("key").display().to_string();
-        let file = FileSpec {
+        let file = FileToWrite {
             path: path.clone(),
             mode: 0o600,
             owner: current_user_and_group(),
             contents: "it's\na key\n".into(),
         };
-        let text = Script::new("write").write_file(&file).render(InitFlavor::Systemd);
+        let text = Script::new("write").write_file(&file).render(ScriptInitSystem::Systemd);
         let text = text.replace("case $(command -v printf) in", "case /usr/bin/printf in");
         let ran = Command::new("sh").arg("-c").arg(text).status().expect("the shell runs");
         assert!(ran.success());
@@ -325,7 +330,7 @@ mod tests {
 
     #[test]
     fn a_failure_ends_the_script() {
-        let file = FileSpec {
+        let file = FileToWrite {
             path: "/nowhere/at/all".to_owned(),
             mode: 0o600,
             owner: current_user_and_group(),
@@ -340,10 +345,10 @@ mod tests {
 
     #[test]
     fn a_failed_write_names_its_path_and_cause() {
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             let folder = tempfile::tempdir().expect("a folder");
             let path = |name: &str| folder.path().join(name).display().to_string();
-            let file = |name: &str, contents: &[u8]| FileSpec {
+            let file = |name: &str, contents: &[u8]| FileToWrite {
                 path: path(name),
                 mode: 0o600,
                 owner: current_user_and_group(),
@@ -379,7 +384,7 @@ mod tests {
 
     #[test]
     fn debug_shows_no_contents() {
-        let file = FileSpec {
+        let file = FileToWrite {
             path: "/k".to_owned(),
             mode: 0o600,
             owner: current_user_and_group(),

@@ -4,15 +4,15 @@
 use std::path::Path;
 
 use super::script::Script;
-use super::target::Target;
+use super::target::SshTarget;
 use crate::ambient::clock;
 
 /// Writes the script into the directory that `ACCEPTANCE_SCRIPTS` names. Does nothing if that variable is not set.
-pub(super) fn record(target: &Target, script: &Script) {
+pub(super) fn record(target: &SshTarget, script: &Script) {
     let Some(folder) = std::env::var_os("ACCEPTANCE_SCRIPTS") else {
         return;
     };
-    let text = script.render_body();
+    let text = script.render_without_shared_functions();
     // Several processes of the provider write into it, one after the other.
     let now = clock::since_unix_epoch().as_nanos();
     let name = format!("{now:024} {target} {}", script.title());

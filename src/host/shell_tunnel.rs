@@ -10,14 +10,14 @@ use tokio::time::timeout;
 
 use super::connecting::DIAL_TIMEOUT;
 use super::errors::ConnectError;
-use super::shell::quote;
-use crate::host::ssh::{ChannelStream, Ssh};
+use super::shell_quoting::quote;
+use crate::host::ssh::{ChannelStream, SshConnection};
 
 /// The script that opens a TCP connection on the server, prints a marker, and relays bytes until either end closes.
 /// Only bash can connect without another program.
 const TUNNEL_SCRIPT: &str = "exec 3<>\"/dev/tcp/$0/$1\" || exit 1; printf connected:; exec 4<&0; cat <&3 & cat <&4 >&3 & wait -n; kill $(jobs -p)";
 /// A command that tests whether bash starts. It prints the same marker as [`TUNNEL_SCRIPT`], but connects nowhere.
-const PROBE_COMMAND: &str = "exec bash -c 'printf connected:; read -r'";
+const BASH_PROBE_COMMAND: &str = "exec bash -c 'printf connected:; read -r'";
 /// The marker that the tunnel script prints once it has connected. A login shell may print other text before it.
 const CONNECTED_MARKER: &[u8] = b"connected:";
 /// The maximum number of bytes to read while waiting for [`CONNECTED_MARKER`].
@@ -29,27 +29,32 @@ pub(super) fn is_forwarding_prohibited(refusal: &str) -> bool {
 }
 
 /// How many shell tunnels share the main SSH connection. Together with the root shell, they fit into `MaxSessions 4`.
-const MAX_TUNNELS_ON_MAIN_SSH: usize = 3;
+const MAX_TUNNELS_ON_MAIN_CONNECTION: usize = 3;
 /// How many additional SSH connections may be opened for more shell tunnels. Each member's operation keeps two tunnels
 /// to each member.
 const MAX_EXTRA_SSH_CONNECTIONS: usize = 5;
 
 /// Whether the server supports tunnels, by SSH forwarding or through a shell. The check costs a few round trips.
-pub(super) async fn can_open_tunnels(ssh: &Ssh) -> bool {
+pub(super) async fn can_open_tunnels(ssh: &SshConnection) -> bool {
     let Ok((_tunnel, opened)) = ssh.open_tunnel("127.0.0.1", 1) else {
         return true;
     };
     if !matches!(timeout(DIAL_TIMEOUT, opened).await, Ok(Ok(Err(refusal))) if is_forwarding_prohibited(&refusal)) {
         return true;
     }
-    let sessions = (0..MAX_TUNNELS_ON_MAIN_SSH).map(|_| start_tunnel_command(ssh, PROBE_COMMAND.to_owned()));
+    let sessions =
+        (0..MAX_TUNNELS_ON_MAIN_CONNECTION).map(|_| start_tunnel_command(ssh, BASH_PROBE_COMMAND.to_owned()));
     futures::future::join_all(sessions).await.iter().all(Result::is_ok)
 }
 
 /// Whether the server definitely can't start bash. A timeout or a lost connection proves nothing, and gives `false`.
-pub(super) async fn cannot_start_bash(ssh: &Ssh) -> bool {
+pub(super) async fn cannot_start_bash(ssh: &SshConnection) -> bool {
     matches!(
-        timeout(DIAL_TIMEOUT / 2, start_tunnel_command(ssh, PROBE_COMMAND.to_owned())).await,
+        timeout(
+            DIAL_TIMEOUT / 2,
+            start_tunnel_command(ssh, BASH_PROBE_COMMAND.to_owned())
+        )
+        .await,
         Ok(Err(_))
     ) && ssh.status().close_reason().is_none()
 }
@@ -67,14 +72,14 @@ pub(super) enum ShellTunnelError {
 
 /// The SSH connections to one server whose sessions run shell tunnels.
 pub(super) struct ShellTunnelPool {
-    main_session_slots: Arc<Semaphore>,
-    extra_connections: [Mutex<Option<Arc<Ssh>>>; MAX_EXTRA_SSH_CONNECTIONS],
+    free_sessions_of_main_connection: Arc<Semaphore>,
+    extra_connections: [Mutex<Option<Arc<SshConnection>>>; MAX_EXTRA_SSH_CONNECTIONS],
 }
 
 impl ShellTunnelPool {
     pub(super) fn new() -> Self {
         Self {
-            main_session_slots: Arc::new(Semaphore::new(MAX_TUNNELS_ON_MAIN_SSH)),
+            free_sessions_of_main_connection: Arc::new(Semaphore::new(MAX_TUNNELS_ON_MAIN_CONNECTION)),
             extra_connections: Default::default(),
         }
     }
@@ -83,19 +88,19 @@ impl ShellTunnelPool {
     /// opens an additional SSH connection.
     pub(super) async fn open<F>(
         &self,
-        first: &Ssh,
+        first: &SshConnection,
         connect: impl Fn() -> F,
         address: &str,
         port: u16,
     ) -> Result<ChannelStream, ShellTunnelError>
     where
-        F: Future<Output = Result<Arc<Ssh>, ConnectError>>,
+        F: Future<Output = Result<Arc<SshConnection>, ConnectError>>,
     {
         let command = format!("exec bash -c {} {} {port}", quote(TUNNEL_SCRIPT), quote(address));
-        if let Ok(place) = Arc::clone(&self.main_session_slots).try_acquire_owned() {
+        if let Ok(place) = Arc::clone(&self.free_sessions_of_main_connection).try_acquire_owned() {
             match start_tunnel_command(first, command.clone()).await {
                 Ok(mut opened) => {
-                    opened.session_slot = Some(place);
+                    opened.session_limit_permit = Some(place);
                     return Ok(opened);
                 }
                 Err(ShellTunnelError::SessionLimitReached) => {}
@@ -118,7 +123,7 @@ impl ShellTunnelPool {
     }
 }
 
-async fn start_tunnel_command(ssh: &Ssh, command: String) -> Result<ChannelStream, ShellTunnelError> {
+async fn start_tunnel_command(ssh: &SshConnection, command: String) -> Result<ChannelStream, ShellTunnelError> {
     let mut running = ssh
         .execute(command)
         .map_err(|error| ShellTunnelError::ShellFailed(error.to_string()))?;
@@ -139,7 +144,7 @@ async fn start_tunnel_command(ssh: &Ssh, command: String) -> Result<ChannelStrea
     match connected.unwrap_or_else(|_| Err(format!("no answer within {} s", DIAL_TIMEOUT.as_secs()))) {
         Ok(()) => Ok(running.stdio),
         Err(why) if why.is_empty() => {
-            if ssh.status().close_reason().is_none() && matches!(running.start_result.try_recv(), Ok(Err(_))) {
+            if ssh.status().close_reason().is_none() && matches!(running.start_result_receiver.try_recv(), Ok(Err(_))) {
                 return Err(ShellTunnelError::SessionLimitReached);
             }
             let mut reason = Vec::new();

@@ -4,14 +4,14 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::identity::Identity;
-use super::known_hosts::lookup_name;
+use super::known_hosts::known_hosts_name;
+use super::login_identity::LoginIdentity;
 use super::secret::Secret;
 
 /// A server's address and everything that is needed to log in to it. Two targets that differ only in pinned keys share
 /// one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Target {
+pub struct SshTarget {
     /// Name or IP address, as the bastion (or, without one, this machine) resolves it. IPv6 without brackets.
     pub host: String,
     /// Port of the SSH server; 22 as a rule.
@@ -20,11 +20,11 @@ pub struct Target {
     /// Ways to authenticate, tried in this order.
     pub credentials: Vec<Credential>,
     pub host_key_policy: HostKeyPolicy,
-    pub host_key_origin: HostKeyOrigin,
+    pub host_key_config_location: HostKeyConfigLocation,
     /// How the SSH user becomes root. Ignored if the server reports that the user is root already.
     pub sudo: Sudo,
     /// The jump host through which the server is reached. It may have a bastion of its own.
-    pub bastion: Option<Box<Target>>,
+    pub bastion: Option<Box<SshTarget>>,
     /// A local shell command whose standard input and output are the connection, instead of TCP or a bastion.
     pub proxy_command: Option<String>,
     /// The name under which known_hosts files list the server. With `None`, they list it by host and port.
@@ -36,15 +36,15 @@ pub struct Target {
 
 /// Where a server's expected host key is configured, so that messages can say where to change it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct HostKeyOrigin {
+pub struct HostKeyConfigLocation {
     pub is_bastion_key: bool,
     /// Whether an earlier run pinned the key in Terraform's state, as opposed to the configuration.
     pub is_pinned_in_state: bool,
     /// Whether the user has named the known_hosts file, so that it should exist.
-    pub known_hosts_is_explicit: bool,
+    pub user_named_known_hosts_file: bool,
 }
 
-impl Target {
+impl SshTarget {
     /// Creates a target with the defaults: port 22, `sudo` without a password, a keep-alive every 15 s, no bastion and
     /// no credentials.
     pub fn new(host: impl Into<String>, user: impl Into<String>, host_key_policy: HostKeyPolicy) -> Self {
@@ -54,7 +54,7 @@ impl Target {
             user: user.into(),
             credentials: Vec::new(),
             host_key_policy,
-            host_key_origin: HostKeyOrigin::default(),
+            host_key_config_location: HostKeyConfigLocation::default(),
             sudo: Sudo::Enabled { password: None },
             bastion: None,
             proxy_command: None,
@@ -75,11 +75,11 @@ impl Target {
     /// The server's name as known_hosts files spell it: the host, or `[host]:port`.
     pub fn known_hosts_name(&self) -> String {
         let (host, port) = self.known_hosts_host_and_port();
-        lookup_name(host, port)
+        known_hosts_name(host, port)
     }
 
     /// The server's address for messages: `host:port`, with brackets around an IPv6 address.
-    pub fn address(&self) -> String {
+    pub fn host_and_port_text(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
         } else {
@@ -88,9 +88,9 @@ impl Target {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for SshTarget {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}@{}", self.user, self.address())?;
+        write!(formatter, "{}@{}", self.user, self.host_and_port_text())?;
         match (&self.bastion, &self.proxy_command) {
             (_, Some(_)) => formatter.write_str(" (through its ProxyCommand)"),
             (Some(bastion), None) => write!(formatter, " (through {bastion})"),
@@ -105,9 +105,9 @@ pub enum Credential {
         /// The agent's socket. `None`: the one that `SSH_AUTH_SOCK` names.
         socket: Option<PathBuf>,
         /// The keys and certificates that the user has named. They are offered before the agent's others.
-        preferred_keys: Vec<Identity>,
+        preferred_keys: Vec<LoginIdentity>,
         /// The keys that may be offered, with their certificates. `None`: every key that the agent has.
-        allowed_keys: Option<Vec<Identity>>,
+        allowed_keys: Option<Vec<LoginIdentity>>,
     },
     /// A private key in PEM or OpenSSH form (the text, not a path).
     PrivateKey {
@@ -131,7 +131,7 @@ pub enum HostKeyPolicy {
         /// The known_hosts files, in the format of `sshd(8)`. Those that don't exist are skipped.
         known_hosts: Vec<PathBuf>,
         /// The pinned host key as an OpenSSH line, `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
-        pinned: Option<String>,
+        pinned_key: Option<String>,
     },
     /// Like `Strict`, but accepts any key from a server for which none is known. The caller should then store the
     /// [`HostKey`](super::HostKey) and pin it.
@@ -139,7 +139,7 @@ pub enum HostKeyPolicy {
         /// The known_hosts files, in the format of `sshd(8)`. Those that don't exist are skipped.
         known_hosts: Vec<PathBuf>,
         /// The pinned host key as an OpenSSH line. If it is set, no other key is accepted.
-        pinned: Option<String>,
+        pinned_key: Option<String>,
     },
 }
 
@@ -151,33 +151,33 @@ impl HostKeyPolicy {
     }
 
     /// The pinned host key, if there is one.
-    pub fn pinned(&self) -> Option<&str> {
+    pub fn pinned_key(&self) -> Option<&str> {
         match self {
-            Self::Strict { pinned, .. } | Self::AcceptNew { pinned, .. } => pinned.as_deref(),
+            Self::Strict { pinned_key, .. } | Self::AcceptNew { pinned_key, .. } => pinned_key.as_deref(),
         }
     }
 
     /// Pins `key`, unless a key is pinned already.
     pub fn pin_if_unset(&mut self, key: &str) {
-        let (Self::Strict { pinned, .. } | Self::AcceptNew { pinned, .. }) = self;
-        pinned.get_or_insert_with(|| key.to_owned());
+        let (Self::Strict { pinned_key, .. } | Self::AcceptNew { pinned_key, .. }) = self;
+        pinned_key.get_or_insert_with(|| key.to_owned());
     }
 
     /// Whether the policy accepts a server for which no host key is known.
-    pub fn accepts_new(&self) -> bool {
+    pub fn accepts_unknown_hosts(&self) -> bool {
         matches!(self, Self::AcceptNew { .. })
     }
 }
 
-impl Target {
+impl SshTarget {
     /// Removes the pinned host keys of this target and of its bastions.
     #[must_use]
-    pub fn without_pins(mut self) -> Self {
-        let (HostKeyPolicy::Strict { pinned, .. } | HostKeyPolicy::AcceptNew { pinned, .. }) =
+    pub fn without_pinned_host_keys(mut self) -> Self {
+        let (HostKeyPolicy::Strict { pinned_key, .. } | HostKeyPolicy::AcceptNew { pinned_key, .. }) =
             &mut self.host_key_policy;
-        *pinned = None;
-        self.host_key_origin = HostKeyOrigin::default();
-        self.bastion = self.bastion.map(|bastion| Box::new(bastion.without_pins()));
+        *pinned_key = None;
+        self.host_key_config_location = HostKeyConfigLocation::default();
+        self.bastion = self.bastion.map(|bastion| Box::new(bastion.without_pinned_host_keys()));
         self
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::connection_pool::Host;
 use super::errors::UploadError;
-use super::framing::Frame;
-use super::hosts::Host;
-use super::root_shell::{OpenShell, random_nonce};
+use super::root_shell::{RunningRootShell, random_nonce};
+use super::root_shell_protocol::ScriptFrame;
 use super::script::Script;
-use super::shell::quote;
+use super::shell_quoting::quote;
 use super::{DISK_SYNC_FUNCTIONS, compression, reported_values};
-use crate::host::ssh::Ssh;
+use crate::host::ssh::SshConnection;
 
 /// How many bytes are read and sent at once.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -52,13 +52,13 @@ impl Host {
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload(&self, upload: &Upload) -> Result<UploadOutcome, UploadError> {
         let (has_it, unpacks) = match upload.skip_if_present {
-            true => self.probe_upload_destination(upload).await?,
+            true => self.server_has_file_and_gzip(upload).await?,
             false => (false, false),
         };
         if has_it {
             return Ok(UploadOutcome::AlreadyPresent);
         }
-        let local = |source| UploadError::LocalFile {
+        let local = |source| UploadError::LocalFileUnreadable {
             path: upload.local_path.display().to_string(),
             source,
         };
@@ -72,7 +72,7 @@ impl Host {
         upload: &Upload,
         packs: bool,
     ) -> Result<UploadOutcome, UploadError> {
-        let local = |source| UploadError::LocalFile {
+        let local = |source| UploadError::LocalFileUnreadable {
             path: upload.local_path.display().to_string(),
             source,
         };
@@ -83,23 +83,24 @@ impl Host {
         };
         let started = std::time::Instant::now();
         let (mut ssh, sudo) = self
-            .ssh_and_sudo()
+            .connection_and_sudo_settings()
             .await
-            .map_err(|error| UploadError::Run(error.into()))?;
-        let frame = Frame::new(random_nonce());
-        let start = |ssh: &Ssh| OpenShell::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
+            .map_err(|error| UploadError::ScriptFailed(error.into()))?;
+        let frame = ScriptFrame::new(random_nonce());
+        let start =
+            |ssh: &SshConnection| RunningRootShell::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
         let mut shell = start(&ssh)?;
         if shell.start_was_refused().await {
             ssh = self
                 .open_extra_connection()
                 .await
-                .map_err(|error| UploadError::Run(error.into()))?;
+                .map_err(|error| UploadError::ScriptFailed(error.into()))?;
             shell = start(&ssh)?;
         }
-        let stall = STALL_TIMEOUT.max(self.remaining_time());
+        let stall = STALL_TIMEOUT.max(self.time_until_deadline());
         let stalled = || broken(format!("the server accepted no data for {} s", stall.as_secs()));
         let script = receiving_script(upload, packs);
-        let shell = tokio::time::timeout(stall, shell.send_streaming_script(&frame, &script)).await;
+        let shell = tokio::time::timeout(stall, shell.send_script_that_reads_stdin(&frame, &script)).await;
         let mut shell = shell.map_err(|_| stalled())?.map_err(|error| {
             broken(
                 ssh.status()
@@ -113,7 +114,7 @@ impl Host {
         loop {
             let count = tokio::select! {
                 count = reader.read(&mut chunk) => count.map_err(local)?,
-                () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
+                () = self.wait_until_cancelled() => return Err(broken("stopped on request".to_owned())),
             };
             digest.update(&chunk[..count]);
             // The empty piece at the end is packed too, since gzip refuses an empty input.
@@ -128,7 +129,7 @@ impl Host {
             );
             let sent = tokio::select! {
                 sent = taking => sent.map_err(|_| stalled())?,
-                () = self.cancelled() => return Err(broken("stopped on request".to_owned())),
+                () = self.wait_until_cancelled() => return Err(broken("stopped on request".to_owned())),
             };
             // If the shell has ended, `finish` finds out why.
             if count == 0 || sent.is_err() {
@@ -141,12 +142,12 @@ impl Host {
         let _ = shell.script_stdin().shutdown().await;
         let sent = format!("{:x}", digest.finalize());
         let output = tokio::time::timeout(
-            self.remaining_time().max(Duration::from_secs(300)),
-            shell.finish(&frame, &ssh),
+            self.time_until_deadline().max(Duration::from_secs(300)),
+            shell.wait_for_final_output(&frame, &ssh),
         )
         .await
         .map_err(|_| broken("no answer after the whole file was sent".to_owned()))?
-        .map_err(|error| UploadError::Run(self.to_run_error("receiving a file", error)))?;
+        .map_err(|error| UploadError::ScriptFailed(self.to_run_error("receiving a file", error)))?;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(server = %self.target(), path = upload.remote_path, bytes, millis, exit_code = output.exit_code, "upload");
         match output.exit_code {
@@ -162,7 +163,7 @@ impl Host {
     }
 
     /// Returns whether the server already has the file, and whether it has gzip.
-    async fn probe_upload_destination(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
+    async fn server_has_file_and_gzip(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
         let script = Script::new("looking for a file").set("path", &upload.remote_path).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
             upload.mode
@@ -192,7 +193,7 @@ tell sha256 "$sum"
 chmod {mode:o} "$temporary"
 replace_file "$temporary" "$path"
 trap - EXIT"#,
-        answers = reported_values::REPORT_FUNCTIONS,
+        answers = reported_values::VALUE_REPORTING_SHELL_FUNCTIONS,
         read = if is_packed { "gzip -dc" } else { "cat" },
         path = quote(&upload.remote_path),
         expected = quote(&upload.sha256.to_ascii_lowercase()),

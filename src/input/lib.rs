@@ -1,11 +1,11 @@
 //! Normalizes keys, certificates and paths as people save and paste them. PURE.
 //!
-//! Every reader of such a text calls [`normalize_whitespace`] first, and calls [`diagnose_key_text`] to explain a text
-//! that can't be parsed.
+//! Every reader of such a text calls [`normalize_whitespace`] first, and calls [`find_common_mistake_in_key_text`] to
+//! explain a text that can't be parsed.
 
-mod secrets;
+mod private_key_redaction;
 
-pub use secrets::{redact, resembles_file_contents};
+pub use private_key_redaction::{redact_private_keys, resembles_file_contents};
 
 /// Why a text that should hold a key or a certificate can't be used. No message quotes the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum KeyTextError {
 
 /// Whether a character is whitespace or an invisible mark to trim from a line. That includes U+FFFD, which replaces a
 /// carriage return or a byte order mark in states of schema version 1 and earlier.
-fn is_padding(character: char) -> bool {
+fn is_whitespace_or_invisible_mark(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{feff}' | '\u{fffd}' | '\u{200b}')
 }
 
@@ -40,7 +40,7 @@ pub fn normalize_whitespace(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
     let lines: Vec<&str> = text
         .split(['\n', '\r'])
-        .map(|line| line.trim_matches(is_padding))
+        .map(|line| line.trim_matches(is_whitespace_or_invisible_mark))
         .collect();
     lines.join("\n")
 }
@@ -58,7 +58,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, KeyTextError> {
 
 /// Returns the mistake in a text that should be the contents of a key or certificate file, if it is a common one.
 #[must_use]
-pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
+pub fn find_common_mistake_in_key_text(text: &str) -> Option<KeyTextError> {
     let text = normalize_whitespace(text);
     let text = text.trim();
     if text.contains('\0') {
@@ -72,7 +72,7 @@ pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
     let is_file_name = !text.contains(' ') && text.contains(['.', '_']);
     match text {
         "" => Some(KeyTextError::Empty),
-        _ if text.contains("\\n") && (has_block || text.contains(secrets::AGE_KEY_PREFIX)) => {
+        _ if text.contains("\\n") && (has_block || text.contains(private_key_redaction::AGE_KEY_PREFIX)) => {
             Some(KeyTextError::EscapedLineBreaks)
         }
         _ if has_block => Some(KeyTextError::MissingLineBreaks),
@@ -83,7 +83,7 @@ pub fn diagnose_key_text(text: &str) -> Option<KeyTextError> {
 
 /// Returns named variants of a PEM block as editors and heredocs leave it, such as with CRLF or indentation, for tests.
 #[cfg(any(test, feature = "test-inputs"))]
-pub fn whitespace_variants(clean: &str) -> Vec<(&'static str, String)> {
+pub fn whitespace_variants_for_tests(clean: &str) -> Vec<(&'static str, String)> {
     let each_line = |form: &dyn Fn(&str) -> String| clean.lines().map(form).collect::<String>();
     vec![
         ("CRLF", each_line(&|line| format!("{line}\r\n"))),
@@ -112,14 +112,14 @@ mod tests {
             normalize_whitespace(SAMPLE_PEM_BLOCK.trim_end()),
             SAMPLE_PEM_BLOCK.trim_end()
         );
-        for (way, text) in whitespace_variants(SAMPLE_PEM_BLOCK) {
+        for (way, text) in whitespace_variants_for_tests(SAMPLE_PEM_BLOCK) {
             assert_eq!(decode(text.as_bytes()).as_deref(), Ok(SAMPLE_PEM_BLOCK), "{way}");
-            assert_eq!(diagnose_key_text(&text), None, "{way}");
+            assert_eq!(find_common_mistake_in_key_text(&text), None, "{way}");
         }
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn each_common_mistake_in_a_key_text_is_recognized() {
         for (text, wanted) in [
             (
                 SAMPLE_PEM_BLOCK.replace('\n', "\\n"),
@@ -142,7 +142,7 @@ mod tests {
             ("ssh-ed25519 AAAA me@example.com".to_owned(), None),
             ("AGE-SECRET-KEY-1ABC".to_owned(), None),
         ] {
-            assert_eq!(diagnose_key_text(&text), wanted, "{text}");
+            assert_eq!(find_common_mistake_in_key_text(&text), wanted, "{text}");
         }
         for mark in ["", "\u{feff}"] {
             let units: Vec<u16> = format!("{mark}{SAMPLE_PEM_BLOCK}").encode_utf16().collect();

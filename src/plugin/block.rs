@@ -30,7 +30,7 @@ pub enum Deferral {
     /// A value in the block's configuration is not known yet.
     ConfigurationUnknown,
     /// Something in the provider's configuration is not known yet.
-    ProviderUnknown,
+    ProviderConfigUnknown,
     PrerequisiteAbsent,
 }
 
@@ -90,7 +90,7 @@ pub struct ApplyResponse {
 
 impl ApplyResponse {
     /// Creates the response for an apply that changed nothing: it keeps the prior state.
-    pub fn refused(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
+    pub fn unchanged(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
         Self {
             state: prior,
             private,
@@ -99,7 +99,7 @@ impl ApplyResponse {
     }
 
     /// The result of a delete: a null state, or the prior state if there are errors.
-    pub fn deleted(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
+    pub fn for_delete(prior: Value, private: Vec<u8>, diagnostics: Diagnostics) -> Self {
         let state = if diagnostics.has_errors() { prior } else { Value::Null };
         Self {
             state,
@@ -169,7 +169,7 @@ pub trait Resource: Send + Sync {
 
     /// Returns the reason to defer this resource's plan to a later run, if any. It has an effect only if Terraform
     /// allows deferrals. Otherwise `plan` is called at once.
-    fn deferral(&self, request: &PlanRequest) -> Option<Deferral> {
+    fn reason_to_defer(&self, request: &PlanRequest) -> Option<Deferral> {
         let _ = request;
         None
     }
@@ -272,7 +272,7 @@ pub trait Function: Send + Sync {
     fn description(&self) -> &'static str;
     fn parameters(&self) -> Vec<Parameter>;
     /// A last parameter that a call may leave out. Terraform knows it as a variadic one.
-    fn optional_parameter(&self) -> Option<Parameter> {
+    fn optional_last_parameter(&self) -> Option<Parameter> {
         None
     }
     fn return_type(&self) -> Type;
@@ -298,13 +298,13 @@ pub trait Provider: Send + Sync {
     /// Returns the reason to defer, if the provider's configuration is not yet known well enough to read anything. If
     /// Terraform allows deferrals, data source reads and imports then wait for a later run. All other calls go to the
     /// blocks at once.
-    fn deferral(&self) -> Option<Deferral> {
+    fn reason_to_defer(&self) -> Option<Deferral> {
         None
     }
 
     /// Called when a plan begins after this process has applied changes. Terraform does not announce this, and uses one
     /// process for several runs if a test (`terraform test`) configures the provider.
-    fn on_new_run(&self) {}
+    fn on_new_terraform_run(&self) {}
 
     /// Called when this process refreshes a resource. A process that only plans a destroy never gets this call.
     fn on_refresh(&self) {}

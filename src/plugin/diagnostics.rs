@@ -13,10 +13,11 @@ pub enum Severity {
 #[strum(serialize_all = "kebab-case")]
 pub enum ProtocolCode {
     #[strum(serialize = "private-state-missing")]
-    RememberedValueMissing,
+    PrivateStateLacksWriteOnlyValue,
     #[strum(serialize = "messages-left-out")]
     TooManyDiagnostics,
-    TextWithheld,
+    #[strum(serialize = "text-withheld")]
+    UnsafeTextWithheld,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

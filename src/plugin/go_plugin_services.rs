@@ -17,7 +17,7 @@ use super::proto::health::health_server::Health;
 use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 
 /// The service name that go-plugin uses in its health checks.
-const PLUGIN_SERVICE: &str = "plugin";
+const HEALTH_CHECK_SERVICE_NAME: &str = "plugin";
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -89,13 +89,13 @@ impl Health for GoPluginServices {
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         match request.into_inner().service.as_str() {
-            "" | PLUGIN_SERVICE => Ok(Response::new(health_response(ServingStatus::Serving))),
+            "" | HEALTH_CHECK_SERVICE_NAME => Ok(Response::new(health_response(ServingStatus::Serving))),
             other => Err(Status::not_found(format!("unknown service {other:?}"))),
         }
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let known = ["", PLUGIN_SERVICE].contains(&request.get_ref().service.as_str());
+        let known = ["", HEALTH_CHECK_SERVICE_NAME].contains(&request.get_ref().service.as_str());
         let first = if known {
             ServingStatus::Serving
         } else {

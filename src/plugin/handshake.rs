@@ -11,21 +11,21 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 pub(crate) const PROTOCOL_VERSION: u32 = 6;
 
 /// Version of go-plugin's own handshake.
-const CORE_PROTOCOL_VERSION: u32 = 1;
+const GO_PLUGIN_HANDSHAKE_VERSION: u32 = 1;
 
-const COOKIE_NAME: &str = "TF_PLUGIN_MAGIC_COOKIE";
-const COOKIE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2";
+const MAGIC_COOKIE_VARIABLE: &str = "TF_PLUGIN_MAGIC_COOKIE";
+const MAGIC_COOKIE_VALUE: &str = "d602bf8f470bc67ca7faa0386276bbdd4330efaf76d1a219cb4d6991ca9872b2";
 
 /// Terraform's settings for the process, read from the environment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Handshake {
+pub(crate) struct HandshakeSettings {
     pub listen: ListenConfig,
     /// The client certificate (PEM) that alone may connect; `None` means a plain connection.
     pub client_certificate: Option<String>,
     /// Whether the client requests gRPC multiplexing, and so expects a seventh field in the handshake line.
     requests_multiplexing: bool,
     /// Whether the client offers protocol version 6. True if it lists no versions.
-    pub offers_our_protocol: bool,
+    pub client_offers_protocol_6: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum ListenConfig {
         /// The directory in which the socket is created.
         directory: Option<PathBuf>,
         /// Name or number of the group that may connect.
-        group: Option<String>,
+        socket_group: Option<String>,
     },
     /// The loopback address, on the first free port of the range.
     Tcp {
@@ -52,7 +52,7 @@ pub(crate) enum HandshakeError {
          Name it under required_providers in your configuration and run `terraform init`.\n\
          Try --version, or --debug to run it under a debugger."
     )]
-    NoCookie,
+    MagicCookieMissing,
     /// An environment variable for the port range is not a valid port number.
     #[error("{variable} must be a port number, but is {value:?}")]
     BadPort { variable: &'static str, value: String },
@@ -65,7 +65,7 @@ impl ListenConfig {
         if cfg!(unix) {
             Self::Unix {
                 directory: None,
-                group: None,
+                socket_group: None,
             }
         } else {
             Self::Tcp { ports: 0..=0 }
@@ -73,17 +73,17 @@ impl ListenConfig {
     }
 }
 
-impl Handshake {
+impl HandshakeSettings {
     /// Reads go-plugin's environment variables through the lookup function `variable`.
     ///
     /// `PLUGIN_LISTEN_NETWORK=tcp` is ours: it asks for TCP where a unix socket is the default.
     ///
     /// # Errors
-    /// [`HandshakeError::NoCookie`] when Terraform did not start this process, [`HandshakeError::BadPort`] for a
-    /// port limit that is no number.
+    /// [`HandshakeError::MagicCookieMissing`] when Terraform did not start this process, [`HandshakeError::BadPort`]
+    /// for a port limit that is no number.
     pub(crate) fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
-        if variable(COOKIE_NAME).as_deref() != Some(COOKIE) {
-            return Err(HandshakeError::NoCookie);
+        if variable(MAGIC_COOKIE_VARIABLE).as_deref() != Some(MAGIC_COOKIE_VALUE) {
+            return Err(HandshakeError::MagicCookieMissing);
         }
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
         let port = |name: &'static str, default: u16| match given(name) {
@@ -95,7 +95,7 @@ impl Handshake {
         let listen = if cfg!(unix) && given("PLUGIN_LISTEN_NETWORK").as_deref() != Some("tcp") {
             ListenConfig::Unix {
                 directory: given("PLUGIN_UNIX_SOCKET_DIR").map(PathBuf::from),
-                group: given("PLUGIN_UNIX_SOCKET_GROUP"),
+                socket_group: given("PLUGIN_UNIX_SOCKET_GROUP"),
             }
         } else {
             ListenConfig::Tcp {
@@ -106,7 +106,7 @@ impl Handshake {
             listen,
             client_certificate: given("PLUGIN_CLIENT_CERT"),
             requests_multiplexing: given("PLUGIN_MULTIPLEX_GRPC").is_some(),
-            offers_our_protocol: given("PLUGIN_PROTOCOL_VERSIONS").is_none_or(|versions| {
+            client_offers_protocol_6: given("PLUGIN_PROTOCOL_VERSIONS").is_none_or(|versions| {
                 versions
                     .split(',')
                     .any(|version| version.trim().parse() == Ok(PROTOCOL_VERSION))
@@ -119,26 +119,26 @@ impl Handshake {
     /// `certificate` is the server certificate in DER. A client that requests multiplexing gets an explicit `false`, so
     /// that it can report the lack of support.
     #[must_use]
-    pub(crate) fn response_line(&self, address: &Address, certificate: Option<&[u8]>) -> String {
+    pub(crate) fn response_line(&self, address: &ListenAddress, certificate: Option<&[u8]>) -> String {
         let certificate = certificate.map(|der| STANDARD_NO_PAD.encode(der)).unwrap_or_default();
         let multiplexing = if self.requests_multiplexing { "|false" } else { "" };
         format!(
-            "{CORE_PROTOCOL_VERSION}|{PROTOCOL_VERSION}|{}|{}|grpc|{certificate}{multiplexing}",
-            address.network, address.address
+            "{GO_PLUGIN_HANDSHAKE_VERSION}|{PROTOCOL_VERSION}|{}|{}|grpc|{certificate}{multiplexing}",
+            address.network_type, address.address
         )
     }
 }
 
 /// Where the provider listens, in go-plugin's terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Address {
+pub struct ListenAddress {
     /// The kind of socket: `unix` or `tcp`.
-    pub network: &'static str,
+    pub network_type: &'static str,
     /// The socket's path, or `host:port`.
     pub address: String,
 }
 
-impl Address {
+impl ListenAddress {
     /// The value of `TF_REATTACH_PROVIDERS` by which Terraform uses a provider that runs already.
     ///
     /// `source` is the provider's source address as in `required_providers`.
@@ -149,7 +149,7 @@ impl Address {
             "ProtocolVersion": PROTOCOL_VERSION,
             "Pid": pid,
             "Test": true,
-            "Addr": { "Network": self.network, "String": self.address },
+            "Addr": { "Network": self.network_type, "String": self.address },
         }})
         .to_string()
     }
@@ -159,9 +159,9 @@ impl Address {
 mod tests {
     use super::*;
 
-    fn handshake_with_variables(variables: &[(&str, &str)]) -> Result<Handshake, HandshakeError> {
-        let all = [&[(COOKIE_NAME, COOKIE)], variables].concat();
-        Handshake::from_environment(|name| {
+    fn handshake_with_variables(variables: &[(&str, &str)]) -> Result<HandshakeSettings, HandshakeError> {
+        let all = [&[(MAGIC_COOKIE_VARIABLE, MAGIC_COOKIE_VALUE)], variables].concat();
+        HandshakeSettings::from_environment(|name| {
             all.iter()
                 .rev()
                 .find(|(key, _)| *key == name)
@@ -171,10 +171,13 @@ mod tests {
 
     #[test]
     fn without_the_cookie_there_is_no_handshake() {
-        assert_eq!(Handshake::from_environment(|_| None), Err(HandshakeError::NoCookie));
         assert_eq!(
-            handshake_with_variables(&[(COOKIE_NAME, "another")]),
-            Err(HandshakeError::NoCookie)
+            HandshakeSettings::from_environment(|_| None),
+            Err(HandshakeError::MagicCookieMissing)
+        );
+        assert_eq!(
+            handshake_with_variables(&[(MAGIC_COOKIE_VARIABLE, "another")]),
+            Err(HandshakeError::MagicCookieMissing)
         );
     }
 
@@ -192,15 +195,15 @@ mod tests {
             handshake.listen,
             ListenConfig::Unix {
                 directory: Some("/run/x".into()),
-                group: None
+                socket_group: None
             }
         );
         assert_eq!(handshake.client_certificate.as_deref(), Some("pem"));
-        assert!(handshake.offers_our_protocol);
+        assert!(handshake.client_offers_protocol_6);
         assert!(
             !handshake_with_variables(&[("PLUGIN_PROTOCOL_VERSIONS", "5")])
                 .unwrap()
-                .offers_our_protocol
+                .client_offers_protocol_6
         );
     }
 
@@ -223,8 +226,8 @@ mod tests {
 
     #[test]
     fn the_response_is_one_line_of_fields() {
-        let address = Address {
-            network: "unix",
+        let address = ListenAddress {
+            network_type: "unix",
             address: "/tmp/plugin1".into(),
         };
         let plain = handshake_with_variables(&[]).unwrap();
@@ -242,8 +245,8 @@ mod tests {
 
     #[test]
     fn reattaching_names_the_provider_and_the_socket() {
-        let address = Address {
-            network: "unix",
+        let address = ListenAddress {
+            network_type: "unix",
             address: "/tmp/plugin1".into(),
         };
         let value: serde_json::Value = serde_json::from_str(&address.reattach_config("example/thing", 7)).unwrap();

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
-use super::handshake::{Address, ListenConfig};
+use super::handshake::{ListenAddress, ListenConfig};
 
 /// How long a client may take for its side of the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,14 +29,14 @@ pub enum ListenError {
     #[error(
         "listening on the unix socket {path} (try setting PLUGIN_UNIX_SOCKET_DIR or TMPDIR to a short, writable path)"
     )]
-    Unix {
+    UnixSocketBindFailed {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// The group of `PLUGIN_UNIX_SOCKET_GROUP` is unknown here, or may not be given to the socket.
     #[error("giving the socket to the group {group:?} (PLUGIN_UNIX_SOCKET_GROUP)")]
-    Group {
+    SocketGroupChangeFailed {
         /// Name or number of the group.
         group: String,
         #[source]
@@ -44,7 +44,7 @@ pub enum ListenError {
     },
     /// Every port of the range is taken.
     #[error("no free port between {} and {} on 127.0.0.1 (PLUGIN_MIN_PORT, PLUGIN_MAX_PORT)", .ports.start(), .ports.end())]
-    Tcp {
+    NoFreeTcpPort {
         /// The ports that were tried.
         ports: RangeInclusive<u16>,
         /// The error from binding the last port.
@@ -57,7 +57,7 @@ pub enum ListenError {
 #[derive(Debug)]
 pub struct Listener {
     socket: Socket,
-    address: Address,
+    address: ListenAddress,
 }
 
 #[derive(Debug)]
@@ -91,9 +91,13 @@ impl Listener {
     pub async fn bind(listen: &ListenConfig) -> Result<Self, ListenError> {
         match listen {
             #[cfg(unix)]
-            ListenConfig::Unix { directory, group } => {
-                bind_unix(&directory.clone().unwrap_or_else(std::env::temp_dir), group.as_deref())
-            }
+            ListenConfig::Unix {
+                directory,
+                socket_group,
+            } => bind_unix(
+                &directory.clone().unwrap_or_else(std::env::temp_dir),
+                socket_group.as_deref(),
+            ),
             #[cfg(not(unix))]
             ListenConfig::Unix { .. } => bind_tcp(&(0..=0)).await,
             ListenConfig::Tcp { ports } => bind_tcp(ports).await,
@@ -101,7 +105,7 @@ impl Listener {
     }
 
     #[must_use]
-    pub fn address(&self) -> &Address {
+    pub fn address(&self) -> &ListenAddress {
         &self.address
     }
 
@@ -119,7 +123,11 @@ impl Listener {
                 };
                 match accepted {
                     Ok(plain) => {
-                        tokio::spawn(secure_and_send_connection(plain, acceptor.clone(), sender.clone()));
+                        tokio::spawn(tls_handshake_and_queue_connection(
+                            plain,
+                            acceptor.clone(),
+                            sender.clone(),
+                        ));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "accepting a connection");
@@ -145,7 +153,7 @@ impl Listener {
     }
 }
 
-async fn secure_and_send_connection(
+async fn tls_handshake_and_queue_connection(
     plain: BoxedStream,
     acceptor: Option<TlsAcceptor>,
     sender: mpsc::Sender<io::Result<Connection>>,
@@ -171,7 +179,7 @@ fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenEr
 
     let nanoseconds = terraform_provider_etcd_ambient::clock::since_unix_epoch().subsec_nanos();
     let path = directory.join(format!("plugin{}-{nanoseconds}", std::process::id()));
-    let unix = |source| ListenError::Unix {
+    let unix = |source| ListenError::UnixSocketBindFailed {
         path: path.clone(),
         source,
     };
@@ -180,15 +188,15 @@ fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenEr
     let mode = if group.is_some() { 0o660 } else { 0o600 };
     if let Some(group) = group {
         let give = group_id(group).and_then(|id| std::os::unix::fs::chown(&path, None, Some(id)));
-        give.map_err(|source| ListenError::Group {
+        give.map_err(|source| ListenError::SocketGroupChangeFailed {
             group: group.to_owned(),
             source,
         })?;
     }
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).map_err(unix)?;
     Ok(Listener {
-        address: Address {
-            network: "unix",
+        address: ListenAddress {
+            network_type: "unix",
             address: path.to_string_lossy().into_owned(),
         },
         socket: Socket::Unix { listener, _file: file },
@@ -221,8 +229,8 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
             .and_then(|socket| Ok((socket.local_addr()?, socket)))
         {
             Ok((address, socket)) => {
-                let address = Address {
-                    network: "tcp",
+                let address = ListenAddress {
+                    network_type: "tcp",
                     address: address.to_string(),
                 };
                 return Ok(Listener {
@@ -233,7 +241,7 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
             Err(error) => last = error,
         }
     }
-    Err(ListenError::Tcp {
+    Err(ListenError::NoFreeTcpPort {
         ports: ports.clone(),
         source: last,
     })
@@ -281,12 +289,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_unix_socket_is_private_and_goes_away() {
+    async fn a_unix_socket_is_private_and_removed_on_drop() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let listen = ListenConfig::Unix {
             directory: Some(directory.path().into()),
-            group: None,
+            socket_group: None,
         };
         let listener = Listener::bind(&listen).await.unwrap();
         let path = PathBuf::from(&listener.address().address);
@@ -299,7 +307,7 @@ mod tests {
     async fn the_error_names_a_missing_directory() {
         let listen = ListenConfig::Unix {
             directory: Some("/nowhere".into()),
-            group: None,
+            socket_group: None,
         };
         let error = Listener::bind(&listen).await.unwrap_err().to_string();
         assert!(error.contains("/nowhere/plugin"), "{error}");
@@ -308,10 +316,10 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_group_is_named() {
         let directory = tempfile::tempdir().unwrap();
-        let group = Some("no-such-group".to_owned());
+        let socket_group = Some("no-such-group".to_owned());
         let error = Listener::bind(&ListenConfig::Unix {
             directory: Some(directory.path().into()),
-            group,
+            socket_group,
         })
         .await;
         assert!(error.unwrap_err().to_string().contains("\"no-such-group\""));
@@ -324,6 +332,6 @@ mod tests {
         let error = Listener::bind(&ListenConfig::Tcp { ports: taken..=taken })
             .await
             .unwrap_err();
-        assert!(matches!(error, ListenError::Tcp { .. }));
+        assert!(matches!(error, ListenError::NoFreeTcpPort { .. }));
     }
 }

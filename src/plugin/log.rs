@@ -17,9 +17,9 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::text;
+use super::terminal_text_sanitizing;
 use terraform_provider_etcd_ambient::clock;
-use terraform_provider_etcd_input::redact;
+use terraform_provider_etcd_input::redact_private_keys;
 
 /// The size limit of one log field. All fields together may take twice as much, since Terraform reads lines of up to 64
 /// KiB.
@@ -116,7 +116,7 @@ where
             }
         }
         event.record(&mut line);
-        let line = render(line.0, *event.metadata().level(), event.metadata().target());
+        let line = render_json_line(line.0, *event.metadata().level(), event.metadata().target());
         if let Ok(mut output) = self.output.lock() {
             // There is nowhere to say that the log can't be written.
             let _ = output.write_all(line.as_bytes());
@@ -124,7 +124,7 @@ where
     }
 }
 
-fn render(mut fields: Map<String, Value>, level: Level, target: &str) -> String {
+fn render_json_line(mut fields: Map<String, Value>, level: Level, target: &str) -> String {
     let message = fields.remove("message").unwrap_or_else(|| "".into());
     let mut room = 2 * MAX_FIELD_BYTES;
     fields.retain(|_, value| {
@@ -158,8 +158,10 @@ impl Fields {
     fn insert_sanitized(&mut self, field: &Field, text: String) {
         // Terraform writes messages as they are, and fields of several lines with a mark before each.
         let mut text = match field.name() {
-            "message" => text::replace_unprintable(&redact(&text)).replace(['\n', '\t'], " "),
-            _ => text::replace_unprintable(&redact(&text)),
+            "message" => {
+                terminal_text_sanitizing::replace_unprintable(&redact_private_keys(&text)).replace(['\n', '\t'], " ")
+            }
+            _ => terminal_text_sanitizing::replace_unprintable(&redact_private_keys(&text)),
         };
         if text.len() > MAX_FIELD_BYTES {
             let end = (0..=MAX_FIELD_BYTES)
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_variable_decides() {
+    fn the_most_specific_variable_sets_the_log_level() {
         let of = |variables: &[(&str, &str)]| {
             level_from_environment("thing", |name| {
                 let found = variables.iter().find(|(key, _)| *key == name);

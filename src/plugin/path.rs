@@ -51,13 +51,13 @@ impl Path {
     /// and perhaps one element of it. Of a longer path, OpenTofu and Terraform 1.11 use only the last name, and show an
     /// unrelated attribute of that name, or none.
     #[must_use]
-    pub(crate) fn truncated_for_terraform(&self) -> Self {
+    pub(crate) fn shortened_to_what_terraform_locates(&self) -> Self {
         let element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
         Self(self.0.iter().take(1 + usize::from(element)).cloned().collect())
     }
 
     /// Whether `text` contains the name of the path's last attribute. True if the path has no attribute.
-    pub(crate) fn is_named_in(&self, text: &str) -> bool {
+    pub(crate) fn last_attribute_is_named_in(&self, text: &str) -> bool {
         let mut names = self.0.iter().filter_map(|step| match step {
             Step::Attribute(name) => Some(name),
             Step::Key(_) | Step::Index(_) => None,
@@ -90,8 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_terraform_finds_the_shown_path() {
-        let shown = |path: Path| path.truncated_for_terraform().to_string();
+    fn every_terraform_version_can_locate_the_shortened_path() {
+        let shown = |path: Path| path.shortened_to_what_terraform_locates().to_string();
         assert_eq!(
             shown(Path::from_attribute("servers").key("b").attribute("name")),
             "servers[\"b\"]"
@@ -106,13 +106,13 @@ mod tests {
         assert!(
             Path::from_attribute("ssh")
                 .attribute("port")
-                .is_named_in("the port is 0")
+                .last_attribute_is_named_in("the port is 0")
         );
         assert!(
             !Path::from_attribute("servers")
                 .key("port")
                 .index(2)
-                .is_named_in("the port is 0")
+                .last_attribute_is_named_in("the port is 0")
         );
     }
 }

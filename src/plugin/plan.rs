@@ -1,7 +1,7 @@
 //! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan
 //! and state. Pure.
 
-use super::codec::attributes_type;
+use super::codec::object_type_of_attributes;
 use super::diagnostics::{Diagnostic, Diagnostics};
 use super::path::Path;
 use super::schema::{Attribute, AttributeKind, Presence, Schema, Type};
@@ -17,7 +17,7 @@ pub(crate) fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, 
     let mut planned = proposed;
     fill_defaults(&schema.attributes, &mut planned, config);
     set_write_only_to_null(&schema.attributes, &mut planned);
-    if values_equal(&attributes_type(&schema.attributes), prior, &planned) {
+    if values_equal(&object_type_of_attributes(&schema.attributes), prior, &planned) {
         return prior.clone();
     }
     mark_computed_unknown(&schema.attributes, &mut planned, config, prior);
@@ -26,7 +26,7 @@ pub(crate) fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, 
 
 /// A configuration with the schema's defaults where it has null, for blocks that have no plan.
 #[must_use]
-pub(crate) fn with_defaults(schema: &Schema, config: &Value) -> Value {
+pub(crate) fn config_with_defaults(schema: &Schema, config: &Value) -> Value {
     let mut filled = config.clone();
     fill_defaults(&schema.attributes, &mut filled, config);
     filled
@@ -43,7 +43,7 @@ pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, confi
             }
             (given, _) => given,
         };
-        for_each_nested(
+        for_each_nested_object(
             &one.kind,
             slot,
             given,
@@ -73,7 +73,7 @@ fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: 
             } else {
                 given
             };
-            for_each_nested(&one.kind, slot, given, before, &mut mark_computed_unknown);
+            for_each_nested_object(&one.kind, slot, given, before, &mut mark_computed_unknown);
         }
     }
 }
@@ -83,7 +83,7 @@ type NestedObjectCallback<'a> = dyn FnMut(&[Attribute], &mut Value, &Value, &Val
 
 /// Calls `act` with each nested object of `planned` and those that belong to it in `config` and `prior`. Objects
 /// that the configuration doesn't have are passed over.
-fn for_each_nested(
+fn for_each_nested_object(
     kind: &AttributeKind,
     planned: &mut Value,
     config: &Value,
@@ -114,11 +114,11 @@ fn for_each_nested(
             for planned in items {
                 if let Some(config) = config
                     .as_list()
-                    .and_then(|all| all.iter().find(|one| matches_config(one, planned)))
+                    .and_then(|all| all.iter().find(|one| equals_config_where_configured(one, planned)))
                 {
                     let before = prior
                         .as_list()
-                        .and_then(|all| all.iter().find(|one| matches_config(config, one)));
+                        .and_then(|all| all.iter().find(|one| equals_config_where_configured(config, one)));
                     act(attributes, planned, config, before.unwrap_or(&Value::Null));
                 }
             }
@@ -128,18 +128,18 @@ fn for_each_nested(
 }
 
 /// Whether `value` equals `config` wherever `config` is not null.
-fn matches_config(config: &Value, value: &Value) -> bool {
+fn equals_config_where_configured(config: &Value, value: &Value) -> bool {
     match (config, value) {
         (Value::Null, _) => true,
         (Value::Map(entries), Value::Map(_)) => entries
             .iter()
-            .all(|(name, config)| matches_config(config, value.entry(name))),
+            .all(|(name, config)| equals_config_where_configured(config, value.entry(name))),
         (Value::List(configs), Value::List(values)) => {
             configs.len() == values.len()
                 && configs
                     .iter()
                     .zip(values)
-                    .all(|(config, value)| matches_config(config, value))
+                    .all(|(config, value)| equals_config_where_configured(config, value))
         }
         _ => config == value,
     }
@@ -190,16 +190,22 @@ pub(crate) fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
 pub(crate) fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
     let mut found = Vec::new();
     if !prior.is_null() && !planned.is_null() {
-        collect_replacements(&schema.attributes, prior, planned, &Path::root(), &mut found);
+        collect_paths_requiring_replace(&schema.attributes, prior, planned, &Path::root(), &mut found);
     }
     found
 }
 
-fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value, path: &Path, found: &mut Vec<Path>) {
+fn collect_paths_requiring_replace(
+    attributes: &[Attribute],
+    prior: &Value,
+    planned: &Value,
+    path: &Path,
+    found: &mut Vec<Path>,
+) {
     for one in attributes {
         let (before, after) = (prior.entry(one.name), planned.entry(one.name));
         let here = path.attribute(one.name);
-        let changed = || !values_equal(&attributes_type(std::slice::from_ref(one)), prior, planned);
+        let changed = || !values_equal(&object_type_of_attributes(std::slice::from_ref(one)), prior, planned);
         if one.requires_replace {
             if changed() {
                 found.push(here);
@@ -208,7 +214,9 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
         }
         match &one.kind {
             AttributeKind::Plain(_) => {}
-            AttributeKind::SingleNested(attributes) => collect_replacements(attributes, before, after, &here, found),
+            AttributeKind::SingleNested(attributes) => {
+                collect_paths_requiring_replace(attributes, before, after, &here, found)
+            }
             AttributeKind::MapNested(attributes) => {
                 let keys = |value: &Value| {
                     value
@@ -221,7 +229,7 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
                 let mut all: Vec<String> = keys(before);
                 all.extend(keys(after).into_iter().filter(|key| before.entry(key).is_null()));
                 for key in all {
-                    collect_replacements(
+                    collect_paths_requiring_replace(
                         attributes,
                         before.entry(&key),
                         after.entry(&key),
@@ -237,11 +245,11 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
                 before.resize(length, Value::Null);
                 after.resize(length, Value::Null);
                 for ((before, after), at) in before.iter().zip(&after).zip(0..) {
-                    collect_replacements(attributes, before, after, &here.index(at), found);
+                    collect_paths_requiring_replace(attributes, before, after, &here.index(at), found);
                 }
             }
             AttributeKind::SetNested(attributes) => {
-                if any_attribute(attributes, &|one| one.requires_replace) && changed() {
+                if any_attribute_at_any_depth(attributes, &|one| one.requires_replace) && changed() {
                     found.push(here);
                 }
             }
@@ -249,7 +257,7 @@ fn collect_replacements(attributes: &[Attribute], prior: &Value, planned: &Value
     }
 }
 
-fn any_attribute(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) -> bool {
+fn any_attribute_at_any_depth(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) -> bool {
     attributes.iter().any(|one| {
         test(one)
             || match &one.kind {
@@ -257,7 +265,7 @@ fn any_attribute(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) ->
                 AttributeKind::SingleNested(nested)
                 | AttributeKind::ListNested(nested)
                 | AttributeKind::SetNested(nested)
-                | AttributeKind::MapNested(nested) => any_attribute(nested, test),
+                | AttributeKind::MapNested(nested) => any_attribute_at_any_depth(nested, test),
             }
     })
 }
@@ -307,7 +315,7 @@ fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&A
 
 /// An error for every write-only value in a configuration, for a Terraform that would store it.
 #[must_use]
-pub(crate) fn refuse_write_only(schema: &Schema, config: &Value) -> Diagnostics {
+pub(crate) fn errors_for_write_only_values(schema: &Schema, config: &Value) -> Diagnostics {
     let mut found = Diagnostics::new();
     collect_write_only_errors(&schema.attributes, config, &Path::root(), &mut found);
     found

@@ -44,15 +44,15 @@ pub enum Presence {
 
 /// The names of the attributes that support a remembered attribute, which is write-only and kept in private state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RememberedSpec {
+pub struct CompanionAttributeNames {
     /// The nested attribute whose value begins the revision text.
-    pub title_attribute: &'static str,
+    pub revision_label_attribute: &'static str,
     /// The computed attribute whose text represents the remembered value in plans.
-    pub revision_attribute: &'static str,
+    pub revision_text_attribute: &'static str,
     /// The attribute that holds an older provider's value until it moves to private state.
-    pub carry_over_attribute: &'static str,
+    pub state_upgrade_carry_over_attribute: &'static str,
     /// The nested attribute that is remembered with the value, but whose changes cause no update.
-    pub change_ignored_attribute: &'static str,
+    pub attribute_whose_changes_are_ignored: &'static str,
 }
 
 /// Checks a value that is neither null nor unknown. The diagnostic gets the attribute's path.
@@ -71,8 +71,8 @@ pub struct Attribute {
     /// Whether the value is kept out of plan and state (Terraform 1.11 and later).
     pub write_only: bool,
     /// Set if the attribute is write-only, and the provider keeps its value in private state between runs
-    /// ([`super::remembered`]).
-    pub remembered: Option<RememberedSpec>,
+    /// ([`super::remembered_write_only`]).
+    pub kept_in_private_state: Option<CompanionAttributeNames>,
     /// The deprecation message, if the attribute is deprecated.
     pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
@@ -82,8 +82,8 @@ pub struct Attribute {
     /// change.
     pub use_state_for_unknown: bool,
     /// Whether the computed value is the user's data, or is derived from it, and so is not sanitized for a terminal
-    /// ([`super::verbatim`]).
-    pub verbatim: bool,
+    /// ([`super::verbatim_user_data`]).
+    pub is_exempt_from_sanitizing: bool,
     /// The function that validates the attribute's configured value, if any.
     pub validator: Option<Validator>,
 }
@@ -98,12 +98,12 @@ impl Attribute {
             description: "",
             sensitive: false,
             write_only: false,
-            remembered: None,
+            kept_in_private_state: None,
             deprecation: None,
             default: None,
             requires_replace: false,
             use_state_for_unknown: false,
-            verbatim: false,
+            is_exempt_from_sanitizing: false,
             validator: None,
         }
     }
@@ -181,8 +181,8 @@ impl Attribute {
     /// Marks the attribute as write-only, with its value kept in private state. The schema must also have the computed
     /// revision and carry-over attributes. This works only for a top-level object of a block.
     #[must_use]
-    pub fn remembered_in_private_state(mut self, next_to_it: RememberedSpec) -> Self {
-        self.remembered = Some(next_to_it);
+    pub fn write_only_kept_in_private_state(mut self, next_to_it: CompanionAttributeNames) -> Self {
+        self.kept_in_private_state = Some(next_to_it);
         self
     }
 
@@ -211,7 +211,7 @@ impl Attribute {
     /// Exempts the computed value from sanitizing, so that it keeps every byte.
     #[must_use]
     pub fn verbatim(mut self) -> Self {
-        self.verbatim = true;
+        self.is_exempt_from_sanitizing = true;
         self
     }
 

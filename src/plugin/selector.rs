@@ -10,7 +10,7 @@ impl Path {
     #[must_use]
     pub fn join(&self, field: impl AttributeSelector) -> Self {
         field
-            .path_names()
+            .attribute_names_from_root()
             .iter()
             .fold(self.clone(), |path, name| path.attribute(name))
     }
@@ -23,20 +23,20 @@ impl Path {
 pub trait AttributeSelector<Origin = ()> {
     type Holds;
     /// The attribute names that lead to the selected attribute, outermost first.
-    fn path_names(&self) -> &[&str];
+    fn attribute_names_from_root(&self) -> &[&str];
 }
 
 impl<O, K: AttributeSelector<O>> AttributeSelector<O> for &K {
     type Holds = K::Holds;
-    fn path_names(&self) -> &[&str] {
-        K::path_names(self)
+    fn attribute_names_from_root(&self) -> &[&str] {
+        K::attribute_names_from_root(self)
     }
 }
 
 #[cfg(test)]
 impl AttributeSelector for &str {
     type Holds = Value;
-    fn path_names(&self) -> &[&str] {
+    fn attribute_names_from_root(&self) -> &[&str] {
         std::slice::from_ref(self)
     }
 }
@@ -45,7 +45,7 @@ impl Value {
     /// Returns the value of an attribute, which may be null or unknown. It is null if an enclosing object is null or
     /// unknown.
     pub fn get<O>(&self, field: impl AttributeSelector<O>) -> &Value {
-        self.at_path(field.path_names())
+        self.at_path(field.attribute_names_from_root())
     }
 
     /// Returns an attribute's value as a Rust type. `None` if it is null or unknown. A list or map may still have
@@ -56,7 +56,7 @@ impl Value {
 
     /// Sets the attribute. Does nothing if an object around it is null or unknown.
     pub fn set<O, K: AttributeSelector<O>>(&mut self, field: K, value: impl AssignableTo<K::Holds>) {
-        let Some((name, around)) = field.path_names().split_last() else {
+        let Some((name, around)) = field.attribute_names_from_root().split_last() else {
             return;
         };
         let object = around.iter().try_fold(self, |object, name| match object {
@@ -72,7 +72,7 @@ impl Value {
     pub fn from_fields(fields: impl IntoIterator<Item = (impl AttributeSelector, Value)>) -> Value {
         let named = fields
             .into_iter()
-            .filter_map(|(field, value)| Some(((*field.path_names().last()?).to_owned(), value)));
+            .filter_map(|(field, value)| Some(((*field.attribute_names_from_root().last()?).to_owned(), value)));
         Value::Map(named.collect())
     }
 }
@@ -104,7 +104,8 @@ reads! {
     BTreeMap<String, Value> => &'a BTreeMap<String, Value>, as_map;
 }
 
-/// A type that [`Value::set`] writes to a field of type `T`. A [`Value`] fits every field, since each may be null or unknown.
+/// A type that [`Value::set`] writes to a field of type `T`. A [`Value`] fits every field, since each may be null or
+/// unknown.
 pub trait AssignableTo<T>: Into<Value> {}
 
 impl<T> AssignableTo<T> for Value {}

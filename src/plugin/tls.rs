@@ -22,9 +22,9 @@ const SERVER_NAME: &str = "localhost";
 pub(crate) enum TlsError {
     /// `PLUGIN_CLIENT_CERT` does not hold a certificate in PEM.
     #[error("PLUGIN_CLIENT_CERT holds no certificate in PEM")]
-    ClientCertificate(#[source] rustls::pki_types::pem::Error),
+    InvalidClientCertificate(#[source] rustls::pki_types::pem::Error),
     #[error("making this run's server certificate")]
-    ServerCertificate(#[from] rcgen::Error),
+    ServerCertificateGeneration(#[from] rcgen::Error),
     #[error("setting up TLS with Terraform")]
     Setup(#[from] rustls::Error),
 }
@@ -43,8 +43,8 @@ impl ServerTls {
     /// # Errors
     /// When the PEM holds no certificate, or a certificate can't be made.
     pub(crate) fn new(client_certificate: &str) -> Result<Self, TlsError> {
-        let trusted_certificate =
-            CertificateDer::from_pem_slice(client_certificate.as_bytes()).map_err(TlsError::ClientCertificate)?;
+        let trusted_certificate = CertificateDer::from_pem_slice(client_certificate.as_bytes())
+            .map_err(TlsError::InvalidClientCertificate)?;
         let (certificate, key) = generate_self_signed()?;
         let crypto_provider = Arc::new(aws_lc_rs::default_provider());
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&crypto_provider))

@@ -43,7 +43,7 @@ impl DraftFile {
     }
 
     /// Creates a draft in the system's temporary directory.
-    pub fn temporary() -> io::Result<Self> {
+    pub fn create_in_system_temp_dir() -> io::Result<Self> {
         let (file, path) = tempfile::Builder::new().prefix("etcd-snapshot-").tempfile()?.keep()?;
         Ok(Self {
             path,
@@ -53,11 +53,11 @@ impl DraftFile {
     }
 
     /// Creates a temporary file that `convert` fills from the file `from`, on a thread that may block.
-    pub async fn converted_from<E: From<io::Error> + Send + 'static>(
+    pub async fn create_by_converting<E: From<io::Error> + Send + 'static>(
         from: &Path,
         convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
     ) -> Result<Self, E> {
-        let made = Self::temporary()?;
+        let made = Self::create_in_system_temp_dir()?;
         let (from, into) = (from.to_owned(), made.writer()?);
         tokio::task::spawn_blocking(move || convert(&from, into))
             .await
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_appears_whole_or_not_at_all() {
+    fn a_snapshot_file_appears_complete_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("new/main.db");
         let place = SnapshotDestination::File(path.display().to_string());

@@ -1,9 +1,9 @@
-//! Storage for snapshots. Each kind of store is one file in `stores/`, and one line in `Stores::for_path`.
+//! Storage for snapshots. Each kind of store is one file in `store_selection/`, and one line in `Stores::store_for_path`.
 
 pub mod destination;
 pub mod file;
 pub mod s3;
-pub mod stores;
+pub mod store_selection;
 
 use std::io;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 
 use crate::ambient::clock;
-use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::snapshot::Retention;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::etcd::snapshot::name::SnapshotName;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
@@ -46,7 +46,7 @@ pub struct PruneResult {
     /// The paths of the snapshots that were deleted.
     pub deleted_paths: Vec<String>,
     /// The number of snapshots that were kept because they predate the cluster's bootstrap without data.
-    pub kept_from_earlier_cluster: usize,
+    pub earlier_cluster_snapshots_kept: usize,
 }
 
 /// A storage backend for snapshots, such as the local disk or an S3 bucket. Its methods take full paths, as users write
@@ -55,22 +55,22 @@ pub struct PruneResult {
 pub trait Store: Send + Sync {
     /// Whether the store's files are on the machine that runs Terraform. Other stores get an upload, which may be
     /// encrypted.
-    fn is_local(&self) -> bool;
+    fn is_on_local_disk(&self) -> bool;
 
     /// Whether the provider's configuration is known as far as this store needs it.
-    fn is_configured(&self) -> bool;
+    fn is_provider_config_known(&self) -> bool;
 
     /// Returns a message that explains why `path` is invalid for this store. `None` if it is valid.
-    fn path_error(&self, path: &str) -> Option<String>;
+    fn reason_path_is_invalid(&self, path: &str) -> Option<String>;
 
     /// Whether a path can only name a directory.
     fn is_directory_path(&self, path: &str) -> bool;
 
-    /// Creates the temporary local file that [`Self::put`] stores once it is complete.
-    fn create_draft(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
+    /// Creates the temporary local file that [`Self::store_atomically`] stores once it is complete.
+    fn create_draft_file(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
 
     /// Stores the draft at the path `file`, atomically. Returns its [`SnapshotMetadata::write_id`].
-    async fn put(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>>;
+    async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>>;
 
     /// Returns the size and the write ID of a file. `None` if the file does not exist.
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>>;
@@ -86,9 +86,9 @@ pub trait Store: Send + Sync {
 
     /// Sets whether a snapshot is protected from pruning. That keeps a resource's last snapshot safe from the retention
     /// of other resources.
-    async fn set_protected(&self, file: &str, protected: bool) -> io::Result<()>;
+    async fn set_protected_from_pruning(&self, file: &str, protected: bool) -> io::Result<()>;
 
-    async fn is_protected(&self, file: &str) -> io::Result<bool>;
+    async fn is_protected_from_pruning(&self, file: &str) -> io::Result<bool>;
 }
 
 /// Joins a directory path and a file name with one slash.
@@ -143,7 +143,7 @@ impl dyn Store {
             .map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.path));
         let mut deleted_paths = Vec::new();
         for file in retention.snapshots_to_delete(aged.collect()) {
-            if file != own && !self.is_protected(&file).await? {
+            if file != own && !self.is_protected_from_pruning(&file).await? {
                 self.delete(&file).await?;
                 deleted_paths.push(file);
             }
@@ -151,7 +151,7 @@ impl dyn Store {
         let earlier = earlier.len();
         Ok(PruneResult {
             deleted_paths,
-            kept_from_earlier_cluster: earlier,
+            earlier_cluster_snapshots_kept: earlier,
         })
     }
 }

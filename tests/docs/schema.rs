@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use terraform_provider_etcd::config::field::MAX_DEPTH;
+use terraform_provider_etcd::config::field::MAX_FIELD_NESTING_DEPTH;
 use terraform_provider_etcd::plugin::block::Provider;
 use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Type};
 use terraform_provider_etcd::provider;
@@ -38,7 +38,7 @@ fn label(attribute: &Attribute) -> String {
     if attribute.sensitive {
         label.push_str(", Sensitive");
     }
-    if attribute.write_only || attribute.remembered.is_some() {
+    if attribute.write_only || attribute.kept_in_private_state.is_some() {
         label.push_str(", Write-only");
     }
     label
@@ -218,7 +218,10 @@ fn max_nesting_depth(attributes: &[Attribute], around: usize) -> usize {
 }
 
 fn assert_documented(page: &str, attributes: &[Attribute]) {
-    assert!(max_nesting_depth(attributes, 0) <= MAX_DEPTH, "{page}: raise DEEPEST");
+    assert!(
+        max_nesting_depth(attributes, 0) <= MAX_FIELD_NESTING_DEPTH,
+        "{page}: raise DEEPEST"
+    );
     let mut listing = AttributeListing::new();
     list_schema_attributes(page, "", attributes, &mut listing);
     let updated = with_regenerated_schema(page, &read(page), attributes);

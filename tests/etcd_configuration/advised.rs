@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use terraform_provider_etcd::etcd::config::{extra_options, option_table};
+use terraform_provider_etcd::etcd::config::{known_options_table, user_options_in_config_file};
 
 use super::*;
 
@@ -13,7 +13,8 @@ fn option_in(line: &str) -> Option<(String, String)> {
     let plain = line.replace(['"', '\\', '`'], " ");
     let words: Vec<&str> = plain.split_whitespace().collect();
     let is_option = |key: &str| {
-        key.contains('-') && option_table::find_option(key).is_some_and(|option| option.reservation.is_none())
+        key.contains('-')
+            && known_options_table::find_option(key).is_some_and(|option| option.reserved_for_provider.is_none())
     };
     let found = words
         .windows(3)
@@ -66,7 +67,7 @@ fn start_and_read_log(version: &Version, binaries: &Path, extra: &Config) -> Str
         dir.path().join("log"),
     );
     assert_eq!(
-        extra_options(&text, version),
+        user_options_in_config_file(&text, version),
         *extra,
         "an import would read other options"
     );

@@ -13,11 +13,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
-use terraform_provider_etcd::etcd::certificates::{
-    Ca, CaPurpose, LeafCertificate, LeafRequest, Serial, revocation_list,
-};
-use terraform_provider_etcd::etcd::config::option_table::{EtcdOption, OPTIONS, OptionKind};
-use terraform_provider_etcd::etcd::config::{ClientTls, InitialClusterState, MemberConfig, PeerTls, render};
+use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, LeafCertificate, LeafRequest, Serial, build_crl_der};
+use terraform_provider_etcd::etcd::config::known_options_table::{EtcdOption, OPTIONS, OptionValueType};
+use terraform_provider_etcd::etcd::config::{ClientTlsFiles, InitialClusterState, MemberConfig, PeerTlsFiles, render};
 use terraform_provider_etcd::etcd::version::Version;
 use time::OffsetDateTime;
 
@@ -153,7 +151,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         public_address: None,
         egress_addresses: Vec::new(),
         outbound_only: false,
-        link_forwards_ssh: false,
+        ssh_link_forwards_own_sshd: false,
         peer_port: free_port(),
         client_port: free_port(),
     };
@@ -167,7 +165,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     let peer = issue(
         &peers,
         "peer",
-        &LeafRequest::for_incoming_peers(&server, &domain, version.minor()),
+        &LeafRequest::for_incoming_peers(&server, &domain, version.nearest_known_minor()),
     );
     let peer_client = issue(&peers, "peer-client", &LeafRequest::for_outgoing_peers(&server.name));
     let client_facing = issue(&clients, "server", &LeafRequest::for_serving_clients(&server, &domain));
@@ -180,26 +178,29 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         Serial::parse(&pem).unwrap()
     });
     let revoked = folder.join("revoked.crl");
-    std::fs::write(&revoked, revocation_list("main-1", &serials.into()).unwrap()).unwrap();
+    std::fs::write(&revoked, build_crl_der("main-1", &serials.into()).unwrap()).unwrap();
 
     let standing = MemberConfig {
         name: server.name.to_string(),
         data_dir: folder.join("data"),
         listen_peer_urls: vec![format!("https://127.0.0.1:{}", server.peer_port)],
         listen_client_urls: vec![format!("https://127.0.0.1:{}", server.client_port)],
-        initial_advertise_peer_urls: vec![topology.peer_url(&server.name).unwrap()],
-        advertise_client_urls: vec![topology.client_url(&server.name).unwrap()],
-        initial_cluster: topology.peer_address_view(&server.name).unwrap().initial_cluster,
+        initial_advertise_peer_urls: vec![topology.stable_peer_url(&server.name).unwrap()],
+        advertise_client_urls: vec![topology.stable_client_url(&server.name).unwrap()],
+        initial_cluster: topology
+            .peer_addresses_used_by(&server.name)
+            .unwrap()
+            .initial_cluster_with_addresses,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: "main-1".into(),
-        peer_tls: Some(PeerTls {
+        peer_tls: Some(PeerTlsFiles {
             cert_file: peer.0,
             key_file: peer.1,
-            client_cert_file: peer_client.0,
-            client_key_file: peer_client.1,
+            outgoing_cert_file: peer_client.0,
+            outgoing_key_file: peer_client.1,
             trusted_ca_file: folder.join("peer-ca.crt"),
         }),
-        client_tls: Some(ClientTls {
+        client_tls: Some(ClientTlsFiles {
             cert_file: client_facing.0,
             key_file: client_facing.1,
             trusted_ca_file: folder.join("client-ca.crt"),
@@ -220,7 +221,7 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         ),
     };
     let mut founding = standing.clone();
-    founding.initial_cluster = topology.initial_cluster_with_names();
+    founding.initial_cluster = topology.initial_cluster_with_stable_names();
     founding.initial_cluster_state = InitialClusterState::New;
     founding.crl_file = None;
 
@@ -255,7 +256,10 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         );
         let members = etcdctl(binaries, folder, server.client_port, &["member", "list"]).unwrap();
         assert!(
-            members.contains(&format!("started, no, {}", topology.peer_url(&server.name).unwrap())),
+            members.contains(&format!(
+                "started, no, {}",
+                topology.stable_peer_url(&server.name).unwrap()
+            )),
             "{members}"
         );
         let output = std::fs::read_to_string(&log).unwrap();
@@ -282,7 +286,7 @@ fn etcd_output_for_config(binaries: &Path, dir: &Path, options: &str) -> String 
 /// The Go type that etcd reads the option into; `None` if it ignores the option. A value of a wrong type makes etcd
 /// name the right one.
 fn go_type_of_option(binaries: &Path, dir: &Path, section: &str, option: &EtcdOption) -> Option<String> {
-    let wrong = if option.kind == OptionKind::Section {
+    let wrong = if option.value_type == OptionValueType::Section {
         "text"
     } else {
         "{}"
@@ -321,26 +325,29 @@ fn etcd_has_the_options_of_the_table() {
 
 /// Describes how the option table differs from this etcd for one option. `None` if they agree.
 fn table_mismatch(version: &Version, binaries: &Path, dir: &Path, option: &EtcdOption) -> Option<String> {
-    let (key, expected) = (option.key, option.exists_in_minor(version.minor()));
+    let (key, expected) = (option.key, option.exists_in_minor(version.nearest_known_minor()));
     let in_file = go_type_of_option(binaries, dir, "", option);
-    if option.reservation.is_some() {
+    if option.reserved_for_provider.is_some() {
         let there = in_file.is_some()
             || is_flag(binaries, key)
             || go_type_of_option(binaries, dir, "peer-transport-security:\n  ", option).is_some();
         return (there != expected).then(|| format!("{key}: there {there}, expected {expected}"));
     }
-    let fits = |found: &str| match option.kind {
-        OptionKind::Bool => found == "bool",
-        OptionKind::Integer => found.starts_with("int") || found.starts_with("uint"),
-        OptionKind::Duration => found == "time.Duration",
-        OptionKind::List => found == "[]string",
-        OptionKind::Text => found == "string" || found.ends_with("Enum"),
-        OptionKind::Section => false,
+    let fits = |found: &str| match option.value_type {
+        OptionValueType::Bool => found == "bool",
+        OptionValueType::Integer => found.starts_with("int") || found.starts_with("uint"),
+        OptionValueType::Duration => found == "time.Duration",
+        OptionValueType::List => found == "[]string",
+        OptionValueType::Text => found == "string" || found.ends_with("Enum"),
+        OptionValueType::Section => false,
     };
     match &in_file {
         Some(found) if expected && fits(found) => None,
         None if !expected => None,
-        found => Some(format!("{key}: {found:?}, expected {expected} and {:?}", option.kind)),
+        found => Some(format!(
+            "{key}: {found:?}, expected {expected} and {:?}",
+            option.value_type
+        )),
     }
 }
 

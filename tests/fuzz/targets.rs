@@ -9,11 +9,11 @@ use bytes::Bytes;
 use terraform_provider_etcd::etcd::certificates::{Ca, PrivateKeyPem, Serial, count_certificates, parse, parse_all};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::etcd::{snapshot, yaml};
-use terraform_provider_etcd::host::Identity;
-use terraform_provider_etcd::host::framing::Frame;
-use terraform_provider_etcd::host::known_hosts::{Entry, HostKey, lookup_name};
+use terraform_provider_etcd::host::LoginIdentity;
+use terraform_provider_etcd::host::known_hosts::{Entry, HostKey, known_hosts_name};
+use terraform_provider_etcd::host::root_shell_protocol::ScriptFrame;
 use terraform_provider_etcd::plugin::block::Provider as _;
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::DynamicValue;
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::provider;
@@ -36,7 +36,7 @@ pub(crate) const TARGETS: &[(&str, Target)] = &[
 static RESOURCE_TYPES: LazyLock<Vec<Type>> = LazyLock::new(|| {
     let provider = provider::provider();
     let blocks = provider.resources().iter();
-    let types = blocks.map(|block| attributes_type(&block.schema().attributes));
+    let types = blocks.map(|block| object_type_of_attributes(&block.schema().attributes));
     types.chain([Type::Dynamic]).collect()
 });
 
@@ -73,20 +73,26 @@ pub(crate) fn snapshot(data: &[u8]) {
 
 fn parse_snapshot_file(path: &Path) {
     let _ = snapshot::read_and_verify(path);
-    let _ = snapshot::read_metadata(path);
+    let _ = snapshot::read_revision_and_versions(path);
 }
 
 /// Fuzzes the parsers of known_hosts lines, host keys in wire format, and login keys.
 pub(crate) fn known_hosts(data: &[u8]) {
-    let _ = HostKey::from_blob(data);
+    let _ = HostKey::from_wire_format(data);
     let text = String::from_utf8_lossy(data);
-    let names = [lookup_name("a1.example.com", 22), lookup_name("fd00::1", 2222)];
+    let names = [
+        known_hosts_name("a1.example.com", 22),
+        known_hosts_name("fd00::1", 2222),
+    ];
     for line in text.lines() {
         if let Some(entry) = Entry::parse(line, "known_hosts:1".into()) {
             let _ = names.iter().any(|name| entry.applies_to_host(name));
         }
     }
-    let _ = (Identity::from_public_key(&text), Identity::from_private_key(&text));
+    let _ = (
+        LoginIdentity::from_public_key(&text),
+        LoginIdentity::from_private_key(&text),
+    );
 }
 
 /// Fuzzes the parser of a member's metrics.
@@ -97,7 +103,7 @@ pub(crate) fn metrics(data: &[u8]) {
         metrics.disconnected_peer_ids(),
         metrics.active_peer_ids(),
     );
-    let _ = metrics.fsync_stats(Some(&metrics));
+    let _ = metrics.fsync_count_mean_and_slow_count(Some(&metrics));
 }
 
 /// Fuzzes the parser of etcd's and k3s' configuration files.
@@ -125,16 +131,19 @@ pub(crate) fn framing(data: &[u8]) {
     let Some((length, data)) = data.split_first() else {
         return;
     };
-    let frame = Frame::new(1);
-    let (mut stdout, mut stderr) = (frame.stream_parser(1 << 16), frame.stream_parser(1 << 16));
+    let frame = ScriptFrame::new(1);
+    let (mut stdout, mut stderr) = (
+        frame.new_output_stream_parser(1 << 16),
+        frame.new_output_stream_parser(1 << 16),
+    );
     for piece in data.chunks(usize::from(*length).max(1)) {
         if stdout.feed(piece).is_err() || stderr.feed(piece).is_err() {
             return;
         }
     }
-    if let Some(output) = Frame::complete_output(frame.report_prefix(), &stdout, &stderr) {
+    if let Some(output) = ScriptFrame::output_if_complete(frame.reported_value_line_prefix(), &stdout, &stderr) {
         let _ = (
-            output.parse_error(),
+            output.reported_values_error(),
             output.value("a"),
             output.values("b").count(),
             output.last_lines(),

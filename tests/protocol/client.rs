@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
 use terraform_provider_etcd::plugin::block::Provider;
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
+use terraform_provider_etcd::plugin::grpc_server;
 use terraform_provider_etcd::plugin::proto::tfplugin6::provider_client::ProviderClient;
 use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, apply_resource_change, plan_resource_change};
+use terraform_provider_etcd::plugin::rpc_handlers::Service;
 use terraform_provider_etcd::plugin::schema::Type;
-use terraform_provider_etcd::plugin::server;
-use terraform_provider_etcd::plugin::service::Service;
 use terraform_provider_etcd::plugin::value::Value;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ pub(crate) async fn client_for(provider: impl Provider + 'static) -> Client {
     let service = Service::new(Arc::new(provider));
     // The listener keeps listening: a stream of connections that ends would end the server.
     let connections = tokio_stream::once(Ok(theirs)).chain(tokio_stream::pending());
-    tokio::spawn(server::run(service, connections, CancellationToken::new()));
+    tokio::spawn(grpc_server::run(service, connections, CancellationToken::new()));
     let mut ours = Some(ours);
     let connector = tower::service_fn(move |_| {
         let stream = ours.take().ok_or_else(|| std::io::Error::other("one connection only"));
@@ -42,7 +42,7 @@ pub(crate) async fn client_for(provider: impl Provider + 'static) -> Client {
 }
 
 pub(crate) fn fake_resource_type() -> Type {
-    attributes_type(&schema().attributes)
+    object_type_of_attributes(&schema().attributes)
 }
 
 pub(crate) fn encode_resource(value: &Value) -> Option<pb::DynamicValue> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, get_metadata, get_provider_schema, read_data_source, stop_provider, validate_data_resource_config,
 };
@@ -15,7 +15,7 @@ use crate::fake_provider::count_schema;
 const DATA_SOURCE_TYPE_NAME: &str = "things_count";
 
 fn count_type() -> Type {
-    attributes_type(&count_schema().attributes)
+    object_type_of_attributes(&count_schema().attributes)
 }
 
 fn config(of: &str) -> Option<pb::DynamicValue> {

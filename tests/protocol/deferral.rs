@@ -1,7 +1,7 @@
 //! Requests while the provider's configuration is unknown, from a Terraform with and without support for deferrals.
 
 use terraform_provider_etcd::plugin::block::Provider as _;
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, configure_provider, deferred::Reason, import_resource_state, open_ephemeral_resource,
     plan_resource_change, read_data_source, read_resource,
@@ -22,7 +22,7 @@ const TUNNEL_TYPE_NAME: &str = "etcd_tunnel";
 const IMPORT_ID: &str = r#"{"name":"main","servers":{"a1":{"network":"A","private_address":"192.0.2.11","ssh":{"host":"127.0.0.1","port":1}}}}"#;
 
 fn encode_config<const N: usize>(schema: &Schema, given: [(&str, Value); N]) -> Option<pb::DynamicValue> {
-    Some(encode(&Value::object(given), &attributes_type(&schema.attributes)).unwrap())
+    Some(encode(&Value::object(given), &object_type_of_attributes(&schema.attributes)).unwrap())
 }
 
 fn status_schema() -> Schema {
@@ -109,7 +109,7 @@ async fn import_cluster(
 fn decode_status(response: &read_data_source::Response) -> Value {
     decode(
         response.state.as_ref().unwrap(),
-        &attributes_type(&status_schema().attributes),
+        &object_type_of_attributes(&status_schema().attributes),
     )
     .unwrap()
 }
@@ -190,7 +190,11 @@ async fn a_refresh_keeps_the_state_until_the_configuration_is_known() {
     };
     let response = client.read_resource(request).await.unwrap().into_inner();
     assert_eq!(summaries(&response.diagnostics), ["The plan did not check any server"]);
-    let state = decode(&response.new_state.unwrap(), &attributes_type(&schema.attributes)).unwrap();
+    let state = decode(
+        &response.new_state.unwrap(),
+        &object_type_of_attributes(&schema.attributes),
+    )
+    .unwrap();
     assert_eq!(state.entry("name").as_str(), Some("main"));
 }
 
@@ -213,7 +217,7 @@ async fn nothing_is_deferred_without_a_reason() {
     );
     let request = plan_resource_change::Request {
         type_name: "etcd_server".into(),
-        prior_state: Some(encode(&Value::Null, &attributes_type(&schema.attributes)).unwrap()),
+        prior_state: Some(encode(&Value::Null, &object_type_of_attributes(&schema.attributes)).unwrap()),
         proposed_new_state: config.clone(),
         config,
         client_capabilities: DEFERRAL_CAPABILITIES,

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use terraform_provider_etcd::plugin::block::Provider as _;
-use terraform_provider_etcd::plugin::codec::{attributes_type, encode};
+use terraform_provider_etcd::plugin::codec::{encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, configure_provider, plan_resource_change, validate_action_config, validate_data_resource_config,
     validate_ephemeral_resource_config, validate_list_resource_config, validate_provider_config,
@@ -115,7 +115,7 @@ fn minimal_config_with_value(attributes: &[Attribute], way: &[&str], given: &Val
 }
 
 pub(crate) async fn validation_diagnostics(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
-    let config = Some(encode(config, &attributes_type(&block.schema.attributes)).unwrap());
+    let config = Some(encode(config, &object_type_of_attributes(&block.schema.attributes)).unwrap());
     let name = block.name.to_owned();
     match block.kind {
         BlockKind::Provider => {
@@ -194,7 +194,7 @@ pub(crate) async fn validation_diagnostics(client: &mut Client, block: &Block, c
 
 /// The diagnostics from planning the block, if it has a plan, or from configuring the provider.
 pub(crate) async fn plan_diagnostics(client: &mut Client, block: &Block, config: &Value) -> Vec<pb::Diagnostic> {
-    let r#type = attributes_type(&block.schema.attributes);
+    let r#type = object_type_of_attributes(&block.schema.attributes);
     let encoded = |value: &Value| Some(encode(value, &r#type).unwrap());
     match block.kind {
         BlockKind::Resource => {

@@ -47,7 +47,7 @@ impl Action for FakeAction {
         }
     }
 
-    fn deferral(&self, config: &Value) -> Option<Deferral> {
+    fn reason_to_defer(&self, config: &Value) -> Option<Deferral> {
         config
             .entry("thing")
             .is_unknown()
@@ -119,7 +119,7 @@ impl EphemeralResource for FakeEphemeralResource {
         }
     }
 
-    fn deferral(&self, config: &Value) -> Option<Deferral> {
+    fn reason_to_defer(&self, config: &Value) -> Option<Deferral> {
         let later = config.entry("holder").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }

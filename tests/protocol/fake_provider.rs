@@ -176,7 +176,7 @@ impl Resource for FakeResource {
         }
     }
 
-    fn deferral(&self, request: &PlanRequest) -> Option<Deferral> {
+    fn reason_to_defer(&self, request: &PlanRequest) -> Option<Deferral> {
         let later = request.config.entry("note").as_str() == Some("later");
         later.then_some(Deferral::PrerequisiteAbsent)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, close_ephemeral_resource, generate_resource_config, get_metadata, get_provider_schema, invoke_action,
     list_resource, open_ephemeral_resource, plan_action, plan_resource_change, renew_ephemeral_resource, stop_provider,
@@ -25,7 +25,7 @@ const DEFERRAL_CAPABILITIES: Option<pb::ClientCapabilities> = Some(pb::ClientCap
 });
 
 fn encode_config<const N: usize>(schema: &Schema, given: [(&str, Value); N]) -> Option<pb::DynamicValue> {
-    Some(encode(&Value::object(given), &attributes_type(&schema.attributes)).unwrap())
+    Some(encode(&Value::object(given), &object_type_of_attributes(&schema.attributes)).unwrap())
 }
 
 fn action_config(thing: impl Into<Value>) -> Option<pb::DynamicValue> {
@@ -187,7 +187,7 @@ async fn an_action_can_be_refused_or_deferred_in_the_plan() {
 #[tokio::test]
 async fn an_ephemeral_resource_is_opened_renewed_and_closed() {
     let mut client = fake_provider_client().await;
-    let r#type = attributes_type(&ephemeral_schema().attributes);
+    let r#type = object_type_of_attributes(&ephemeral_schema().attributes);
     let mut open = async |holder: &str, capabilities| {
         let request = open_ephemeral_resource::Request {
             type_name: EPHEMERAL_TYPE_NAME.into(),

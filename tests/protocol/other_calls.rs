@@ -2,12 +2,12 @@
 //! unknown blocks.
 
 use terraform_provider_etcd::plugin::codec::{decode, encode};
+use terraform_provider_etcd::plugin::grpc_server;
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, call_function, import_resource_state, invoke_action, list_resource, plan_resource_change,
     read_data_source, read_resource, upgrade_resource_state, validate_resource_config,
 };
 use terraform_provider_etcd::plugin::schema::Type;
-use terraform_provider_etcd::plugin::server;
 use terraform_provider_etcd::plugin::value::Value;
 
 use crate::client::{
@@ -228,8 +228,8 @@ async fn unknown_block_types_are_reported() {
 async fn grpc_messages_may_exceed_the_default_size_limit() {
     let mut client = fake_provider_client()
         .await
-        .max_decoding_message_size(server::MAX_MESSAGE_BYTES);
-    client = client.max_encoding_message_size(server::MAX_MESSAGE_BYTES);
+        .max_decoding_message_size(grpc_server::MAX_MESSAGE_BYTES);
+    client = client.max_encoding_message_size(grpc_server::MAX_MESSAGE_BYTES);
     let large = resource_value([("name", "one".into()), ("note", "x".repeat(8 << 20).into())]);
     let response = create(&mut client, &large).await;
     assert_eq!(response.diagnostics, []);

@@ -1,7 +1,7 @@
 //! An attribute whose value Terraform does not store, as seen by a Terraform with and without support for write-only
 //! attributes.
 
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, apply_resource_change, configure_provider, generate_resource_config, get_provider_schema,
     import_resource_state, plan_resource_change, read_resource, upgrade_resource_state,
@@ -21,11 +21,15 @@ struct SimulatedTerraform {
 }
 
 fn encode_resource(value: &Value) -> Option<pb::DynamicValue> {
-    Some(encode(value, &attributes_type(&schema().attributes)).unwrap())
+    Some(encode(value, &object_type_of_attributes(&schema().attributes)).unwrap())
 }
 
 fn decode_resource(message: Option<&pb::DynamicValue>) -> Value {
-    decode(message.expect("a value"), &attributes_type(&schema().attributes)).unwrap()
+    decode(
+        message.expect("a value"),
+        &object_type_of_attributes(&schema().attributes),
+    )
+    .unwrap()
 }
 
 /// A complete configuration of the fake resource.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
-use terraform_provider_etcd::plugin::service::Service;
+use terraform_provider_etcd::plugin::rpc_handlers::Service;
 use terraform_provider_etcd::provider::provider;
 
 use crate::terraform::{Workspace, combined_output};

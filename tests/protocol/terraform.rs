@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
 
+use terraform_provider_etcd::plugin::grpc_server;
 use terraform_provider_etcd::plugin::handshake::ListenConfig;
 use terraform_provider_etcd::plugin::listener::Listener;
-use terraform_provider_etcd::plugin::server;
-use terraform_provider_etcd::plugin::service::Service;
+use terraform_provider_etcd::plugin::rpc_handlers::Service;
 use terraform_provider_etcd::provider::provider;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
@@ -52,12 +52,12 @@ impl Workspace {
         let dir = tempfile::tempdir().unwrap();
         let listen = ListenConfig::Unix {
             directory: Some(dir.path().into()),
-            group: None,
+            socket_group: None,
         };
         let listener = Listener::bind(&listen).await.unwrap();
         let reattach_json = listener.address().reattach_config(source, std::process::id());
         let ending = CancellationToken::new();
-        tokio::spawn(server::run(service, listener.connections(None), ending.clone()));
+        tokio::spawn(grpc_server::run(service, listener.connections(None), ending.clone()));
         Some(Self {
             dir,
             reattach_json,

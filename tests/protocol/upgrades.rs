@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
 use terraform_provider_etcd::plugin::block::Provider;
-use terraform_provider_etcd::plugin::codec::{attributes_type, decode, encode};
+use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, apply_resource_change, upgrade_resource_state};
-use terraform_provider_etcd::plugin::service::Service;
+use terraform_provider_etcd::plugin::rpc_handlers::Service;
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 use terraform_provider_etcd::provider::provider;
 
@@ -75,7 +75,7 @@ async fn nothing_of_an_older_state_is_lost() {
                 assert_eq!(response.diagnostics, [], "{name}");
                 let after = decode(
                     response.upgraded_state.as_ref().unwrap(),
-                    &attributes_type(&schema.attributes),
+                    &object_type_of_attributes(&schema.attributes),
                 )
                 .unwrap();
                 let mut after = from_value::<Json>(&after).unwrap();
@@ -149,7 +149,7 @@ async fn a_legacy_drift_sentence_about_adoption_refuses_the_delete() {
         .find(|block| block.name() == MEMBER_TYPE_NAME)
         .unwrap()
         .schema();
-    let r#type = attributes_type(&schema.attributes);
+    let r#type = object_type_of_attributes(&schema.attributes);
     let mut client = client_for(self::provider()).await;
     let mut member = member_instances(&mut oldest_state())[0].take();
     for (sentence, code) in [

@@ -7,17 +7,17 @@ use terraform_provider_etcd::plugin::block::{
 };
 use terraform_provider_etcd::plugin::diagnostics::Diagnostics;
 use terraform_provider_etcd::plugin::path::Path;
-use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, RememberedSpec, Schema};
+use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, CompanionAttributeNames, Schema};
 use terraform_provider_etcd::plugin::value::Value;
 
 pub(crate) const TENANT_TYPE_NAME: &str = "houses_tenant";
 
 pub(crate) fn schema() -> Schema {
-    let next = RememberedSpec {
-        title_attribute: "name",
-        revision_attribute: "place_revision",
-        carry_over_attribute: "place_carried",
-        change_ignored_attribute: "weather",
+    let next = CompanionAttributeNames {
+        revision_label_attribute: "name",
+        revision_text_attribute: "place_revision",
+        state_upgrade_carry_over_attribute: "place_carried",
+        attribute_whose_changes_are_ignored: "weather",
     };
     let place = vec![
         Attribute::string("name").required().requires_replace(),
@@ -33,7 +33,7 @@ pub(crate) fn schema() -> Schema {
         attributes: vec![
             Attribute::object("place", place)
                 .required()
-                .remembered_in_private_state(next),
+                .write_only_kept_in_private_state(next),
             Attribute::string("note"),
             Attribute::string("seen").computed().use_state_for_unknown(),
             Attribute::string("place_revision").computed().use_state_for_unknown(),
@@ -139,7 +139,7 @@ impl Resource for TenantResource {
     async fn delete(&self, _: &Context, request: ApplyRequest) -> ApplyResponse {
         describe_place(&request.prior);
         assert_eq!(request.private, b"cr");
-        ApplyResponse::deleted(request.prior, request.private, Diagnostics::new())
+        ApplyResponse::for_delete(request.prior, request.private, Diagnostics::new())
     }
     async fn import(&self, _: &Context, request: ImportRequest) -> ImportResponse {
         let name = request.id.unwrap_or_default();

@@ -131,7 +131,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     )
     .await
     .expect("accept_new");
-    let pin = PresentedHostKeys::from_host(&host).bastion.expect("it showed one");
+    let pin = PresentedHostKeys::from_host(&host).bastion_key.expect("it showed one");
     assert_eq!(
         pin,
         format!("[127.0.0.1]:{} {}", bastion.port, bastion.host_key_line("ed25519"))
@@ -146,11 +146,11 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     let bastion = Sshd::on_port(port, "LogLevel DEBUG1");
     let another = || ssh_attributes(&at, place(port, vec![own_key(&bastion)]));
     let error = match connect(&connections(another()), &server_model(&at, Some(pin.clone()))).await {
-        Err(ConnectionError::Connect(error)) => error,
+        Err(ConnectionError::SshConnectFailed(error)) => error,
         other => panic!("{other:?}"),
     };
     assert!(
-        matches!(&error, ConnectError::Bastion { source, .. } if matches!(**source, ConnectError::HostKeyChanged { .. })),
+        matches!(&error, ConnectError::BastionConnectionFailed { source, .. } if matches!(**source, ConnectError::HostKeyChanged { .. })),
         "{error}"
     );
     assert!(!bastion.has_logged(&["userauth-request"]), "{}", bastion.read("log"));
@@ -181,7 +181,7 @@ async fn the_first_key_of_a_bastion_is_pinned() {
     assert!(error.contains("bastion_host_key"), "{error}");
 }
 
-fn target_behind_bastion(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_provider_etcd::host::Target {
+fn target_behind_bastion(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_provider_etcd::host::SshTarget {
     let mut target = at.target();
     (target.port, target.bastion) = (port, Some(Box::new(bastion.target())));
     target
@@ -202,7 +202,10 @@ async fn a_dead_server_does_not_block_its_bastion() {
         target_behind_bastion(&bastion, &at, at.port),
     );
     let (dead, healthy) = tokio::join!(hosts.connect(&dead, options), hosts.connect(&healthy, options));
-    assert!(matches!(dead, Err(ConnectError::BastionRefused { .. })), "{dead:?}");
+    assert!(
+        matches!(dead, Err(ConnectError::BastionCannotReachServer { .. })),
+        "{dead:?}"
+    );
     assert_eq!(
         crate::run_line(&healthy.expect("connected"), "echo yes").await.trim(),
         "yes"

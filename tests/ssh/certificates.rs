@@ -40,7 +40,7 @@ async fn connect_with_sshd_option(further: &str, kind: &str, options: &str, know
     let mut target = server.target();
     target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: vec![file.clone()],
-        pinned: None,
+        pinned_key: None,
     };
     let shown = connect(&target)
         .await
@@ -51,7 +51,7 @@ async fn connect_with_sshd_option(further: &str, kind: &str, options: &str, know
     assert!(read("host.pub").starts_with(&shown));
     target.host_key_policy = HostKeyPolicy::Strict {
         known_hosts: vec![file],
-        pinned: Some(shown),
+        pinned_key: Some(shown),
     };
     connect(&target).await.expect("pinned");
     Ok(())
@@ -115,7 +115,7 @@ async fn the_error_for_a_host_without_a_certificate_explains_pinning() {
     ] {
         target.host_key_policy = HostKeyPolicy::Strict {
             known_hosts: vec![server.known_hosts(known)],
-            pinned: None,
+            pinned_key: None,
         };
         let error = connect(&target).await.expect_err("unknown").to_string();
         assert!(

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::core::topology::ClusterName;
-use terraform_provider_etcd::etcd::api::{ApiError, ApiTarget, HttpPageClient, MemberApi, TlsMaterial};
+use terraform_provider_etcd::etcd::api::{ApiError, ApiTarget, ClientTlsCredentials, HttpPageClient, MemberApi};
 use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, LeafCertificate, LeafRequest};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::host::{ConnectOptions, Host, Secret};
@@ -58,7 +58,7 @@ impl TestCa {
         let request = LeafRequest {
             dns_names: vec!["a1.main.test".to_owned(), "localhost".to_owned()],
             ip_addresses: vec![Ipv4Addr::LOCALHOST.into()],
-            server_auth: true,
+            allows_server_auth: true,
             ..LeafRequest::for_client("a1")
         };
         let leaf = self.issue(&request);
@@ -75,9 +75,9 @@ impl TestCa {
         [written.to_vec(), vec!["--client-cert-auth".to_owned()]].concat()
     }
 
-    fn client_tls_material(&self, trusted: &Self) -> TlsMaterial {
+    fn client_tls_material(&self, trusted: &Self) -> ClientTlsCredentials {
         let leaf = self.issue(&LeafRequest::for_client("terraform"));
-        TlsMaterial {
+        ClientTlsCredentials {
             ca_pem: trusted.ca.cert_pem().to_owned(),
             cert_pem: leaf.cert_pem,
             key_pem: Secret::new(leaf.key_pem.expose()),
@@ -124,15 +124,15 @@ impl EtcdProcess {
         }
     }
 
-    fn target(&self, tls: Option<TlsMaterial>) -> ApiTarget {
-        let address = IpAddr::from(Ipv4Addr::LOCALHOST);
+    fn target(&self, tls: Option<ClientTlsCredentials>) -> ApiTarget {
+        let listen_address = IpAddr::from(Ipv4Addr::LOCALHOST);
         ApiTarget {
-            address,
+            listen_address,
             port: self.client_port,
-            previous_port_lookup: None,
+            running_port_lookup: None,
             tls,
-            server_name: "a1.main.test".to_owned(),
-            other_addresses: Vec::new(),
+            tls_server_name: "a1.main.test".to_owned(),
+            fallback_addresses: Vec::new(),
         }
     }
 }
@@ -231,7 +231,9 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
             .expect("version")
             .contains(&status.version)
     );
-    assert!(matches!(pages.get("/nothing", API_TIMEOUT).await, Err(ApiError::Rejected { code, .. }) if code == "404"));
+    assert!(
+        matches!(pages.get("/nothing", API_TIMEOUT).await, Err(ApiError::Rejected { grpc_or_http_status: code, .. }) if code == "404")
+    );
 
     // Trust, each way round.
     let ours_unknown = etcd.target(Some(stranger.client_tls_material(&ca)));
@@ -246,7 +248,7 @@ async fn check_api_with_tls(binary: &Path, server: &Sshd, host: &Host) {
         .expect_err("unknown authority");
     assert!(matches!(error, ApiError::Tls { .. }), "{error:?}");
     let named = ApiTarget {
-        server_name: "b1.main.test".to_owned(),
+        tls_server_name: "b1.main.test".to_owned(),
         ..etcd.target(Some(ca.client_tls_material(&ca)))
     };
     let error = MemberApi::connect(host, &named, API_TIMEOUT)

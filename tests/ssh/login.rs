@@ -19,7 +19,7 @@ async fn host_keys_are_checked_under_each_policy() {
     // Unknown: the key is shown, and accepted by another policy.
     target.host_key_policy = HostKeyPolicy::Strict {
         known_hosts: vec![server.path("not-there")],
-        pinned: None,
+        pinned_key: None,
     };
     let error = connect(&target).await.expect_err("unknown");
     assert!(
@@ -28,7 +28,7 @@ async fn host_keys_are_checked_under_each_policy() {
     );
     target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: Vec::new(),
-        pinned: None,
+        pinned_key: None,
     };
     connect(&target).await.expect("accepted");
     // Pinned: only that is right, and never retried.
@@ -36,11 +36,11 @@ async fn host_keys_are_checked_under_each_policy() {
     for policy in [
         HostKeyPolicy::Strict {
             known_hosts: Vec::new(),
-            pinned: Some(other.host_key_line("ed25519")),
+            pinned_key: Some(other.host_key_line("ed25519")),
         },
         HostKeyPolicy::AcceptNew {
             known_hosts: Vec::new(),
-            pinned: Some(other.host_key_line("ecdsa")),
+            pinned_key: Some(other.host_key_line("ecdsa")),
         },
     ] {
         target.host_key_policy = policy;
@@ -50,7 +50,7 @@ async fn host_keys_are_checked_under_each_policy() {
                 &target,
                 ConnectOptions {
                     timeout: Duration::from_secs(20),
-                    retry: true,
+                    retry_until_timeout: true,
                 },
             )
             .await
@@ -65,7 +65,7 @@ async fn host_keys_are_checked_under_each_policy() {
     for kind in ["ed25519", "ecdsa"] {
         target.host_key_policy = HostKeyPolicy::Strict {
             known_hosts: vec![hashed_known_hosts(&server, kind)],
-            pinned: None,
+            pinned_key: None,
         };
         assert_eq!(
             connect(&target).await.expect("known").host_key().to_openssh_line(),
@@ -76,7 +76,7 @@ async fn host_keys_are_checked_under_each_policy() {
     std::fs::write(server.path("known_hosts"), line).expect("written");
     target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: vec![server.path("known_hosts")],
-        pinned: None,
+        pinned_key: None,
     };
     assert!(matches!(
         connect(&target).await,
@@ -121,7 +121,7 @@ async fn each_kind_of_credential_logs_in_or_explains_its_failure() {
     let began = Instant::now();
     let patient = ConnectOptions {
         timeout: Duration::from_secs(60),
-        retry: true,
+        retry_until_timeout: true,
     };
     let error = hosts()
         .connect(&target, patient)
@@ -256,7 +256,7 @@ async fn a_connection_is_retried_while_a_machine_boots() {
     let mut target = first.target();
     target.host_key_policy = HostKeyPolicy::AcceptNew {
         known_hosts: Vec::new(),
-        pinned: None,
+        pinned_key: None,
     };
     drop(first);
     let starting = tokio::task::spawn_blocking(move || {
@@ -269,13 +269,13 @@ async fn a_connection_is_retried_while_a_machine_boots() {
             &target,
             ConnectOptions {
                 timeout: Duration::from_secs(6),
-                retry: true,
+                retry_until_timeout: true,
             },
         )
         .await
         .expect_err("never let in");
     assert!(
-        matches!(&error, ConnectError::GaveUp { reason, .. } if matches!(**reason, ConnectError::Authentication { .. })),
+        matches!(&error, ConnectError::RetriesExhausted { reason, .. } if matches!(**reason, ConnectError::Authentication { .. })),
         "{error}"
     );
     let server = starting.await.expect("started");
@@ -347,7 +347,7 @@ async fn a_login_that_ends_after_too_many_keys_counts_as_refused() {
     }];
     let error = connect(&target).await.expect_err("no key fits");
     assert!(
-        error.is_refusal() && error.to_string().contains("identities_only"),
+        error.is_login_or_host_key_refusal() && error.to_string().contains("identities_only"),
         "{error}"
     );
 }
@@ -363,7 +363,7 @@ async fn a_bastion_that_leads_nowhere_is_named() {
     target.bastion = Some(Box::new(closed.target()));
     let error = connect(&target).await.expect_err("no way");
     assert!(
-        matches!(error, ConnectError::BastionForbidsForwarding { .. }) && !error.is_refusal(),
+        matches!(error, ConnectError::BastionForbidsForwarding { .. }) && !error.is_login_or_host_key_refusal(),
         "{error}"
     );
 
@@ -371,7 +371,10 @@ async fn a_bastion_that_leads_nowhere_is_named() {
     target.bastion = Some(Box::new(with_shell.target()));
     target.port = free_port();
     let error = connect(&target).await.expect_err("nothing listens");
-    assert!(matches!(error, ConnectError::BastionRefused { .. }), "{error}");
+    assert!(
+        matches!(error, ConnectError::BastionCannotReachServer { .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -385,7 +388,7 @@ async fn one_prohibited_address_blocks_no_other() {
         hosts(),
         ConnectOptions {
             timeout: Duration::from_secs(15),
-            retry: false,
+            retry_until_timeout: false,
         },
     );
     for (server, opens) in [(&other, false), (&allowed, true)] {

@@ -20,22 +20,23 @@ use std::time::{Duration, Instant};
 
 use sshd::{Sshd, free_port};
 use terraform_provider_etcd::host::{
-    ConnectError, ConnectOptions, FileSpec, Host, Hosts, RunError, Script, Target, Upload, UploadError, UploadOutcome,
+    ConnectError, ConnectOptions, FileToWrite, Host, RunError, Script, SshConnectionPool, SshTarget, Upload,
+    UploadError, UploadOutcome,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-fn hosts() -> Hosts {
-    Hosts::new(CancellationToken::new())
+fn hosts() -> SshConnectionPool {
+    SshConnectionPool::new(CancellationToken::new())
 }
 
-async fn connect(target: &Target) -> Result<Host, ConnectError> {
+async fn connect(target: &SshTarget) -> Result<Host, ConnectError> {
     hosts()
         .connect(
             target,
             ConnectOptions {
                 timeout: Duration::from_secs(15),
-                retry: false,
+                retry_until_timeout: false,
             },
         )
         .await
@@ -178,11 +179,11 @@ async fn a_connection_goes_through_chained_bastions() {
     let server = Sshd::start("");
     let other = Sshd::start("");
     let bastion = other.target();
-    let middle = Target {
+    let middle = SshTarget {
         bastion: Some(Box::new(bastion.clone())),
         ..server.target()
     };
-    let far = Target {
+    let far = SshTarget {
         bastion: Some(Box::new(middle.clone())),
         ..other.target()
     };
@@ -198,24 +199,27 @@ async fn a_connection_goes_through_chained_bastions() {
             .expect("Linux")
             .trim()
     );
-    let dead = Target {
+    let dead = SshTarget {
         port: free_port(),
         ..middle.clone()
     };
     let error = connect(&dead).await.expect_err("nobody listens");
-    assert!(matches!(error, ConnectError::BastionRefused { .. }), "{error}");
-    let wrong = Target {
+    assert!(
+        matches!(error, ConnectError::BastionCannotReachServer { .. }),
+        "{error}"
+    );
+    let wrong = SshTarget {
         host_key_policy: server.pinned_host_key_policy(),
         ..bastion
     };
-    let error = connect(&Target {
+    let error = connect(&SshTarget {
         bastion: Some(Box::new(wrong)),
         ..middle
     })
     .await
     .expect_err("wrong key");
     assert!(
-        matches!(&error, ConnectError::Bastion { source, .. } if matches!(**source, ConnectError::HostKeyChanged { .. })),
+        matches!(&error, ConnectError::BastionConnectionFailed { source, .. } if matches!(**source, ConnectError::HostKeyChanged { .. })),
         "{error}"
     );
 }
@@ -249,7 +253,13 @@ async fn a_script_outlives_a_cut_connection_and_the_next_call_reconnects() {
     };
     let (result, ()) = tokio::join!(host.run(&script), cutting);
     assert!(
-        matches!(&result, Err(RunError::ConnectionLost { sent: true, .. })),
+        matches!(
+            &result,
+            Err(RunError::ConnectionLost {
+                script_was_sent: true,
+                ..
+            })
+        ),
         "{result:?}"
     );
     assert!(!mark.exists());
@@ -262,13 +272,17 @@ async fn a_script_outlives_a_cut_connection_and_the_next_call_reconnects() {
 async fn a_timeout_replaces_the_shell_and_a_stop_lets_a_script_finish() {
     let server = Sshd::start("");
     let cancelled = CancellationToken::new();
-    let pool = Hosts::new(cancelled.clone());
+    let pool = SshConnectionPool::new(cancelled.clone());
     let host = pool
         .connect(&server.target(), ConnectOptions::default())
         .await
         .expect("connected");
     let error = host
-        .run(&Script::new("slow").timeout(Duration::from_millis(300)).line("sleep 2"))
+        .run(
+            &Script::new("slow")
+                .with_fixed_timeout(Duration::from_millis(300))
+                .line("sleep 2"),
+        )
         .await
         .expect_err("too slow");
     assert!(matches!(error, RunError::TimedOut { .. }), "{error}");
@@ -296,7 +310,7 @@ async fn files_are_written_whole() {
     let host = connect(&server.target()).await.expect("connected");
     let path = server.path("written").display().to_string();
     let contents: Vec<u8> = (0..100_000u32).map(|number| number as u8).collect();
-    let file = FileSpec {
+    let file = FileToWrite {
         path: path.clone(),
         mode: 0o640,
         owner: "root:root".to_owned(),
@@ -400,7 +414,7 @@ async fn the_last_descriptors() {
 async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
     let server = Sshd::start("");
     for keep_alive in [1, 400, 999, 1001, 2500, u64::MAX] {
-        let target = Target {
+        let target = SshTarget {
             keep_alive_interval: Duration::from_millis(keep_alive),
             ..server.target()
         };
@@ -415,7 +429,7 @@ async fn a_quiet_peer_is_kept_however_often_it_is_asked() {
 #[tokio::test]
 async fn a_silent_peer_is_found() {
     let server = Sshd::start("");
-    let target = Target {
+    let target = SshTarget {
         keep_alive_interval: Duration::from_secs(2),
         ..server.target()
     };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Target};
+use terraform_provider_etcd::host::{ConnectError, ConnectOptions, SshTarget};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::sshd::Sshd;
@@ -27,14 +27,14 @@ async fn a_server_with_old_methods_alone_is_refused_with_what_it_offers() {
     ] {
         let server = Sshd::start(&format!("LogLevel DEBUG1\n{configuration}\nHostKey FOLDER/host_rsa"));
         let bastion = Sshd::start("");
-        let through = Target {
+        let through = SshTarget {
             bastion: Some(Box::new(bastion.target())),
             ..server.target()
         };
         for target in [server.target(), through] {
             // It is not tried again: another response is not to be expected.
             let options = ConnectOptions {
-                retry: true,
+                retry_until_timeout: true,
                 ..ConnectOptions::default()
             };
             let error = hosts().connect(&target, options).await.expect_err(configuration);

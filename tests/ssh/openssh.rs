@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
-use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, Target};
+use terraform_provider_etcd::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshOverrides};
+use terraform_provider_etcd::host::{ConnectError, ConnectOptions, Host, HostKeyPolicy, SshTarget};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
 use crate::sshd::{Agent, Sshd, add_key_with_passphrase, make_key, sign_user_key};
@@ -40,24 +40,24 @@ impl Configuration {
         self
     }
 
-    fn target(&self, name: &str) -> Result<Target, String> {
+    fn target(&self, name: &str) -> Result<SshTarget, String> {
         let file = self.dir.path().join("config");
         std::fs::write(&file, &self.text).expect("written");
         target(&file, name)
     }
 }
 
-fn target(file: &Path, name: &str) -> Result<Target, String> {
+fn target(file: &Path, name: &str) -> Result<SshTarget, String> {
     let ssh: SshConfig =
         from_value(&Value::object([("config_file", file.display().to_string().into())])).expect("read");
-    let target = ssh.resolve_target(&SshOverrides::default(), name, PinnedHostKeys::default());
+    let target = ssh.resolve_target(&SshOverrides::default(), name, HostKeysPinnedInState::default());
     target.map_err(|error| error.to_string())
 }
 
-async fn connect(target: &Target) -> Result<Host, ConnectError> {
+async fn connect(target: &SshTarget) -> Result<Host, ConnectError> {
     let options = ConnectOptions {
         timeout: Duration::from_secs(15),
-        retry: false,
+        retry_until_timeout: false,
     };
     hosts().connect(target, options).await
 }
@@ -95,7 +95,7 @@ fn accept_new_applies_only_to_the_bastion_next_to_the_server() {
     ]))
     .expect("read");
     let target = ssh
-        .resolve_target(&SshOverrides::default(), "192.0.2.1", PinnedHostKeys::default())
+        .resolve_target(&SshOverrides::default(), "192.0.2.1", HostKeysPinnedInState::default())
         .expect("understood");
     let jump = target.bastion.expect("a bastion");
     let outer = jump.bastion.expect("another one before it");
@@ -161,7 +161,7 @@ async fn a_certificate_beside_a_key_logs_in() {
                 ("port", i64::from(server.port).into()),
             ]))
             .expect("read");
-            ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default())
+            ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", HostKeysPinnedInState::default())
                 .expect("understood")
         };
         assert!(connect(&ssh(&key)).await.is_err(), "{kind} without a certificate");
@@ -229,7 +229,7 @@ async fn a_local_configuration_error_is_not_retried() {
         ]))
         .expect("read");
         let target = ssh
-            .resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default())
+            .resolve_target(&SshOverrides::default(), "127.0.0.1", HostKeysPinnedInState::default())
             .expect("understood");
         let error = connect(&target).await.expect_err(file);
         assert!(!error.is_retryable() && error.to_string().contains(words), "{error}");

@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
-use terraform_provider_etcd::host::{ConnectError, Target};
+use terraform_provider_etcd::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshOverrides};
+use terraform_provider_etcd::host::{ConnectError, SshTarget};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
 use crate::connect;
@@ -68,7 +68,7 @@ impl LoginFixture {
 
     /// The target for an SSH configuration that begins with `lines`, which therefore win. `@` in them means the
     /// fixture's directory.
-    fn target(&self, lines: &str, checking: &str) -> Target {
+    fn target(&self, lines: &str, checking: &str) -> SshTarget {
         let text = format!(
             "{}\nHostName 127.0.0.1\nPort {}\nUser root\nIdentityAgent @/agent\nUserKnownHostsFile @/known_hosts\nGlobalKnownHostsFile none\n",
             lines.replace("; ", "\n"),
@@ -81,7 +81,7 @@ impl LoginFixture {
             ("host_key_checking", checking.into()),
         ]))
         .expect("read");
-        ssh.resolve_target(&SshOverrides::default(), "server", PinnedHostKeys::default())
+        ssh.resolve_target(&SshOverrides::default(), "server", HostKeysPinnedInState::default())
             .expect("understood")
     }
 

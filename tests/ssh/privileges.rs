@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use terraform_provider_etcd::host::Sudo;
-use terraform_provider_etcd::host::framing::{Frame, ScriptStdin, root_shell_command};
+use terraform_provider_etcd::host::root_shell_protocol::{ScriptFrame, ScriptStdin, root_shell_command};
 
 /// The output of the root shell under these `rules` for doas, in a mount namespace that hides sudo.
 fn root_shell_output(rules: &str) -> Output {
@@ -22,7 +22,7 @@ fn root_shell_output(rules: &str) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("unshare runs");
-    let script = Frame::new(7).encode("id -u", ScriptStdin::Empty);
+    let script = ScriptFrame::new(7).encode("id -u", ScriptStdin::Empty);
     let mut stdin = shell.stdin.take().expect("piped");
     // A shell that ended takes nothing.
     let _ = stdin.write_all(&[b"\n".as_slice(), &script].concat());

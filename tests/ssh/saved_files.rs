@@ -1,6 +1,6 @@
 //! Keys and known_hosts files as people save them.
 
-use terraform_provider_etcd::config::ssh_settings::{PinnedHostKeys, SshConfig, SshOverrides};
+use terraform_provider_etcd::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshOverrides};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 
 use crate::connect;
@@ -17,9 +17,11 @@ async fn log_in(server: &Sshd, attribute: &str, value: String) -> Result<(), Str
         ssh.set_entry("private_key", server.read("user"));
     }
     ssh.set_entry(attribute, value);
-    let ssh = from_value::<SshConfig>(&ssh).expect("read").with_environment(|_| None);
+    let ssh = from_value::<SshConfig>(&ssh)
+        .expect("read")
+        .complete_from_env_and_validate(|_| None);
     let target =
-        ssh.and_then(|ssh| ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", PinnedHostKeys::default()));
+        ssh.and_then(|ssh| ssh.resolve_target(&SshOverrides::default(), "127.0.0.1", HostKeysPinnedInState::default()));
     let connected = connect(&target.map_err(|error| error.to_string())?).await;
     connected.map(drop).map_err(|error| error.to_string())
 }

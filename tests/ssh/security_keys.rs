@@ -56,7 +56,9 @@ async fn a_security_key_in_an_agent_logs_in() {
     let server = Sshd::start("");
     std::fs::write(
         server.path("authorized_keys"),
-        HostKey::from_blob(&device_key().1).expect("a key").to_openssh_line(),
+        HostKey::from_wire_format(&device_key().1)
+            .expect("a key")
+            .to_openssh_line(),
     )
     .expect("written");
     let agent = UnixListener::bind(server.path("agent")).expect("a socket");

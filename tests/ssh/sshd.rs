@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use terraform_provider_etcd::host::{Credential, HostKeyPolicy, Secret, Target};
+use terraform_provider_etcd::host::{Credential, HostKeyPolicy, Secret, SshTarget};
 
 /// A running sshd, which is killed when this value is dropped.
 pub(crate) struct Sshd {
@@ -160,13 +160,13 @@ impl Sshd {
     pub(crate) fn pinned_host_key_policy(&self) -> HostKeyPolicy {
         HostKeyPolicy::Strict {
             known_hosts: Vec::new(),
-            pinned: Some(self.host_key_line("ed25519")),
+            pinned_key: Some(self.host_key_line("ed25519")),
         }
     }
 
     /// A target that logs in to this server as root, with the right user key and the right host key.
-    pub(crate) fn target(&self) -> Target {
-        let mut target = Target::new("127.0.0.1", "root", self.pinned_host_key_policy());
+    pub(crate) fn target(&self) -> SshTarget {
+        let mut target = SshTarget::new("127.0.0.1", "root", self.pinned_host_key_policy());
         target.port = self.port;
         target.credentials = vec![self.user_key()];
         target

@@ -3,21 +3,32 @@
 
 use std::path::PathBuf;
 
-use terraform_provider_etcd::host::{ConnectError, Credential, HostKeyPolicy, Identity, Secret, Target};
+use terraform_provider_etcd::host::{ConnectError, Credential, HostKeyPolicy, LoginIdentity, Secret, SshTarget};
 
 use crate::sshd::{Agent, PASSWORD, Sshd, make_key};
 use crate::{connect, run_line};
 
 const DEBUG_LOG_OPTION: &str = "LogLevel DEBUG1";
 
-fn with_host_key_policy(target: &Target, known_hosts: PathBuf, pinned: Option<String>, accept_new: bool) -> Target {
+fn with_host_key_policy(
+    target: &SshTarget,
+    known_hosts: PathBuf,
+    pinned_key: Option<String>,
+    accept_new: bool,
+) -> SshTarget {
     let known_hosts = vec![known_hosts];
     let host_key_policy = if accept_new {
-        HostKeyPolicy::AcceptNew { known_hosts, pinned }
+        HostKeyPolicy::AcceptNew {
+            known_hosts,
+            pinned_key,
+        }
     } else {
-        HostKeyPolicy::Strict { known_hosts, pinned }
+        HostKeyPolicy::Strict {
+            known_hosts,
+            pinned_key,
+        }
     };
-    Target {
+    SshTarget {
         host_key_policy,
         ..target.clone()
     }
@@ -47,7 +58,7 @@ async fn a_revoked_key_is_never_accepted() {
             let target = with_host_key_policy(&server.target(), known_hosts.clone(), pinned, accept_new);
             let error = connect(&target).await.expect_err(lines);
             assert!(
-                matches!(&error, ConnectError::HostKeyRevoked { revoking_line: known_from, .. } if known_from.contains("known_hosts:")),
+                matches!(&error, ConnectError::HostKeyRevoked { revocation_file_and_line: known_from, .. } if known_from.contains("known_hosts:")),
                 "{lines}: {error}"
             );
         }
@@ -84,14 +95,14 @@ async fn the_key_of_a_bastion_is_not_accepted_once_revoked() {
     let (server, bastion) = (Sshd::start(""), Sshd::start(DEBUG_LOG_OPTION));
     let key = Some(bastion.host_key_line("ed25519"));
     let revoking = with_host_key_policy(&bastion.target(), bastion.known_hosts("@revoked * KEY"), key, true);
-    let error = connect(&Target {
+    let error = connect(&SshTarget {
         bastion: Some(Box::new(revoking)),
         ..server.target()
     })
     .await
     .expect_err("revoked");
     assert!(
-        matches!(&error, ConnectError::Bastion { source, .. } if matches!(**source, ConnectError::HostKeyRevoked { .. })),
+        matches!(&error, ConnectError::BastionConnectionFailed { source, .. } if matches!(**source, ConnectError::HostKeyRevoked { .. })),
         "{error}"
     );
     assert_nothing_was_offered(&bastion);
@@ -199,17 +210,17 @@ async fn no_credential_is_offered_to_an_untrusted_machine() {
     ] {
         target.host_key_policy = HostKeyPolicy::AcceptNew {
             known_hosts: Vec::new(),
-            pinned: Some(key.clone()),
+            pinned_key: Some(key.clone()),
         };
         let error = connect(&target).await.expect_err("another key");
         assert!(matches!(error, ConnectError::HostKeyChanged { .. }), "{error}");
         wrong.host_key_policy = target.host_key_policy.clone();
-        let through = Target {
+        let through = SshTarget {
             bastion: Some(Box::new(wrong.clone())),
             ..server.target()
         };
         let error = connect(&through).await.expect_err("another key of the bastion");
-        assert!(matches!(error, ConnectError::Bastion { .. }), "{error}");
+        assert!(matches!(error, ConnectError::BastionConnectionFailed { .. }), "{error}");
     }
     assert_nothing_was_offered(&server);
     assert_nothing_was_offered(&bastion);
@@ -230,11 +241,11 @@ async fn only_the_named_key_of_an_agent_is_offered() {
         preferred_keys: Vec::new(),
         socket: Some(agent.socket.clone()),
         allowed_keys: Some(vec![
-            Identity::from_public_key(&server.read(&format!("{name}.pub"))).expect("a key"),
+            LoginIdentity::from_public_key(&server.read(&format!("{name}.pub"))).expect("a key"),
         ]),
     };
     let fingerprint = |name: &str| {
-        Identity::from_public_key(&server.read(&format!("{name}.pub")))
+        LoginIdentity::from_public_key(&server.read(&format!("{name}.pub")))
             .expect("a key")
             .fingerprint()
     };
@@ -265,9 +276,9 @@ async fn only_the_named_key_of_an_agent_is_offered() {
         for passphrase in ["", "open sesame"] {
             let name = format!("{kind}{}", passphrase.len());
             make_key(&server.path(&name), kind, passphrase);
-            let private = Identity::from_private_key(&server.read(&name));
+            let private = LoginIdentity::from_private_key(&server.read(&name));
             assert!(
-                private.is_some() && private == Identity::from_public_key(&server.read(&format!("{name}.pub"))),
+                private.is_some() && private == LoginIdentity::from_public_key(&server.read(&format!("{name}.pub"))),
                 "{name}"
             );
         }

@@ -11,55 +11,57 @@ use tokio::time::Instant;
 
 use self::snapshots::ScheduledSnapshotsStatus;
 use crate::ambient::clock;
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::damage::detect_copied_data;
+use crate::core::membership::data_damage::detect_copied_data;
 use crate::core::membership::health::FsyncStats;
-use crate::core::membership::sockets::{Socket, is_big_endian};
+use crate::core::membership::peer_source_address::{Socket, is_big_endian};
 use crate::core::topology::{DialResult, ServerName, Topology};
 use crate::etcd::api::{Alarm, ApiError, Member, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled_snapshots;
-use crate::fleet::members::agreement::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::certificates;
 use crate::fleet::members::data_comparison;
-use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient, EtcdClientError, servers_by_member_id};
+use crate::fleet::members::etcd_client::{
+    BorrowedClientCertificate, EtcdClient, EtcdClientError, servers_by_member_id,
+};
+use crate::fleet::members::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::write_probe::{WriteProbeError, probe_write};
-use crate::fleet::scripts::LEND_CERTIFICATE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing::{self, DialTarget};
-use crate::fleet::servers::{ports, round_trips};
-use crate::host::{ClockOffset, Fragment, Output, Script, ServiceState, hosts_file};
+use crate::fleet::servers::{ports_in_use, round_trips};
+use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
+use crate::host::{ClockOffset, Script, ScriptOutput, ShellFragment, UnitProperties, hosts_file};
 
 /// The period before the observation in which rejected peer connections are counted.
 const REJECTED_CONNECTIONS_WINDOW: Duration = Duration::from_secs(600);
 /// The timeout for a query that needs a quorum.
 const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const OBSERVE_SCRIPT: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("status/look.sh"),
     &[
         READ_CONFIG_FUNCTIONS,
         certificates::REPORT_CERTIFICATES_FUNCTION,
-        LEND_CERTIFICATE_FUNCTION,
-        ports::REPORT_PORTS_FUNCTION,
+        REPORT_CLIENT_CERT_AND_KEY_FUNCTION,
+        ports_in_use::REPORT_PORTS_IN_USE_FUNCTION,
     ],
 );
 
 /// The observed state of one member and its server.
 #[derive(Debug, Default)]
-pub(crate) struct StatusObservation {
+pub(crate) struct MemberStatusObservation {
     /// Why the server was not reached, or its script failed.
-    pub server_error: Option<String>,
+    pub ssh_or_script_error: Option<String>,
     /// The results of the script on the server.
-    pub server: ServerStatus,
+    pub server_status: ServerStatus,
     /// Why the status request to etcd failed.
-    pub status_error: Option<String>,
+    pub etcd_status_error: Option<String>,
     /// The member's response to a status request.
-    pub status: Option<Status>,
+    pub etcd_status: Option<Status>,
     /// The alarms of the whole cluster, by member ID.
-    pub alarms: BTreeSet<(u64, Alarm)>,
+    pub alarms_with_member_ids: BTreeSet<(u64, Alarm)>,
     /// Why a linearizable read failed; `None` if it passed or was not tried.
     pub quorum_read_error: Option<String>,
     /// Whether a quorum confirmed a read.
@@ -67,22 +69,22 @@ pub(crate) struct StatusObservation {
     /// Whether reads through this member succeed while writes hang.
     pub writes_hang_while_reads_work: bool,
     /// The connection to the member's API, if the member responded.
-    pub api: Option<ResponsiveApi>,
+    pub responsive_member_api: Option<ResponsiveMemberApi>,
     /// The finding that the members hold different data. Only one of the cluster's observations has it.
-    pub data_divergence: Option<String>,
+    pub data_divergence_message: Option<String>,
     /// The member list as this member reports it.
     pub member_list: Option<Vec<Member>>,
     pub metrics: Option<Metrics>,
     /// The durations of the member's log fsyncs during this observation, or since its start if there were too few.
     pub fsync_stats: Option<FsyncStats>,
-    /// The results of connecting from the server to each peer just now.
+    /// The results of connecting from the server to each peer just now, by the peer's server name.
     pub peer_dial_results: BTreeMap<String, DialResult>,
 }
 
 /// The API connection of a member that has responded.
-pub(crate) struct ResponsiveApi(crate::etcd::api::MemberApi);
+pub(crate) struct ResponsiveMemberApi(crate::etcd::api::MemberApi);
 
-impl std::fmt::Debug for ResponsiveApi {
+impl std::fmt::Debug for ResponsiveMemberApi {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Answering")
     }
@@ -90,23 +92,33 @@ impl std::fmt::Debug for ResponsiveApi {
 
 /// Checks whether the members hold different data, and records that in one of the observations. This costs a round trip
 /// only if their revisions differ.
-pub(crate) async fn record_data_divergence(cluster: &str, observations: &mut BTreeMap<ServerName, StatusObservation>) {
-    let asked = |(name, look): (&ServerName, &StatusObservation)| {
-        Some((name.to_string(), look.api.as_ref()?.0.clone(), look.status.clone()?))
+pub(crate) async fn detect_and_record_data_divergence(
+    cluster: &str,
+    observations: &mut BTreeMap<ServerName, MemberStatusObservation>,
+) {
+    let asked = |(name, look): (&ServerName, &MemberStatusObservation)| {
+        Some((
+            name.to_string(),
+            look.responsive_member_api.as_ref()?.0.clone(),
+            look.etcd_status.clone()?,
+        ))
     };
     let responses: Vec<data_comparison::RespondingMember> = observations.iter().filter_map(asked).collect();
     let found =
         data_comparison::compare_revisions_only(&responses, cluster, Distribution::Etcd, observations.len()).await;
     if let Some(look) = observations.values_mut().next() {
-        look.data_divergence = found.map(|found| found.summary());
+        look.data_divergence_message = found.map(|found| found.describe_differing_members());
     }
 }
 
-impl StatusObservation {
+impl MemberStatusObservation {
     /// Whether this member is in a quorum under a leader other than `leader`, and its member list lacks `leader`, as
     /// after `--force-new-cluster`. A list alone proves nothing: it may be older or newer than the status.
     pub(crate) fn has_separate_quorum_from(&self, leader: u64) -> bool {
-        let follows_another = self.status.as_ref().is_some_and(|status| status.leader_id != leader);
+        let follows_another = self
+            .etcd_status
+            .as_ref()
+            .is_some_and(|status| status.leader_id != leader);
         let members = self
             .member_list
             .as_ref()
@@ -116,18 +128,18 @@ impl StatusObservation {
 }
 
 /// Returns the observation of a voter with which most voters agree, by the same rule as a survey.
-pub(crate) fn majority_observation<'a>(
+pub(crate) fn observation_most_voters_agree_with<'a>(
     topology: &Topology,
-    observations: &'a BTreeMap<ServerName, StatusObservation>,
-) -> Option<&'a StatusObservation> {
-    let voters: Vec<(&ServerName, &StatusObservation)> = observations
+    observations: &'a BTreeMap<ServerName, MemberStatusObservation>,
+) -> Option<&'a MemberStatusObservation> {
+    let voters: Vec<(&ServerName, &MemberStatusObservation)> = observations
         .iter()
-        .filter(|(_, look)| look.status.as_ref().is_some_and(is_voter_with_leader))
+        .filter(|(_, look)| look.etcd_status.as_ref().is_some_and(is_voter_with_leader))
         .collect();
     let responses = voters.iter().enumerate().filter_map(|(at, (name, look))| {
-        let status = look.status.as_ref().filter(|_| look.quorum_confirmed_read)?;
+        let status = look.etcd_status.as_ref().filter(|_| look.quorum_confirmed_read)?;
         let (leader_id, members) = (status.leader_id, look.member_list.clone()?);
-        let has_copied_data = detect_copied_data(
+        let runs_on_another_members_data = detect_copied_data(
             name.as_str(),
             status.member_id,
             &servers_by_member_id(topology, &members),
@@ -138,7 +150,7 @@ pub(crate) fn majority_observation<'a>(
             VoterResponse {
                 leader_id,
                 members,
-                has_copied_data,
+                runs_on_another_members_data,
             },
         ))
     });
@@ -151,34 +163,34 @@ pub(crate) fn majority_observation<'a>(
 pub(crate) struct ServerStatus {
     /// The state of the member's service, as systemd names it.
     pub service_state: String,
-    /// Certificates in PEM by file name.
-    pub certificates: BTreeMap<String, String>,
-    borrowed_certificate: Option<BorrowedCertificate>,
+    /// The member's certificates in PEM, by file name without extension.
+    pub certificate_pems_by_name: BTreeMap<String, String>,
+    borrowed_client_certificate: Option<BorrowedClientCertificate>,
     /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,
     /// The address of each server in this server's hosts file, by server name.
-    pub peer_addresses: BTreeMap<String, String>,
+    pub peer_addresses_in_hosts_file: BTreeMap<String, String>,
     /// The DNS names of the peers whose addresses may change, by server name.
     pub peer_dns_names: BTreeMap<String, String>,
     /// The server's open TCP connections to peer ports.
-    pub outgoing_connections: Vec<Socket>,
+    pub outgoing_peer_connections: Vec<Socket>,
     /// The open TCP connections to the server's own peer port.
-    pub incoming_connections: Vec<Socket>,
+    pub incoming_peer_connections: Vec<Socket>,
     /// The addresses and ports of the peers whose streams have recently delivered data.
-    pub peers_with_live_streams: BTreeSet<String>,
+    pub peer_endpoints_with_recent_data: BTreeSet<String>,
     /// The kernel's round trips by address and port of the peer, in milliseconds.
-    pub round_trips_ms: BTreeMap<String, f64>,
+    pub round_trip_ms_by_peer_endpoint: BTreeMap<String, f64>,
     /// The shortest round trip to each peer within the last minutes, in milliseconds.
-    pub min_round_trips_ms: BTreeMap<String, f64>,
+    pub min_round_trip_ms_by_peer_endpoint: BTreeMap<String, f64>,
     /// For each address that dials this server: how many packets the server sent on those connections, and how many of
     /// them were lost.
     pub packets_sent_and_lost: BTreeMap<IpAddr, (u64, u64)>,
     /// The election timeout in the member's configuration, in milliseconds.
     pub election_timeout_ms: Option<u32>,
     /// The member's ports that other processes have while it does not run, each with that process.
-    pub ports_in_use: Vec<(u16, String)>,
+    pub conflicting_ports_and_processes: Vec<(u16, String)>,
     /// The connections that etcd rejected on its peer port: how many, from which address, and why.
-    pub rejected_connections: Vec<RejectedConnections>,
+    pub rejected_peer_connections: Vec<RejectedPeerConnections>,
     /// The state of the server's scheduled snapshots, if it has any.
     pub scheduled_snapshots: Option<ScheduledSnapshotsStatus>,
 }
@@ -186,14 +198,14 @@ pub(crate) struct ServerStatus {
 impl ServerStatus {
     /// Whether the member's service is active.
     pub(crate) fn service_is_active(&self) -> bool {
-        ServiceState::from_active_state(Some(self.service_state.as_str())).is_active()
+        UnitProperties::from_active_state(Some(self.service_state.as_str())).is_active()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RejectedConnections {
+pub(crate) struct RejectedPeerConnections {
     pub count: u64,
-    pub address: String,
+    pub source_address: String,
     pub error: String,
 }
 
@@ -204,34 +216,45 @@ pub(crate) async fn observe_status(
     topology: &Topology,
     name: &ServerName,
     within: Duration,
-) -> StatusObservation {
+) -> MemberStatusObservation {
     let deadline = Instant::now() + within;
-    let mut look = StatusObservation::default();
+    let mut look = MemberStatusObservation::default();
     let late = || format!("no answer within {}", humantime::format_duration(within));
     match tokio::time::timeout_at(deadline, observe_server(connections, cluster, topology, name, within)).await {
-        Ok(Ok(server)) => look.server = server,
-        Ok(Err(why)) => look.server_error = Some(why),
-        Err(_) => look.server_error = Some(late()),
+        Ok(Ok(server)) => look.server_status = server,
+        Ok(Err(why)) => look.ssh_or_script_error = Some(why),
+        Err(_) => look.ssh_or_script_error = Some(late()),
     }
-    if look.server_error.is_some() || !look.server.service_is_active() {
+    if look.ssh_or_script_error.is_some() || !look.server_status.service_is_active() {
         return look;
     }
-    let Some(etcd_client) =
-        EtcdClient::with_borrowed_certificate(connections, cluster, topology, look.server.borrowed_certificate.take())
-    else {
-        look.status_error =
+    let Some(etcd_client) = EtcdClient::with_borrowed_certificate(
+        connections,
+        cluster,
+        topology,
+        look.server_status.borrowed_client_certificate.take(),
+    ) else {
+        look.etcd_status_error =
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return look;
     };
-    let dialing = dial_peers(connections, cluster, topology, name, look.server.peer_addresses.clone());
-    let asking = query_member(&etcd_client, name.as_str(), deadline, &mut look);
+    let dialing = dial_peers(
+        connections,
+        cluster,
+        topology,
+        name,
+        look.server_status.peer_addresses_in_hosts_file.clone(),
+    );
+    let asking = query_member_into_observation(&etcd_client, name.as_str(), deadline, &mut look);
     let (dialed, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialing), asking);
     look.peer_dial_results = dialed.unwrap_or_default();
     if let Some(before) = &look.metrics {
         let left = deadline.saturating_duration_since(Instant::now());
         let now = etcd_client.metrics(name.as_str(), left).await.ok();
-        let meanwhile = now.and_then(|now| now.fsync_stats(Some(before))).map(FsyncStats::from);
-        let all = || before.fsync_stats(None).map(FsyncStats::from);
+        let meanwhile = now
+            .and_then(|now| now.fsync_count_mean_and_slow_count(Some(before)))
+            .map(FsyncStats::from);
+        let all = || before.fsync_count_mean_and_slow_count(None).map(FsyncStats::from);
         look.fsync_stats = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
     }
     look
@@ -249,7 +272,7 @@ async fn dial_peers(
     let peers = topology.servers().iter().filter(|(name, _)| *name != from);
     let targets = peers.filter_map(|(name, peer)| {
         Some(DialTarget {
-            name: name.to_string(),
+            server_name: name.to_string(),
             address: addresses.get(name.as_str())?.parse().ok()?,
             port: peer.peer_port,
         })
@@ -263,7 +286,12 @@ async fn dial_peers(
 
 /// Queries the member's status, member list, alarms and metrics, and records the results. The queries run in parallel,
 /// so one that hangs does not block the others.
-async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instant, look: &mut StatusObservation) {
+async fn query_member_into_observation(
+    etcd_client: &EtcdClient<'_>,
+    name: &str,
+    deadline: Instant,
+    look: &mut MemberStatusObservation,
+) {
     let left = || deadline.saturating_duration_since(Instant::now());
     let api = async {
         let (api, status) = etcd_client.query_status_until(name, deadline).await?;
@@ -283,23 +311,23 @@ async fn query_member(etcd_client: &EtcdClient<'_>, name: &str, deadline: Instan
     look.metrics = metrics.ok();
     match answered {
         Ok((api, status, (members, written, confirmed))) => {
-            look.api = Some(ResponsiveApi(api));
+            look.responsive_member_api = Some(ResponsiveMemberApi(api));
             look.member_list = members.ok();
             look.quorum_confirmed_read = confirmed.is_ok();
             let mut failed_read = confirmed.err();
             match written {
-                Ok(alarms) => look.alarms = alarms,
+                Ok(alarms) => look.alarms_with_member_ids = alarms,
                 Err(WriteProbeError::WritesStalled) => look.writes_hang_while_reads_work = true,
-                Err(WriteProbeError::ReadFailedToo(error)) => failed_read = failed_read.or(Some(error)),
+                Err(WriteProbeError::WriteAndReadFailed(error)) => failed_read = failed_read.or(Some(error)),
                 Err(WriteProbeError::RequestRejected) => {}
             }
             // A learner serves no linearizable read.
             look.quorum_read_error = failed_read
                 .filter(|_| !status.is_learner)
                 .map(|error| error.to_string());
-            look.status = Some(status);
+            look.etcd_status = Some(status);
         }
-        Err(error) => look.status_error = Some(error.to_string()),
+        Err(error) => look.etcd_status_error = Some(error.to_string()),
     }
 }
 
@@ -320,9 +348,9 @@ async fn observe_server(
         .map_err(|error| error.to_string())?;
     let own = topology.servers().get(name);
     let own_ports = own.map(|own| format!("{} {}", own.peer_port, own.client_port));
-    let script = common_script(topology).set("own_ports", own_ports.unwrap_or_default());
+    let script = status_script_for_all_servers(topology).set("own_ports", own_ports.unwrap_or_default());
     let output = host
-        .run_checked(&script.include(OBSERVE_SCRIPT).timeout(within))
+        .run_checked(&script.include(OBSERVE_SCRIPT).with_fixed_timeout(within))
         .await
         .map_err(|error| error.to_string())?;
     let own_port = own.map_or(0, |own| own.peer_port);
@@ -330,7 +358,7 @@ async fn observe_server(
 }
 
 /// Returns the part of the status script that is the same for all servers.
-fn common_script(topology: &Topology) -> Script {
+fn status_script_for_all_servers(topology: &Topology) -> Script {
     let cluster = topology.cluster_name();
     let ports = topology.peer_ports();
     let hex: Vec<String> = ports.iter().map(|port| format!("{port:04X}")).collect();
@@ -342,19 +370,19 @@ fn common_script(topology: &Topology) -> Script {
         .set("ports", decimal.join(" "))
         .set("timer", scheduled_snapshots::timer_name(cluster))
         .set("taker", scheduled_snapshots::service_name(cluster))
-        .set("copier", scheduled_snapshots::bucket::service_name(cluster))
+        .set("copier", scheduled_snapshots::bucket::copy_service_name(cluster))
         .set("seconds", REJECTED_CONNECTIONS_WINDOW.as_secs().to_string())
         .include(READ_CONFIG_FUNCTIONS)
         .include(certificates::REPORT_CERTIFICATES_FUNCTION)
-        .include(LEND_CERTIFICATE_FUNCTION)
-        .include(ports::REPORT_PORTS_FUNCTION);
-    round_trips::add_report_function(
-        hosts_file::with_block_marks(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT),
+        .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
+        .include(ports_in_use::REPORT_PORTS_IN_USE_FUNCTION);
+    round_trips::add_report_round_trips_function(
+        hosts_file::with_block_delimiter_variables(script, cluster).line(hosts_file::REPORT_BLOCK_SCRIPT),
     )
 }
 
 pub(crate) fn parse_server_status(
-    output: &Output,
+    output: &ScriptOutput,
     topology: &Topology,
     own_port: u16,
     received: SystemTime,
@@ -366,7 +394,7 @@ pub(crate) fn parse_server_status(
             .filter_map(|text| Socket::parse(text, big_endian))
             .collect::<Vec<_>>()
     };
-    let names = topology.servers_by_stable_name();
+    let names = topology.server_names_by_stable_dns_name();
     let lines = hosts_file::BlockEntry::parse_all(output)
         .filter_map(|line| Some((names.get(line.member_host_name)?.to_string(), line)));
     let lines: BTreeMap<String, hosts_file::BlockEntry<'_>> = lines.collect();
@@ -375,7 +403,7 @@ pub(crate) fn parse_server_status(
         .map(|(server, line)| (server.clone(), line.address.to_owned()));
     let changing = lines
         .iter()
-        .filter_map(|(server, line)| Some((server.clone(), line.dns_name?.to_owned())));
+        .filter_map(|(server, line)| Some((server.clone(), line.resolved_from_dns_name?.to_owned())));
     let packets = output.values("packets").filter_map(|line| {
         let (peer, counts) = line.split_once(' ')?;
         let (sent, lost) = counts.split_once(' ')?;
@@ -383,34 +411,34 @@ pub(crate) fn parse_server_status(
     });
     let rejected = output.values("rejected").filter_map(|line| {
         let mut words = line.splitn(3, ' ');
-        Some(RejectedConnections {
+        Some(RejectedPeerConnections {
             count: words.next()?.parse().ok()?,
-            address: words.next()?.trim_matches(['[', ']']).to_owned(),
+            source_address: words.next()?.trim_matches(['[', ']']).to_owned(),
             error: words.next()?.replace("\\\"", "\""),
         })
     });
     ServerStatus {
-        service_state: ServiceState::main_unit(output)
+        service_state: UnitProperties::for_main_unit(output)
             .active_state()
             .unwrap_or_default()
             .to_owned(),
-        certificates: certificates::all_reported_pems(output),
-        borrowed_certificate: BorrowedCertificate::from_output(output),
-        clock_offset: ClockOffset::from_two_readings(output, received),
-        peer_addresses: addresses.collect(),
+        certificate_pems_by_name: certificates::all_reported_pems(output),
+        borrowed_client_certificate: BorrowedClientCertificate::from_output(output),
+        clock_offset: ClockOffset::from_script_start_and_end_times(output, received),
+        peer_addresses_in_hosts_file: addresses.collect(),
         peer_dns_names: changing.collect(),
-        outgoing_connections: sockets("out"),
-        incoming_connections: sockets("in")
+        outgoing_peer_connections: sockets("out"),
+        incoming_peer_connections: sockets("in")
             .into_iter()
             .filter(|socket| socket.local.port() == own_port)
             .collect(),
-        peers_with_live_streams: output.values("heard").map(str::to_owned).collect(),
-        round_trips_ms: round_trips::parse_current_ms(output),
-        min_round_trips_ms: round_trips::parse_minimum_ms(output),
+        peer_endpoints_with_recent_data: output.values("heard").map(str::to_owned).collect(),
+        round_trip_ms_by_peer_endpoint: round_trips::parse_current_round_trips_ms(output),
+        min_round_trip_ms_by_peer_endpoint: round_trips::parse_minimum_round_trips_ms(output),
         packets_sent_and_lost: packets.collect(),
         election_timeout_ms: output.value("election-timeout").and_then(|ms| ms.parse().ok()),
-        ports_in_use: ports::parse_ports_in_use(output),
-        rejected_connections: rejected.collect(),
+        conflicting_ports_and_processes: ports_in_use::parse_ports_in_use(output),
+        rejected_peer_connections: rejected.collect(),
         scheduled_snapshots: ScheduledSnapshotsStatus::from_output(output, topology.cluster_name()),
     }
 }
@@ -428,7 +456,7 @@ mod tests {
             public_address: Some(public.parse().unwrap()),
             egress_addresses: Vec::new(),
             outbound_only: false,
-            link_forwards_ssh: false,
+            ssh_link_forwards_own_sshd: false,
             peer_port: 2380,
             client_port: 2379,
         };
@@ -445,35 +473,41 @@ mod tests {
             out[]=0B00000A:D431 157100CB:094C\nin[]=0B00000A:094C 157100CB:A000\n\
             heard[]=203.0.113.21:2380\nrtt[]=203.0.113.21:2380 25.5/0.7 25.1\npackets[]=203.0.113.21 1200 31\nelection-timeout=1000\nport[]=2380 nc (process 7)\n\
             rejected[]=14 203.0.113.29 tls: \\\"203.0.113.29\\\" does not match\ndate_last=1700000000.100000000\n";
-        let mut output = Output::from_reported_lines(stdout);
+        let mut output = ScriptOutput::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(120);
         let look = parse_server_status(&output, &topology(), 2380, SystemTime::now());
-        assert_eq!(look.peer_addresses["b1"], "203.0.113.21");
+        assert_eq!(look.peer_addresses_in_hosts_file["b1"], "203.0.113.21");
         assert_eq!(
-            look.outgoing_connections[0].remote,
+            look.outgoing_peer_connections[0].remote,
             "203.0.113.21:2380"
                 .parse()
-                .unwrap_or(look.outgoing_connections[0].local)
+                .unwrap_or(look.outgoing_peer_connections[0].local)
         );
         assert_eq!(
-            (look.outgoing_connections.len(), look.incoming_connections.len()),
+            (
+                look.outgoing_peer_connections.len(),
+                look.incoming_peer_connections.len()
+            ),
             (1, 1)
         );
-        assert!((look.round_trips_ms["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
-        assert!((look.min_round_trips_ms["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
-        assert!(look.peers_with_live_streams.contains("203.0.113.21:2380"));
+        assert!((look.round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
+        assert!((look.min_round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
+        assert!(look.peer_endpoints_with_recent_data.contains("203.0.113.21:2380"));
         assert_eq!(
             look.packets_sent_and_lost[&"203.0.113.21".parse::<IpAddr>().unwrap()],
             (1200, 31)
         );
         assert_eq!(look.election_timeout_ms, Some(1000));
-        assert_eq!(look.ports_in_use, [(2380, "nc (process 7)".to_owned())]);
-        let rejected = RejectedConnections {
+        assert_eq!(
+            look.conflicting_ports_and_processes,
+            [(2380, "nc (process 7)".to_owned())]
+        );
+        let rejected = RejectedPeerConnections {
             count: 14,
-            address: "203.0.113.29".to_owned(),
+            source_address: "203.0.113.29".to_owned(),
             error: "tls: \"203.0.113.29\" does not match".to_owned(),
         };
-        assert_eq!(look.rejected_connections, [rejected]);
+        assert_eq!(look.rejected_peer_connections, [rejected]);
         assert!(look.clock_offset.is_some());
         assert_eq!(look.scheduled_snapshots, None);
     }

@@ -10,10 +10,10 @@ use futures::future::join_all;
 use crate::ambient::clock;
 use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::pairs::{self, ConnectedPeers};
-use crate::core::topology::timing::{K3S_ELECTION_TIMEOUT_MS, peer_idle_timeout_ms};
-use crate::core::topology::translation::{AddressTranslation, ETCD_PORTS};
-use crate::etcd::api::{ApiTarget, HttpPageClient, TlsMaterial};
+use crate::core::membership::peer_connectivity::{self, ConnectedPeers};
+use crate::core::topology::k3s_address_translation::{K3S_ETCD_CLIENT_AND_PEER_PORTS, K3sAddressTranslation};
+use crate::core::topology::raft_timing::{K3S_ELECTION_TIMEOUT_MS, peer_connection_idle_timeout_ms};
+use crate::etcd::api::{ApiTarget, ClientTlsCredentials, HttpPageClient};
 use crate::etcd::certificates::are_all_expired;
 use crate::etcd::metrics::{Metrics, disconnected_peers_by_member};
 use crate::fleet::members::stale_connections::StaleConnectionCloser;
@@ -23,24 +23,24 @@ use crate::host::{Host, Script, Secret};
 /// The port on which k3s' etcd serves metrics, without TLS and only on the loopback address.
 const METRICS_PORT: u16 = 2381;
 /// The port on which k3s' etcd listens for its peers.
-pub(super) const PEER_PORT: u16 = ETCD_PORTS[1];
+pub(super) const PEER_PORT: u16 = K3S_ETCD_CLIENT_AND_PEER_PORTS[1];
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the certificate with which k3s on this server connects to its etcd. `None` if the server has none.
-pub async fn read_client_certificate(host: &Host) -> Option<TlsMaterial> {
-    Some(read_certificate_and_running(host).await?.0)
+pub async fn read_client_certificate(host: &Host) -> Option<ClientTlsCredentials> {
+    Some(read_certificate_and_is_k3s_running(host).await?.0)
 }
 
 /// Reads k3s' client certificate for etcd from this server, and whether k3s runs there. `None` if the server has no
 /// certificate.
-async fn read_certificate_and_running(host: &Host) -> Option<(TlsMaterial, bool)> {
+async fn read_certificate_and_is_k3s_running(host: &Host) -> Option<(ClientTlsCredentials, bool)> {
     let script = Script::new("reading k3s' certificate for etcd")
         .line("if service_runs k3s.service; then tell runs yes; fi")
         .set("folder", format!("{DEFAULT_DATA_DIR}/server/tls/etcd"))
         .line("for file in server-ca.crt client.crt client.key; do tell_file \"$file\" \"$folder/$file\"; done");
     let output = host.run_checked(&script).await.ok()?;
     let text = |file| output.multiline_value(file).map(str::to_owned);
-    let tls = TlsMaterial {
+    let tls = ClientTlsCredentials {
         ca_pem: text("server-ca.crt")?,
         cert_pem: text("client.crt")?,
         key_pem: Secret::new(text("client.key")?),
@@ -50,17 +50,17 @@ async fn read_certificate_and_running(host: &Host) -> Option<(TlsMaterial, bool)
 
 /// Returns an unexpired client certificate for etcd from `prefer` or another server. Servers on which k3s runs come
 /// first: after a restore, the stopped ones may have other CAs.
-pub async fn borrow_certificate(
+pub async fn borrow_client_certificate(
     connections: &Connections,
     cluster: &K3sClusterModel,
     prefer: &str,
-) -> Option<TlsMaterial> {
+) -> Option<ClientTlsCredentials> {
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
         let host = connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
         let now = clock::now();
-        read_certificate_and_running(&host)
+        read_certificate_and_is_k3s_running(&host)
             .await
             .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
     });
@@ -68,8 +68,8 @@ pub async fn borrow_certificate(
     Some(borrowed.min_by_key(|(_, runs)| !runs)?.0)
 }
 
-/// Returns the etcd metrics of each of these servers that responds.
-pub async fn metrics_of(
+/// Returns the etcd metrics of each of these servers that responds, by server name.
+pub async fn query_etcd_metrics(
     connections: &Connections,
     cluster: &K3sClusterModel,
     servers: &[String],
@@ -80,12 +80,12 @@ pub async fn metrics_of(
             .await
             .ok()?;
         let target = ApiTarget {
-            address: [127, 0, 0, 1].into(),
+            listen_address: [127, 0, 0, 1].into(),
             port: METRICS_PORT,
-            previous_port_lookup: None,
+            running_port_lookup: None,
             tls: None,
-            server_name: name.clone(),
-            other_addresses: Vec::new(),
+            tls_server_name: name.clone(),
+            fallback_addresses: Vec::new(),
         };
         let pages = HttpPageClient::new(&host, &target).ok()?;
         let metrics = Metrics::parse(&pages.get("/metrics", QUERY_TIMEOUT).await.ok()?);
@@ -98,7 +98,7 @@ pub async fn metrics_of(
 pub async fn close_stale_connections(
     connections: &Connections,
     cluster: &K3sClusterModel,
-    translation: Option<&AddressTranslation>,
+    translation: Option<&K3sAddressTranslation>,
     names: &BTreeMap<u64, String>,
 ) {
     let Some(translation) = translation else { return };
@@ -114,15 +114,15 @@ pub async fn close_stale_connections(
         servers: &cluster.servers,
         unit_name: "k3s.service",
         peer_ports: &BTreeSet::from([PEER_PORT]),
-        idle_timeout_ms: peer_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
+        idle_timeout_ms: peer_connection_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
     };
     let lost = async {
         let all: Vec<String> = names.values().cloned().collect();
-        let lost = pairs::connected_peers_by_name(
-            &disconnected_peers_by_member(&metrics_of(connections, cluster, &all).await),
+        let lost = peer_connectivity::connected_peers_by_name(
+            &disconnected_peers_by_member(&query_etcd_metrics(connections, cluster, &all).await),
             names,
         );
         lost.into_iter().map(dialed).collect()
     };
-    stale.close_all_unless_stopped(lost).await;
+    stale.close_on_all_servers_until_interrupted(lost).await;
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, Invocation, MaintenanceBackend};
+use super::invocation::{self, ActionInvocation, MaintenanceBackend};
 use crate::config::declare::attributes;
 use crate::config::field::Field;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
-use crate::core::reconcile::maintenance::take_turn_and_survey;
+use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -30,24 +30,30 @@ attributes! {
     }
 }
 
-pub struct Compact {
+pub struct CompactAction {
     connections: Arc<Connections>,
 }
 
-impl Compact {
+impl CompactAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let invocation = Invocation::from_config(&self.connections, config)?;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let history = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
-        let backend = invocation.connect_to_members(progress).await?;
-        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
+        let backend = invocation.connect_maintenance_backend(progress).await?;
+        let turn = lock_cluster_and_survey_members(
+            &backend,
+            &backend.cluster_session,
+            None,
+            &backend.deadline_and_cancellation,
+        )
+        .await;
         let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
         let outcome = compact_history(&backend, &observed, history, physical).await;
-        turn.end().await;
+        turn.release().await;
         Ok(outcome?)
     }
 }
@@ -59,11 +65,12 @@ async fn compact_history(
     physical: bool,
 ) -> Result<(), Diagnostic> {
     let (invocation, progress) = (backend.invocation, backend.progress);
-    let current = observed.api.revision(QUERY_TIMEOUT).await;
-    let current = current.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))?;
+    let current = observed.responding_voter_api.revision(QUERY_TIMEOUT).await;
+    let current =
+        current.map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))?;
     let refused = |why: String| {
         Diagnostic::error("Nothing was compacted", format!("{why}."))
-            .at(source_attribute(history))
+            .at(attribute_for_history_to_keep(history))
             .with_default_code(Some(RefusalCode::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
@@ -73,7 +80,7 @@ async fn compact_history(
         return Ok(());
     };
     match observed
-        .api
+        .responding_voter_api
         .compact(revision, physical, invocation.remaining_time())
         .await
     {
@@ -81,16 +88,16 @@ async fn compact_history(
             "compacted the history before revision {revision}. The cluster is at revision {current}"
         )),
         // An earlier compaction, perhaps by this action, has reached this revision already.
-        Err(error) if error.is_compacted() => {
+        Err(error) if error.is_revision_compacted() => {
             progress.report(format!("revision {revision} was compacted already"));
         }
-        Err(error) => return Err(invocation.cluster_error("was not compacted", format!("{error}."))),
+        Err(error) => return Err(invocation.error_at_cluster_attribute("was not compacted", format!("{error}."))),
     }
     Ok(())
 }
 
 /// The attribute that `history` was parsed from: `revision` or `keep`.
-fn source_attribute(history: HistoryToKeep) -> Field<i64> {
+fn attribute_for_history_to_keep(history: HistoryToKeep) -> Field<i64> {
     match history {
         HistoryToKeep::FromRevision(_) => COMPACT.revision(),
         HistoryToKeep::LastRevisions(_) => COMPACT.keep(),
@@ -111,7 +118,7 @@ fn parse_history_to_keep(config: &Value) -> Result<HistoryToKeep, Diagnostic> {
 }
 
 #[async_trait]
-impl Action for Compact {
+impl Action for CompactAction {
     fn name(&self) -> &'static str {
         "etcd_compact"
     }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::invocation::{
-    self, COMMON, Invocation, MaintenanceBackend, format_bytes, server_name_or_id, surveyed_members,
+    self, ActionInvocation, COMMON, MaintenanceBackend, format_bytes, maintenance_members_from_survey,
+    server_name_or_id,
 };
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::membership::maintenance::{SurveyedMember, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
 use crate::etcd::api::Status;
-use crate::fleet::members::free_space;
+use crate::fleet::members::free_disk_space;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -20,23 +21,23 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-pub struct Defragment {
+pub struct DefragmentAction {
     connections: Arc<Connections>,
 }
 
-impl Defragment {
+impl DefragmentAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let invocation = Invocation::from_config(&self.connections, config)?;
-        let backend = invocation.connect_to_members(progress).await?;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?;
+        let backend = invocation.connect_maintenance_backend(progress).await?;
         let freed = defragment(
             &backend,
-            &backend.session,
+            &backend.cluster_session,
             &invocation.selected_servers(config),
-            &backend.limits,
+            &backend.deadline_and_cancellation,
         )
         .await;
         let freed = freed.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
@@ -48,8 +49,8 @@ impl Defragment {
 
 #[async_trait]
 impl Backend for MaintenanceBackend<'_> {
-    fn members_and_leader(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
-        (surveyed_members(survey), survey.leader_id)
+    fn members_and_leader_id(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
+        (maintenance_members_from_survey(survey), survey.leader_id)
     }
 
     fn leader_preference(&self) -> LeaderPreference {
@@ -65,13 +66,17 @@ impl Backend for MaintenanceBackend<'_> {
         }
     }
 
-    async fn disk_usage(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
+    async fn server_name_db_usage_and_free_bytes(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = server_name_or_id(survey, id);
         let host = self.etcd_client.connect_to_server(&name, QUERY_TIMEOUT).await.ok()?;
-        let free = free_space::free_bytes(&host, &survey.voter_servers.cluster_name).await?;
-        let mut in_use = survey.healthy_statuses.get(&id)?.db_size_in_use?;
+        let free =
+            free_disk_space::free_bytes_on_data_disk(&host, &survey.voter_servers_for_fallback_lock.cluster_name)
+                .await?;
+        let mut in_use = survey.healthy_statuses_by_member_id.get(&id)?.db_size_in_use?;
         if free < free_bytes_to_defragment(in_use) {
-            in_use = fresh_db_size_in_use(self, &name).await.unwrap_or(in_use);
+            in_use = force_commits_and_read_db_size_in_use(self, &name)
+                .await
+                .unwrap_or(in_use);
         }
         Some((name, in_use, free))
     }
@@ -81,7 +86,9 @@ impl Backend for MaintenanceBackend<'_> {
         let name = server_name_or_id(observed, id);
         let failed = |why: String| match invocation.remaining_time().is_zero() {
             true => invocation.timeout_error(&format!("The member on {name} was being defragmented: {why}")),
-            false => invocation.cluster_error("was not defragmented", format!("The member on {name}: {why}.")),
+            false => {
+                invocation.error_at_cluster_attribute("was not defragmented", format!("The member on {name}: {why}."))
+            }
         };
         let api = etcd_client
             .member_api(&name, QUERY_TIMEOUT)
@@ -116,7 +123,7 @@ impl Backend for MaintenanceBackend<'_> {
 /// Forces two backend commits on the member `name`, and returns how many bytes of its database are in use afterward.
 /// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that
 /// would cause them.
-async fn fresh_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
+async fn force_commits_and_read_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
     let api = members.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
         api.force_backend_commit(members.invocation.remaining_time())
@@ -129,7 +136,7 @@ async fn fresh_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> O
 /// Waits until a defragmented member is part of the quorum again, and has applied all entries that were committed in
 /// the status `before`. Returns its new status.
 async fn wait_until_serving_again(
-    invocation: &Invocation<'_>,
+    invocation: &ActionInvocation<'_>,
     api: &crate::etcd::api::MemberApi,
     before: &Status,
 ) -> Result<Status, String> {
@@ -157,7 +164,7 @@ async fn wait_until_serving_again(
 }
 
 #[async_trait]
-impl Action for Defragment {
+impl Action for DefragmentAction {
     fn name(&self) -> &'static str {
         "etcd_defragment"
     }
@@ -165,7 +172,7 @@ impl Action for Defragment {
     fn schema(&self) -> Schema {
         let servers = COMMON
             .servers()
-            .as_described_input("The servers whose members are defragmented. Default: all.");
+            .described_input_schema("The servers whose members are defragmented. Default: all.");
         Schema {
             version: 0,
             description: "Defragments the members' databases to release their free space, one member at a time, with the leader last.",

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id};
+use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend, server_name_or_id};
 use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
-use crate::core::membership::maintenance::{UNKNOWN_CORRUPT_MEMBER_ID, check_db_is_below_quota};
-use crate::core::reconcile::maintenance::take_turn_and_survey;
+use crate::core::membership::maintenance::{CORRUPT_ALARM_UNKNOWN_MEMBER_ID, check_db_is_below_quota};
+use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -28,41 +28,50 @@ attributes! {
     }
 }
 
-pub struct DisarmAlarms {
+pub struct DisarmAlarmsAction {
     connections: Arc<Connections>,
 }
 
-impl DisarmAlarms {
+impl DisarmAlarmsAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let invocation = Invocation::from_config(&self.connections, config)?;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let corrupt = config.known(DISARM.corrupt()) == Some(true);
-        let backend = invocation.connect_to_members(progress).await?;
+        let backend = invocation.connect_maintenance_backend(progress).await?;
         let observed = invocation.survey(&backend.etcd_client).await?;
-        let alarms = raised_alarms(&invocation, &observed).await?;
+        let alarms = query_raised_alarms(&invocation, &observed).await?;
         // Under CORRUPT, etcd refuses the lock and ends no lease, so the lock of a dead run would keep the alarm
         // forever.
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
             return disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await;
         }
-        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
+        let turn = lock_cluster_and_survey_members(
+            &backend,
+            &backend.cluster_session,
+            None,
+            &backend.deadline_and_cancellation,
+        )
+        .await;
         let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
         // Another run may have disarmed the alarms while this run waited for its turn.
-        let outcome = match raised_alarms(&invocation, &observed).await {
+        let outcome = match query_raised_alarms(&invocation, &observed).await {
             Ok(alarms) => disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await,
             Err(error) => Err(error.into()),
         };
-        turn.end().await;
+        turn.release().await;
         outcome
     }
 }
 
-async fn raised_alarms(invocation: &Invocation<'_>, observed: &Survey) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
-    let alarms = observed.api.alarms(QUERY_TIMEOUT).await;
-    alarms.map_err(|error| invocation.cluster_error("can't be queried", format!("{error}.")))
+async fn query_raised_alarms(
+    invocation: &ActionInvocation<'_>,
+    observed: &Survey,
+) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
+    let alarms = observed.responding_voter_api.alarms(QUERY_TIMEOUT).await;
+    alarms.map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))
 }
 
 async fn disarm_resolved_alarms(
@@ -88,7 +97,7 @@ async fn disarm_resolved_alarms(
                 Alarm::NoSpace if !listed => Ok(()),
                 Alarm::NoSpace => check_member_is_below_quota(&backend.etcd_client, &name).await,
                 Alarm::Corrupt if corrupt => Ok(()),
-                Alarm::Corrupt if *id == UNKNOWN_CORRUPT_MEMBER_ID => Err(
+                Alarm::Corrupt if *id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID => Err(
                     "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
                      hashkv, on each server). Disarm the alarm with `corrupt = true`. Then replace the other members one at a time"
                         .to_owned(),
@@ -110,8 +119,13 @@ async fn disarm_resolved_alarms(
                 refused.push(error.with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into())));
             }
             Ok(()) => {
-                let disarmed = observed.api.disarm_alarm(*id, *alarm, QUERY_TIMEOUT).await;
-                disarmed.map_err(|error| invocation.cluster_error("still has the alarm", format!("{error}.")))?;
+                let disarmed = observed
+                    .responding_voter_api
+                    .disarm_alarm(*id, *alarm, QUERY_TIMEOUT)
+                    .await;
+                disarmed.map_err(|error| {
+                    invocation.error_at_cluster_attribute("still has the alarm", format!("{error}."))
+                })?;
                 progress.report(format!("{name}: {alarm} is disarmed"));
             }
         }
@@ -121,7 +135,7 @@ async fn disarm_resolved_alarms(
 
 /// How messages refer to the member `id` of an alarm, if the member list does not have that ID.
 fn unlisted_member_label(id: u64) -> String {
-    if id == UNKNOWN_CORRUPT_MEMBER_ID {
+    if id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID {
         "the whole cluster".to_owned()
     } else {
         format!("a member that has left ({id:x})")
@@ -139,7 +153,7 @@ async fn check_member_is_below_quota(etcd_client: &EtcdClient<'_>, name: &str) -
 }
 
 #[async_trait]
-impl Action for DisarmAlarms {
+impl Action for DisarmAlarmsAction {
     fn name(&self) -> &'static str {
         "etcd_disarm_alarms"
     }

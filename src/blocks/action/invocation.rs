@@ -1,8 +1,8 @@
 //! One invocation of an action: its cluster, its connections and its deadline.
 
-mod attributes;
 mod byte_size;
-mod members;
+mod common_attributes;
+mod maintenance_backend;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
-pub(super) use attributes::{COMMON, validate, with_common_attributes};
 pub(super) use byte_size::format_bytes;
-pub(super) use members::{MaintenanceBackend, server_name_or_id, surveyed_members};
+pub(super) use common_attributes::{COMMON, validate, with_common_attributes};
+pub(super) use maintenance_backend::{MaintenanceBackend, maintenance_members_from_survey, server_name_or_id};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// One run of an action on a cluster.
-pub(super) struct Invocation<'a> {
+pub(super) struct ActionInvocation<'a> {
     pub connections: &'a Connections,
     pub cluster: ClusterModel,
     pub topology: Topology,
     pub deadline: Instant,
 }
 
-impl<'a> Invocation<'a> {
+impl<'a> ActionInvocation<'a> {
     /// Decodes the cluster and the timeout from an action's configuration.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ impl<'a> Invocation<'a> {
             }
             return Err(diagnostics);
         };
-        let deadline = Instant::now() + timeouts::parse_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?;
+        let deadline = Instant::now() + timeouts::parse_timeout_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?;
         Ok(Self {
             connections,
             cluster,
@@ -75,12 +75,12 @@ impl<'a> Invocation<'a> {
         client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, timeout)
             .await
             .map_err(|why| {
-                self.cluster_error(
+                self.error_at_cluster_attribute(
                     "can't be queried",
                     format!("The action could not connect to etcd through any server of the cluster: {why}."),
                 )
             })
-            .map_err(|error| error.with_default_code(Some(RefusalCode::ActionUnreachable.into())))
+            .map_err(|error| error.with_default_code(Some(RefusalCode::ActionClusterUnreachable.into())))
     }
 
     /// Queries all members at once.
@@ -89,7 +89,7 @@ impl<'a> Invocation<'a> {
     ///
     /// If there is no quorum.
     pub(super) async fn survey(&self, etcd_client: &EtcdClient<'_>) -> Result<Survey, Diagnostic> {
-        let survey = survey_for_member(etcd_client, "", None, &self.topology).await;
+        let survey = survey_cluster_for_member(etcd_client, "", None, &self.topology).await;
         survey.ok_or_else(|| self.maintenance_error(MaintenanceError::NoQuorum))
     }
 
@@ -98,17 +98,17 @@ impl<'a> Invocation<'a> {
     /// # Errors
     ///
     /// If no server was reached.
-    pub(super) async fn connect_to_members<'s>(
+    pub(super) async fn connect_maintenance_backend<'s>(
         &'s self,
         progress: &'s ProgressReporter,
     ) -> Result<MaintenanceBackend<'s>, Diagnostic> {
         Ok(MaintenanceBackend {
             invocation: self,
             etcd_client: self.connect_etcd_client().await?,
-            session: self.connections.session(self.cluster.token()),
-            limits: self
+            cluster_session: self.connections.cluster_session(self.cluster.token()),
+            deadline_and_cancellation: self
                 .connections
-                .call_limits(self.deadline)
+                .deadline_and_cancellation(self.deadline)
                 .map_err(|_| self.interrupted_error())?,
             progress,
         })
@@ -118,12 +118,12 @@ impl<'a> Invocation<'a> {
     pub(super) fn maintenance_error(&self, loop_error: MaintenanceError<Diagnostic>) -> Diagnostic {
         let code = loop_error.code();
         let error = match loop_error {
-            MaintenanceError::NoQuorum => self.cluster_error(
+            MaintenanceError::NoQuorum => self.error_at_cluster_attribute(
                 "has no quorum",
                 "No member of a quorum answers, so this step changed nothing. `data \"etcd_cluster_status\"` shows the state of each member. Bring a majority \
                  of the members back, and invoke the action again.",
             ),
-            MaintenanceError::TurnTimedOut(error) => self.cluster_busy_error(&error),
+            MaintenanceError::TimedOutWaitingForTurn(error) => self.cluster_busy_error(&error),
             MaintenanceError::Timeout => self.timeout_error("The action was asking the members"),
             MaintenanceError::Interrupted => self.interrupted_error(),
             MaintenanceError::RestartRefused { server, refusal, unhealthy_servers } => {
@@ -132,16 +132,16 @@ impl<'a> Invocation<'a> {
                     detail += &format!("\n\nThe members on these servers are down: {}. Bring these members back, and invoke the action \
                         again.", unhealthy_servers.join(", "));
                 }
-                self.cluster_error("was not restarted completely", detail)
+                self.error_at_cluster_attribute("was not restarted completely", detail)
             }
             MaintenanceError::MembershipChangePending(name) => {
                 let detail = format!(
                     "An earlier change of the cluster was interrupted, and has to be finished before {name} is restarted. Run `terraform apply`, and \
                      then this action."
                 );
-                self.cluster_error("was not restarted completely", detail)
+                self.error_at_cluster_attribute("was not restarted completely", detail)
             }
-            MaintenanceError::DefragmentRefused(why) => self.cluster_error("was not defragmented completely", format!("{why}.")),
+            MaintenanceError::DefragmentRefused(why) => self.error_at_cluster_attribute("was not defragmented completely", format!("{why}.")),
             MaintenanceError::NotEnoughFreeSpace { server, free_bytes, needed_bytes } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
@@ -151,7 +151,7 @@ impl<'a> Invocation<'a> {
                     format_bytes(free_bytes),
                     format_bytes(needed_bytes)
                 );
-                self.cluster_error("was not defragmented completely", detail)
+                self.error_at_cluster_attribute("was not defragmented completely", detail)
             }
             MaintenanceError::StepFailed(error) => error,
         };
@@ -159,7 +159,7 @@ impl<'a> Invocation<'a> {
     }
 
     fn cluster_busy_error(&self, error: &dyn std::fmt::Display) -> Diagnostic {
-        self.cluster_error("is being changed", format!("Nothing was done: {error}."))
+        self.error_at_cluster_attribute("is being changed", format!("Nothing was done: {error}."))
     }
 
     /// The servers that the action's `servers` argument names, or all servers of the cluster if it is not set.
@@ -175,7 +175,7 @@ impl<'a> Invocation<'a> {
     }
 
     /// An error at the attribute `cluster`, with the summary "Cluster `<name>` `<what>`".
-    pub(super) fn cluster_error(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
+    pub(super) fn error_at_cluster_attribute(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
         Diagnostic::error(format!("Cluster {} {what}", self.cluster.name), detail).at(COMMON.cluster())
     }
 
@@ -185,12 +185,12 @@ impl<'a> Invocation<'a> {
             "The action's `timeout` expired. {observed}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
-        self.cluster_error("has an unfinished action", detail)
+        self.error_at_cluster_attribute("has an unfinished action", detail)
             .with_default_code(Some(MaintenanceError::<Diagnostic>::Timeout.code()))
     }
 
     pub(super) fn interrupted_error(&self) -> Diagnostic {
-        self.cluster_error(
+        self.error_at_cluster_attribute(
             "has an unfinished action",
             "The action was stopped on request. Completed steps are not undone. Invoke the action again.",
         )

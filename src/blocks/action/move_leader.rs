@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, MaintenanceBackend, server_name_or_id, surveyed_members};
+use super::invocation::{
+    self, ActionInvocation, COMMON, MaintenanceBackend, maintenance_members_from_survey, server_name_or_id,
+};
 use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
-use crate::core::reconcile::maintenance::take_turn_and_survey;
+use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -26,22 +28,28 @@ attributes! {
     }
 }
 
-pub struct MoveLeader {
+pub struct MoveLeaderAction {
     connections: Arc<Connections>,
 }
 
-impl MoveLeader {
+impl MoveLeaderAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let invocation = Invocation::from_config(&self.connections, config)?;
-        let backend = invocation.connect_to_members(progress).await?;
-        let turn = take_turn_and_survey(&backend, &backend.session, None, &backend.limits).await;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?;
+        let backend = invocation.connect_maintenance_backend(progress).await?;
+        let turn = lock_cluster_and_survey_members(
+            &backend,
+            &backend.cluster_session,
+            None,
+            &backend.deadline_and_cancellation,
+        )
+        .await;
         let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
         let outcome = choose_and_move_leader(&backend, &observed, config.known(MOVE.server())).await;
-        turn.end().await;
+        turn.release().await;
         Ok(outcome?)
     }
 }
@@ -60,10 +68,10 @@ async fn choose_and_move_leader(
         };
         Diagnostic::error("The leader was not moved", format!("This step changed nothing: {why}."))
             .at(at)
-            .with_default_code(Some(RefusalCode::ActionNoLeaderCandidate.into()))
+            .with_default_code(Some(RefusalCode::MoveLeaderHasNoCandidate.into()))
     };
     let preference = backend.etcd_client.leader_preference();
-    let mut members = surveyed_members(observed);
+    let mut members = maintenance_members_from_survey(observed);
     if desired.is_none() {
         // A follower can keep up through the leader's connections, while others can't connect to it.
         let names: Vec<String> = observed.member_list.healthy_servers().into_iter().collect();
@@ -95,7 +103,7 @@ async fn choose_and_move_leader(
 }
 
 #[async_trait]
-impl Action for MoveLeader {
+impl Action for MoveLeaderAction {
     fn name(&self) -> &'static str {
         "etcd_move_leader"
     }

@@ -8,24 +8,24 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use self::reboot::Rebooter;
-use super::invocation::{self, COMMON, Invocation, MaintenanceBackend};
+use self::reboot::MachineRebooter;
+use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend};
 use crate::backend::etcd::member::restart;
 use crate::config::declare::attributes;
-use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::DataDivergence;
+use crate::config::distribution_wording::Distribution;
+use crate::core::membership::data_consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::pairs;
-use crate::core::reconcile::limits::CallLimits;
+use crate::core::membership::peer_connectivity;
+use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
+use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::reconcile::maintenance::restart::{Backend, rolling_restart};
-use crate::core::reconcile::ports::{EtcdAdmin, Fleet};
 use crate::core::topology::DialResult;
 use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
-use crate::fleet::members::closed_ports::{self, ClosedPeerPort};
+use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{data_comparison, stale_connections};
@@ -51,48 +51,48 @@ attributes! {
     }
 }
 
-pub struct Restart {
+pub struct RestartAction {
     connections: Arc<Connections>,
 }
 
-impl Restart {
+impl RestartAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let mut invocation = Invocation::from_config(&self.connections, config)?;
+        let mut invocation = ActionInvocation::from_config(&self.connections, config)?;
         let is_set = |option| config.known(option) == Some(true);
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
             invocation.deadline = tokio::time::Instant::now() + DEFAULT_TIMEOUT_WITH_REBOOTS;
         }
-        let reboots = is_set(RESTART.reboot()).then(|| Rebooter {
+        let reboots = is_set(RESTART.reboot()).then(|| MachineRebooter {
             invocation: &invocation,
-            allows_shared_machines: is_set(RESTART.allow_shared_machines()),
+            allows_machines_with_other_clusters: is_set(RESTART.allow_shared_machines()),
         });
         if let Some(reboots) = &reboots {
             reboots
                 .check_all_may_reboot(&invocation.selected_servers(config))
                 .await?;
         }
-        let members = invocation.connect_to_members(progress).await?;
+        let members = invocation.connect_maintenance_backend(progress).await?;
         let backend = RestartBackend {
-            members: &members,
-            rebooter: reboots,
+            maintenance_backend: &members,
+            machine_rebooter: reboots,
         };
         let restarted = rolling_restart(
             &backend,
-            &members.session,
+            &members.cluster_session,
             invocation.selected_servers(config),
-            &members.limits,
+            &members.deadline_and_cancellation,
         )
         .await;
         Ok(restarted.map_err(|loop_error| invocation.maintenance_error(loop_error))?)
     }
 }
 
-fn restart_failed_error(invocation: &Invocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
-    invocation.cluster_error("has a member that did not come back after its restart",
+fn restart_failed_error(invocation: &ActionInvocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
+    invocation.error_at_cluster_attribute("has a member that did not come back after its restart",
         format!(
             "Server {name}: {why}. No further member was restarted. Run `terraform plan` to see the member's state, repair the member, and invoke \
              this action again with the remaining `servers`."
@@ -102,15 +102,15 @@ fn restart_failed_error(invocation: &Invocation<'_>, name: &str, why: &dyn Displ
 
 /// The backend of the rolling restart. It restarts each member's service, or reboots its machine if `rebooter` is set.
 struct RestartBackend<'a> {
-    members: &'a MaintenanceBackend<'a>,
-    rebooter: Option<Rebooter<'a>>,
+    maintenance_backend: &'a MaintenanceBackend<'a>,
+    machine_rebooter: Option<MachineRebooter<'a>>,
 }
 
 impl RestartBackend<'_> {
     /// The closed peer ports between the member `name` and the members that were healthy in the survey `before`.
     async fn closed_peer_ports(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
-        closed_ports::find_closed_ports_of_member(
-            &self.members.etcd_client,
+        closed_peer_ports::find_closed_ports_of_member(
+            &self.maintenance_backend.etcd_client,
             name,
             &before.member_list.healthy_servers(),
         )
@@ -120,40 +120,44 @@ impl RestartBackend<'_> {
 
 #[async_trait]
 impl EtcdAdmin for RestartBackend<'_> {
-    type Survey = Survey;
+    type MemberSurvey = Survey;
     type Lock = Lock;
     type Error = Diagnostic;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
-        self.members.survey(own).await
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        self.maintenance_backend.survey_members(own).await
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
-        self.members.member_list(survey)
+        self.maintenance_backend.member_list(survey)
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, Diagnostic> {
-        self.members.acquire_cluster_lock(survey, limits).await
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &Survey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<Lock, Diagnostic> {
+        self.maintenance_backend.acquire_cluster_lock(survey, limits).await
     }
 
-    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
         data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
     }
 
-    async fn move_leader(&self, survey: &Survey) {
-        self.members.move_leader(survey).await;
+    async fn move_leader_away_from_own_member(&self, survey: &Survey) {
+        self.maintenance_backend.move_leader_away_from_own_member(survey).await;
     }
 }
 
 #[async_trait]
-impl Fleet for RestartBackend<'_> {
+impl ClusterServerScripts for RestartBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
-        let invocation = self.members.invocation;
+        let invocation = self.maintenance_backend.invocation;
         stale_connections::close_in_cluster(
             invocation.connections,
             &invocation.cluster,
             &invocation.topology,
-            Some(&self.members.etcd_client),
+            Some(&self.maintenance_backend.etcd_client),
         )
         .await;
     }
@@ -164,11 +168,11 @@ impl Backend for RestartBackend<'_> {
     type NotReadyReason = String;
 
     fn server_count(&self) -> usize {
-        self.members.invocation.topology.servers().len()
+        self.maintenance_backend.invocation.topology.servers().len()
     }
 
     async fn restart(&self, name: &str, survey: &Survey) -> Result<(), Diagnostic> {
-        let invocation = self.members.invocation;
+        let invocation = self.maintenance_backend.invocation;
         let server = invocation
             .cluster
             .server(name)
@@ -183,7 +187,7 @@ impl Backend for RestartBackend<'_> {
         .await;
         let observation = observed
             .map_err(|error| restart_failed_error(invocation, name, &error))?
-            .member;
+            .member_observation;
         if observation.is_running && !observation.has_data {
             return Err(invocation.maintenance_error(MaintenanceError::RestartRefused {
                 server: name.to_owned(),
@@ -191,11 +195,17 @@ impl Backend for RestartBackend<'_> {
                 unhealthy_servers: Vec::new(),
             }));
         }
-        if let Some(reboots) = &self.rebooter {
-            self.members.progress.report(format!("{name} is being rebooted"));
-            return reboots.reboot(name, &survey.member_list.healthy_servers()).await;
+        if let Some(reboots) = &self.machine_rebooter {
+            self.maintenance_backend
+                .progress
+                .report(format!("{name} is being rebooted"));
+            return reboots
+                .reboot_and_wait_for_new_boot_id(name, &survey.member_list.healthy_servers())
+                .await;
         }
-        self.members.progress.report(format!("{name} is being restarted"));
+        self.maintenance_backend
+            .progress
+            .report(format!("{name} is being restarted"));
         let ran = restart::restart(&host, &invocation.cluster, invocation.remaining_time()).await;
         ran.map_err(|error| match error {
             RunError::TimedOut { .. } => {
@@ -206,12 +216,16 @@ impl Backend for RestartBackend<'_> {
     }
 
     async fn check_ready_after_restart(&self, name: &str, before: &Survey) -> Result<(), String> {
-        let etcd_client = &self.members.etcd_client;
+        let etcd_client = &self.maintenance_backend.etcd_client;
         let (api, status) = etcd_client
             .query_status(name, QUERY_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?;
-        let committed = before.healthy_statuses.values().map(|status| status.raft_index).max();
+        let committed = before
+            .healthy_statuses_by_member_id
+            .values()
+            .map(|status| status.raft_index)
+            .max();
         if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
             return Err("the member has not caught up with the raft log".to_owned());
         }
@@ -228,11 +242,11 @@ impl Backend for RestartBackend<'_> {
             .into_iter()
             .filter(|other| other != name);
         let all: Vec<String> = others.chain([name.to_owned()]).collect();
-        let reached = pairs::connected_peers_by_name(
+        let reached = peer_connectivity::connected_peers_by_name(
             &active_peers_by_member(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
             &names,
         );
-        if let Some((from, to)) = pairs::disconnected_pairs(&all, &reached).first() {
+        if let Some((from, to)) = peer_connectivity::disconnected_pairs(&all, &reached).first() {
             return Err(format!("{from} is not connected to {to}"));
         }
         let closed = self.closed_peer_ports(name, before).await;
@@ -242,36 +256,39 @@ impl Backend for RestartBackend<'_> {
     async fn check_peer_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
         let (mut closed, response) = tokio::join!(
             self.closed_peer_ports(name, before),
-            self.members.etcd_client.query_status(name, QUERY_TIMEOUT)
+            self.maintenance_backend.etcd_client.query_status(name, QUERY_TIMEOUT)
         );
         // A member that is still starting may not listen yet.
-        closed.retain(|one| response.is_ok() || one.outcome != DialResult::Refused);
+        closed.retain(|one| response.is_ok() || one.dial_result != DialResult::Refused);
         if closed.is_empty() {
             return Ok(());
         }
         let detail = format!(
             "The member on {name} was restarted, and is not connected with all other members. No further member was restarted.{} Then invoke this \
              action again with the remaining `servers`.",
-            closed_ports::describe_with_advice(&closed)
+            closed_peer_ports::describe_closed_ports_with_advice(&closed)
         );
-        Err(self.members.invocation.cluster_error("has a closed peer port", detail))
+        Err(self
+            .maintenance_backend
+            .invocation
+            .error_at_cluster_attribute("has a closed peer port", detail))
     }
 
     fn report_restarted(&self, name: &str, after: Duration) {
-        self.members
+        self.maintenance_backend
             .progress
             .report(format!("{name} is back after {:.1} s", after.as_secs_f64()));
     }
 
     fn restart_timeout_error(&self, name: &str, last: String) -> Diagnostic {
-        self.members.invocation.timeout_error(&format!(
+        self.maintenance_backend.invocation.timeout_error(&format!(
             "The member on {name} was restarted, and did not become healthy: {last}. No further member was restarted"
         ))
     }
 }
 
 #[async_trait]
-impl Action for Restart {
+impl Action for RestartAction {
     fn name(&self) -> &'static str {
         "etcd_restart"
     }
@@ -279,7 +296,7 @@ impl Action for Restart {
     fn schema(&self) -> Schema {
         let servers = COMMON
             .servers()
-            .as_described_input("The servers whose members are restarted. Default: all.");
+            .described_input_schema("The servers whose members are restarted. Default: all.");
         Schema {
             version: 0,
             description: "Performs a rolling restart of the members, or a rolling reboot of their machines: one at a time, the leader last, and only if the cluster keeps its quorum.",

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
-use super::invocation::{self, COMMON, Invocation, format_bytes};
+use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
-use crate::blocks::snapshot::model::{self, SnapshotModel};
-use crate::blocks::snapshot::take::{Progress as Step, SnapshotJob};
+use crate::blocks::snapshot::schema::{self, SnapshotModel};
+use crate::blocks::snapshot::take::{SnapshotJob, SnapshotProgress as Step};
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -17,13 +17,13 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 
 /// How many bytes of a snapshot are received between two progress messages.
-const BYTES_PER_PROGRESS_LINE: u64 = 256 * 1024 * 1024;
+const BYTES_PER_PROGRESS_MESSAGE: u64 = 256 * 1024 * 1024;
 
-pub struct Snapshot {
+pub struct SnapshotAction {
     connections: Arc<Connections>,
 }
 
-impl Snapshot {
+impl SnapshotAction {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -34,7 +34,7 @@ impl Snapshot {
         config: &Value,
         progress: &ProgressReporter,
     ) -> Result<Diagnostics, Diagnostics> {
-        let invocation = Invocation::from_config(&self.connections, config)?;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
         let desired = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
         let place = desired
@@ -45,16 +45,16 @@ impl Snapshot {
             connections: &self.connections,
             cluster: &invocation.cluster,
             topology: &invocation.topology,
-            requested_member: config.known(SNAPSHOT.member()),
+            requested_source_server: config.known(SNAPSHOT.member()),
             destination: &place,
             age_recipients: desired.age_recipients.clone(),
             stop_token: &context.stop,
             on_progress: &|step| match step {
-                Step::MemberChosen(member) => {
+                Step::SourceMemberChosen(member) => {
                     progress.report(format!("taking the snapshot from the member on {member}"))
                 }
-                Step::BytesWritten(written, total) => {
-                    let lines = written / BYTES_PER_PROGRESS_LINE;
+                Step::BytesWrittenOfTotal(written, total) => {
+                    let lines = written / BYTES_PER_PROGRESS_MESSAGE;
                     if reported.swap(lines, Ordering::Relaxed) < lines {
                         progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
                     }
@@ -63,7 +63,7 @@ impl Snapshot {
         };
         let taken = tokio::time::timeout(invocation.remaining_time(), taking.run()).await;
         let taken = taken.map_err(|_| {
-            invocation.cluster_error(
+            invocation.error_at_cluster_attribute(
                 "was not backed up in time",
                 "The snapshot did not finish in time. Raise the action's `timeout`.",
             )
@@ -76,11 +76,11 @@ impl Snapshot {
             taken.snapshot_info.revision,
             taken.snapshot_info.sha256
         ));
-        let store = self.connections.snapshot_stores().for_path(&taken.file);
+        let store = self.connections.snapshot_stores().store_for_path(&taken.file);
         let pruned = store
             .prune(
                 &place,
-                invocation.cluster.snapshot_name_and_cutoff(),
+                invocation.cluster.name_and_empty_bootstrap_time(),
                 desired.retention(),
                 &taken.file,
             )
@@ -93,7 +93,7 @@ impl Snapshot {
 }
 
 #[async_trait]
-impl Action for Snapshot {
+impl Action for SnapshotAction {
     fn name(&self) -> &'static str {
         "etcd_snapshot"
     }
@@ -106,7 +106,7 @@ impl Action for Snapshot {
             SNAPSHOT.max_age().attribute(),
             SNAPSHOT.age_recipients().attribute(),
             SNAPSHOT.plaintext().attribute(),
-            SNAPSHOT.member().as_optional_input(),
+            SNAPSHOT.member().optional_input_schema(),
         ]);
         Schema {
             version: 0,
@@ -117,11 +117,9 @@ impl Action for Snapshot {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
-        model::validate_destination(config, &mut diagnostics);
-        diagnostics.extend(crate::blocks::snapshot::encryption::snapshot_encryption_warning(
-            &Value::Null,
-            config,
-        ));
+        schema::validate_destination(config, &mut diagnostics);
+        diagnostics
+            .extend(crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning(&Value::Null, config));
         if let (Some(servers), Some(member)) = (
             config.known(COMMON.cluster().servers()),
             config.known(SNAPSHOT.member()),

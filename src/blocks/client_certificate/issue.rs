@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::model;
+use super::settings;
 use crate::config::field::Field;
 use crate::config::model::ca_keys::{CaKeyError, CaKeys};
 use crate::config::schema::certificate::CERTIFICATE;
@@ -22,7 +22,7 @@ pub struct IssuedCertificate {
 
 impl IssuedCertificate {
     /// Returns `config` with the computed attributes set: the certificate, its private key, the CA and the expiry time.
-    pub fn into_value(self, mut config: Value) -> Value {
+    pub fn set_computed_attributes(self, mut config: Value) -> Value {
         config.set(CERTIFICATE.certificate_pem(), self.certificate);
         config.set(CERTIFICATE.private_key_pem(), self.private_key.expose());
         config.set(CERTIFICATE.ca_pem(), self.trusted_ca_pem);
@@ -70,7 +70,7 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
         client: key.map(PrivateKeyPem::new),
     };
     let common_name = text(CERTIFICATE.common_name()).unwrap_or_default();
-    let request = LeafRequest::for_client(&common_name).with_lifetime(model::lifetime(config)?);
+    let request = LeafRequest::for_client(&common_name).with_lifetime(settings::lifetime(config)?);
     let leaf = keys
         .issue_from_client_ca(&issuer, &request)
         .map_err(|error| match error {

@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
 
-use crate::blocks::access::warnings::AccessWarning;
-use crate::blocks::access::{
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, data_source_error, unrepresentable_name_refusal,
 };
 use crate::config::declare::attributes;
@@ -22,7 +22,7 @@ use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_safe_text;
+use crate::plugin::verbatim_user_data::as_safe_text;
 
 attributes! {
     /// The attributes of the data source `etcd_keys`.
@@ -42,11 +42,11 @@ attributes! {
     }
 }
 
-pub struct Keys {
+pub struct KeysDataSource {
     connections: Arc<Connections>,
 }
 
-impl Keys {
+impl KeysDataSource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -61,7 +61,7 @@ impl Keys {
                 .known(KEYS.key())
                 .or(config.known(KEYS.prefix()))
                 .unwrap_or_default();
-            return Err(AccessRefusal::KeysTooLarge(format!("the listing of {asked:?}")).into());
+            return Err(AccessRefusal::KeysTooLargeForState(format!("the listing of {asked:?}")).into());
         };
         let (mut values, mut encoded) = (BTreeMap::new(), BTreeMap::new());
         for stored in &keys {
@@ -71,9 +71,13 @@ impl Keys {
         }
         let withheld: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
         let count = withheld.len();
-        let warning = withheld
-            .first()
-            .map(|first_key| AccessWarning::ValuesOnlyInBase64 { count, first_key }.into());
+        let warning = withheld.first().map(|first_affected_key| {
+            AccessWarning::ValuesOnlyInBase64 {
+                count,
+                first_affected_key,
+            }
+            .into()
+        });
         let mut state = config.clone();
         state.set(KEYS.values(), values);
         state.set(KEYS.values_base64(), encoded);
@@ -100,7 +104,7 @@ fn configured_key_range(config: &Value) -> Result<KeyRange, Diagnostic> {
 }
 
 #[async_trait]
-impl DataSource for Keys {
+impl DataSource for KeysDataSource {
     fn name(&self) -> &'static str {
         "etcd_keys"
     }

@@ -21,7 +21,7 @@ const MAX_LISTED_SNAPSHOTS: usize = 1000;
 const EMPTY_CLUSTER_REVISION: i64 = 1;
 /// Two snapshots of one cluster that are less than this time apart may have their revisions out of order. Servers name
 /// a snapshot when it begins, by their own clocks.
-const ORDER_TOLERANCE: time::Duration = time::Duration::minutes(15);
+const REVISION_ORDER_TIME_TOLERANCE: time::Duration = time::Duration::minutes(15);
 
 attributes! {
     /// The attributes of the data source `etcd_snapshots`.
@@ -53,11 +53,11 @@ attributes! {
     }
 }
 
-pub struct Snapshots {
+pub struct SnapshotsDataSource {
     connections: Arc<Connections>,
 }
 
-impl Snapshots {
+impl SnapshotsDataSource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -75,28 +75,28 @@ fn snapshot_value(listed: &ListedSnapshot) -> Value {
 
 /// A warning if the newest snapshot has a lower revision than an older one, so that it can't come from the same cluster
 /// history.
-fn revision_dropped_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
+fn revision_decreased_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let latest = oldest_first.last()?;
     let dir = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(dir, _)| dir.to_owned());
     let is_before = |one: &&ListedSnapshot| {
         latest.name.revision == EMPTY_CLUSTER_REVISION
             || dir(one) == dir(latest)
-            || one.name.taken_at + ORDER_TOLERANCE < latest.name.taken_at
+            || one.name.taken_at + REVISION_ORDER_TIME_TOLERANCE < latest.name.taken_at
     };
     let before = oldest_first
         .iter()
         .filter(is_before)
         .rfind(|one| one.name.revision > latest.name.revision)?;
-    let warning = SharedWarning::SnapshotRevisionDropped {
-        newest: &latest.path,
-        older: &before.path,
-        is_selected: latest.name.revision > EMPTY_CLUSTER_REVISION,
+    let warning = SharedWarning::NewestSnapshotHasLowerRevision {
+        newest_snapshot: &latest.path,
+        older_snapshot: &before.path,
+        newest_is_still_selected: latest.name.revision > EMPTY_CLUSTER_REVISION,
     };
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
 }
 
 #[async_trait]
-impl DataSource for Snapshots {
+impl DataSource for SnapshotsDataSource {
     fn name(&self) -> &'static str {
         "etcd_snapshots"
     }
@@ -112,7 +112,7 @@ impl DataSource for Snapshots {
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let [dir, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
-        let store = self.connections.snapshot_stores().for_path(dir);
+        let store = self.connections.snapshot_stores().store_for_path(dir);
         let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
         match store.list_snapshots(dir, cluster, clock::now()).await {
             Ok(listed) => {
@@ -121,7 +121,7 @@ impl DataSource for Snapshots {
                     .rfind(|one| one.name.revision > EMPTY_CLUSTER_REVISION)
                     .or(listed.last());
                 state.set(SNAPSHOTS.newest(), newest.map(snapshot_value));
-                diagnostics.extend(revision_dropped_warning(&listed));
+                diagnostics.extend(revision_decreased_warning(&listed));
                 state.set(
                     SNAPSHOTS.snapshots(),
                     listed

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::client_certificate::{issue, model};
+use crate::blocks::client_certificate::{issue, settings};
 use crate::config::schema::certificate::ephemeral_attributes;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, EphemeralResource, OpenResponse};
@@ -12,18 +12,18 @@ use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
-pub struct ClientCertificate {
+pub struct EphemeralClientCertificate {
     connections: Arc<Connections>,
 }
 
-impl ClientCertificate {
+impl EphemeralClientCertificate {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 }
 
 #[async_trait]
-impl EphemeralResource for ClientCertificate {
+impl EphemeralResource for EphemeralClientCertificate {
     fn name(&self) -> &'static str {
         "etcd_client_certificate"
     }
@@ -37,13 +37,13 @@ impl EphemeralResource for ClientCertificate {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        model::validate(config)
+        settings::validate(config)
     }
 
     async fn open(&self, _context: &Context, config: Value) -> OpenResponse {
         match issue::issue(&self.connections, &config) {
             Ok(issued) => OpenResponse {
-                result: issued.into_value(config),
+                result: issued.set_computed_attributes(config),
                 ..OpenResponse::default()
             },
             Err(error) => Diagnostics::from(error).into(),

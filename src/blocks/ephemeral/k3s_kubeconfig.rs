@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use crate::backend::k3s::server::install::read_kubeconfig;
 use crate::config::declare::attributes;
-use crate::config::model::k3s::{API_PORT, K3sClusterModel};
+use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
@@ -24,8 +24,8 @@ attributes! {
     struct KubeconfigAttributes as KUBECONFIG {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
         cluster: K3sClusterModel [required, nested(vec![
-            K3S_CLUSTER.name().as_described_input("The name of the cluster.").required(),
-            K3S_CLUSTER.servers().as_described_input("The servers of the cluster, by name.").required(),
+            K3S_CLUSTER.name().described_input_schema("The name of the cluster.").required(),
+            K3S_CLUSTER.servers().described_input_schema("The servers of the cluster, by name.").required(),
         ])],
         /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either
         /// `etcd_k3s_server.<name>.id`, which is unknown until k3s is installed, or a key of the cluster's `servers`.
@@ -37,11 +37,11 @@ attributes! {
     }
 }
 
-pub struct K3sKubeconfig {
+pub struct EphemeralK3sKubeconfig {
     connections: Arc<Connections>,
 }
 
-impl K3sKubeconfig {
+impl EphemeralK3sKubeconfig {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
@@ -73,17 +73,20 @@ impl K3sKubeconfig {
                 wait for it: server = etcd_k3s_server.<name>.id.";
             return Err(failed(detail.to_owned()).with_default_code(Some(RefusalCode::KubeconfigMissing.into())));
         };
-        let address = server.ssh_address();
+        let address = server.default_ssh_address();
         let url = match address.parse() {
-            Ok(address) => format!("https://{}", std::net::SocketAddr::new(address, API_PORT)),
-            Err(_) => format!("https://{address}:{API_PORT}"),
+            Ok(address) => format!("https://{}", std::net::SocketAddr::new(address, KUBERNETES_API_PORT)),
+            Err(_) => format!("https://{address}:{KUBERNETES_API_PORT}"),
         };
-        Ok((text.replace(&format!("https://127.0.0.1:{API_PORT}"), &url), url))
+        Ok((
+            text.replace(&format!("https://127.0.0.1:{KUBERNETES_API_PORT}"), &url),
+            url,
+        ))
     }
 }
 
 #[async_trait]
-impl EphemeralResource for K3sKubeconfig {
+impl EphemeralResource for EphemeralK3sKubeconfig {
     fn name(&self) -> &'static str {
         "etcd_k3s_kubeconfig"
     }
@@ -96,8 +99,8 @@ impl EphemeralResource for K3sKubeconfig {
         }
     }
 
-    fn deferral(&self, _config: &Value) -> Option<Deferral> {
-        self.connections.deferral()
+    fn reason_to_defer(&self, _config: &Value) -> Option<Deferral> {
+        self.connections.deferral_if_not_configured()
     }
 
     async fn open(&self, _context: &Context, config: Value) -> OpenResponse {

@@ -1,28 +1,28 @@
 //! The provider's functions: the pure code of [`crate::core::topology`], for use in configurations.
 
-mod flows;
+mod firewall_flows;
 
 use std::collections::BTreeMap;
 
 use crate::config::declare::{attributes, object};
-use crate::config::model::{mocked, server as model};
+use crate::config::model::{mocked_ports, server as model};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::diagram::Diagram;
-use crate::core::topology::{ClusterName, Domain, PeerAddressView, Scheme, ServerName, Topology};
+use crate::core::topology::{ClusterName, Domain, PeerAddressesOfServer, Scheme, ServerName, Topology};
 use crate::plugin::block::{Function, FunctionError, Parameter};
-use crate::plugin::codec::attributes_type;
+use crate::plugin::codec::object_type_of_attributes;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 
-pub use flows::{AccessFlows, K3sFlows, PeerFlows};
+pub use firewall_flows::{AccessFlowsFunction, K3sFlowsFunction, PeerFlowsFunction};
 
-pub struct InitialCluster;
+pub struct InitialClusterFunction;
 
-pub struct PeerAddresses;
+pub struct PeerAddressesFunction;
 
-impl Function for InitialCluster {
+impl Function for InitialClusterFunction {
     fn name(&self) -> &'static str {
         "initial_cluster"
     }
@@ -45,14 +45,14 @@ impl Function for InitialCluster {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        Ok(match viewer_peer_addresses(arguments)? {
-            Some(view) => view.initial_cluster.into(),
+        Ok(match peer_addresses_from_arguments(arguments)? {
+            Some(view) => view.initial_cluster_with_addresses.into(),
             None => Value::Unknown,
         })
     }
 }
 
-impl Function for PeerAddresses {
+impl Function for PeerAddressesFunction {
     fn name(&self) -> &'static str {
         "peer_addresses"
     }
@@ -75,7 +75,7 @@ impl Function for PeerAddresses {
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
-        let Some(view) = viewer_peer_addresses(arguments)? else {
+        let Some(view) = peer_addresses_from_arguments(arguments)? else {
             return Ok(Value::Unknown);
         };
         let addresses = view.addresses.iter();
@@ -86,17 +86,17 @@ impl Function for PeerAddresses {
     }
 }
 
-pub struct TopologyDiagram;
+pub struct TopologyDiagramFunction;
 
 attributes! {
     /// The result of the function `topology_diagram`: the same diagram as Mermaid and as SVG.
-    struct DiagramFormats as PICTURES {
+    struct DiagramFormats as DIAGRAMS {
         mermaid: String,
         svg: String,
     }
 }
 
-impl Function for TopologyDiagram {
+impl Function for TopologyDiagramFunction {
     fn name(&self) -> &'static str {
         "topology_diagram"
     }
@@ -115,7 +115,7 @@ impl Function for TopologyDiagram {
     }
 
     fn return_type(&self) -> Type {
-        attributes_type(&PICTURES.attributes())
+        object_type_of_attributes(&DIAGRAMS.attributes())
     }
 
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
@@ -129,7 +129,7 @@ impl Function for TopologyDiagram {
             return Ok(Value::Unknown);
         };
         let diagram = Diagram::from_topology(&topology, "Who dials whom");
-        Ok(object!(PICTURES {
+        Ok(object!(DIAGRAMS {
             mermaid: diagram.to_mermaid(),
             svg: diagram.to_svg()
         }))
@@ -160,7 +160,7 @@ fn servers_and_viewer_parameters() -> Vec<Parameter> {
 
 /// The addresses that one server uses for all servers, from the function arguments `servers` and `viewer`. `None` while
 /// an address is unknown.
-fn viewer_peer_addresses(arguments: &[Value]) -> Result<Option<PeerAddressView>, FunctionError> {
+fn peer_addresses_from_arguments(arguments: &[Value]) -> Result<Option<PeerAddressesOfServer>, FunctionError> {
     let [servers, viewer] = arguments else {
         return Err(FunctionError {
             message: "two arguments are needed: servers and viewer".into(),
@@ -173,7 +173,7 @@ fn viewer_peer_addresses(arguments: &[Value]) -> Result<Option<PeerAddressView>,
         return Ok(None);
     };
     topology
-        .peer_address_view(&viewer)
+        .peer_addresses_used_by(&viewer)
         .map(Some)
         .map_err(|error| argument_error(1, error.to_string()))
 }
@@ -196,7 +196,7 @@ fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let mut parsed = Vec::new();
     let mut diagnostics = Diagnostics::new();
     for (key, entry) in entries {
-        let mut entry = mocked::server_without_mocked_ports(entry);
+        let mut entry = mocked_ports::server_without_mocked_ports(entry);
         match entry.get(SERVER.name()) {
             Value::Null => entry.set(SERVER.name(), key.as_str()),
             Value::String(name) if name != key => {
@@ -212,7 +212,7 @@ fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
                 return Err(argument_error(0, format!("the server {key:?} has no {needed}")));
             }
         }
-        match model::to_topology(&entry, &Path::root().key(key), &mut diagnostics) {
+        match model::to_topology_server(&entry, &Path::root().key(key), &mut diagnostics) {
             Some(server) => parsed.push(server),
             None if diagnostics.has_errors() => break,
             None => return Ok(None),
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn each_viewer_has_its_own_initial_cluster() {
-        let of = |viewer: &str| InitialCluster.call(&[servers(), viewer.into()]).unwrap();
+        let of = |viewer: &str| InitialClusterFunction.call(&[servers(), viewer.into()]).unwrap();
         assert_eq!(
             of("a1").as_str(),
             Some("a1=https://10.0.0.11:2380,b1=https://203.0.113.21:2380")
@@ -265,25 +265,25 @@ mod tests {
 
     #[test]
     fn peer_addresses_returns_a_map_by_server() {
-        let map = PeerAddresses.call(&[servers(), "a1".into()]).unwrap();
+        let map = PeerAddressesFunction.call(&[servers(), "a1".into()]).unwrap();
         assert_eq!(map.get("b1").as_str(), Some("203.0.113.21"));
     }
 
     #[test]
     fn a_diagram_is_drawn_as_mermaid_and_svg() {
-        let drawn = TopologyDiagram.call(&[servers()]).unwrap();
+        let drawn = TopologyDiagramFunction.call(&[servers()]).unwrap();
         assert!(drawn.get("mermaid").as_str().unwrap().contains("flowchart LR"));
         assert!(drawn.get("svg").as_str().unwrap().starts_with("<svg "));
-        let error = TopologyDiagram.call(&["a1".into()]).unwrap_err();
+        let error = TopologyDiagramFunction.call(&["a1".into()]).unwrap_err();
         assert_eq!(error.argument_index, Some(0));
     }
 
     #[test]
     fn errors_point_at_their_argument() {
-        let error = InitialCluster.call(&[servers(), "z9".into()]).unwrap_err();
+        let error = InitialClusterFunction.call(&[servers(), "z9".into()]).unwrap_err();
         assert_eq!(error.argument_index, Some(1));
         assert!(error.message.contains("z9"), "{}", error.message);
-        let error = InitialCluster.call(&["a1".into(), "a1".into()]).unwrap_err();
+        let error = InitialClusterFunction.call(&["a1".into(), "a1".into()]).unwrap_err();
         assert_eq!(error.argument_index, Some(0));
     }
 }

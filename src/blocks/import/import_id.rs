@@ -6,9 +6,9 @@ use crate::config::field::Field;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::MEMBER;
-use crate::config::schema::server::{SERVER, arguments};
+use crate::config::schema::server::{SERVER, configurable_attributes};
 use crate::plugin::block::ImportRequest;
-use crate::plugin::codec::{attributes_type, decode_user_json};
+use crate::plugin::codec::{decode_json_strictly, object_type_of_attributes};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::{Attribute, Type};
 use crate::plugin::value::Value;
@@ -18,11 +18,11 @@ use crate::plugin::value::Value;
 pub(crate) struct ImportTarget {
     pub cluster_name: String,
     /// The server of the member; empty for the cluster itself.
-    pub server: String,
+    pub member_server_name: String,
     /// All servers of the cluster by name, as `etcd_cluster.servers` has them, without host keys.
     pub servers: Value,
     /// The service that runs the cluster's members, if this provider did not create the cluster.
-    pub adopted_from: Option<String>,
+    pub pre_adoption_service: Option<String>,
 }
 
 /// The identity attributes of a resource that runs on one server of a cluster.
@@ -53,7 +53,12 @@ pub(crate) fn parse_server_import(request: &ImportRequest) -> Result<Value, Diag
     let example = r#"jsonencode({ name = "a1", network = "office", private_address = "10.0.0.11", public_address = "203.0.113.11" })"#;
     let what = "etcd_server";
     let mut given = match &request.id {
-        Some(id) => decode_json(id, &attributes_type(&arguments()), what, example)?,
+        Some(id) => decode_json(
+            id,
+            &object_type_of_attributes(&configurable_attributes()),
+            what,
+            example,
+        )?,
         None => request.identity.clone(),
     };
     for name in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
@@ -77,9 +82,9 @@ pub(crate) fn parse_cluster_import(request: &ImportRequest, what: &str) -> Resul
     let given = decode_id_or_identity(request, &[IDENTITY.name()], what, example)?;
     Ok(ImportTarget {
         cluster_name: required_string(&given, IDENTITY.name(), what, example)?,
-        server: String::new(),
+        member_server_name: String::new(),
         servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        adopted_from: adopted_from_unit(&given, what)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
     })
 }
 
@@ -92,15 +97,15 @@ pub(crate) fn parse_member_import(request: &ImportRequest, what: &str) -> Result
     let given = decode_id_or_identity(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
     let given = ImportTarget {
         cluster_name: required_string(&given, IDENTITY.cluster(), what, example)?,
-        server: required_string(&given, IDENTITY.server(), what, example)?,
+        member_server_name: required_string(&given, IDENTITY.server(), what, example)?,
         servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        adopted_from: adopted_from_unit(&given, what)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
     };
-    if given.servers.entry(&given.server).is_null() {
+    if given.servers.entry(&given.member_server_name).is_null() {
         let problem = format!(
             "The `servers` of the import have no server {:?}. Correct `server` of the import, or add that server to \
             `servers`.",
-            given.server
+            given.member_server_name
         );
         return Err(import_error(what, &problem));
     }
@@ -112,7 +117,7 @@ pub(crate) fn parse_member_import(request: &ImportRequest, what: &str) -> Result
 /// # Errors
 ///
 /// If the ID or identity is invalid.
-pub(crate) fn parse_entity_import(
+pub(crate) fn parse_key_or_auth_import(
     request: &ImportRequest,
     what: &'static str,
     named: bool,
@@ -130,9 +135,9 @@ pub(crate) fn parse_entity_import(
         .transpose()?;
     let given = ImportTarget {
         cluster_name: required_string(&given, IDENTITY.cluster(), what, example)?,
-        server: String::new(),
+        member_server_name: String::new(),
         servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        adopted_from: adopted_from_unit(&given, what)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
     };
     Ok((given, name))
 }
@@ -144,7 +149,7 @@ fn decode_id_or_identity(
     what: &str,
     example: &str,
 ) -> Result<Value, Diagnostics> {
-    let of_servers = Type::Map(Box::new(attributes_type(&SERVER.attributes())));
+    let of_servers = Type::Map(Box::new(object_type_of_attributes(&SERVER.attributes())));
     let Some(id) = &request.id else {
         let mut given = request.identity.clone();
         let json = required_string(&given, IDENTITY.servers(), what, example)?;
@@ -154,7 +159,7 @@ fn decode_id_or_identity(
     let mut attributes: Vec<Attribute> = texts.iter().map(|field| field.attribute()).collect();
     attributes.push(IDENTITY.servers().attribute().with_type(of_servers));
     attributes.push(IDENTITY.adopted_from().attribute());
-    decode_json(id, &attributes_type(&attributes), what, example)
+    decode_json(id, &object_type_of_attributes(&attributes), what, example)
 }
 
 fn decode_json(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
@@ -162,7 +167,7 @@ fn decode_json(json: &str, of: &Type, what: &str, example: &str) -> Result<Value
         let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Import and adoption\".");
         import_error(what, &problem)
     })?;
-    decode_user_json(&parsed, of).map_err(|error| {
+    decode_json_strictly(&parsed, of).map_err(|error| {
         let problem =
             format!("{error}. The import ID has the form {example}, and each server has the arguments of etcd_server.");
         import_error(what, &problem)
@@ -186,7 +191,7 @@ pub(crate) fn is_valid_service_name(name: &str) -> bool {
 }
 
 /// Returns the import's `adopted_from` as a unit name that ends in `.service`, or `None` if it is not set.
-fn adopted_from_unit(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
+fn parse_adopted_from_as_unit_name(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
     let Some(name) = given.known(IDENTITY.adopted_from()) else {
         return Ok(None);
     };
@@ -255,7 +260,10 @@ mod tests {
         };
         let other = parse_member_import(&by_identity, "etcd_member").unwrap();
         assert_eq!(one.servers, other.servers);
-        assert_eq!((one.cluster_name, one.server), (other.cluster_name, other.server));
+        assert_eq!(
+            (one.cluster_name, one.member_server_name),
+            (other.cluster_name, other.member_server_name)
+        );
         let server = one.servers.get("a1");
         assert_eq!(server.get("name").as_str(), Some("a1"));
         assert_eq!(server.get("peer_port").as_i64(), Some(2380));

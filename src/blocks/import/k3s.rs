@@ -3,26 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::backend::k3s::server::model::AGENT_TOKEN_FILE_PREFIX;
-use crate::backend::k3s::{REPORT_K3S_FUNCTIONS, unit};
+use crate::backend::k3s::server::config_files::AGENT_TOKEN_FILE_PREFIX;
+use crate::backend::k3s::{REPORT_K3S_FACTS_FUNCTIONS, service_units};
 use crate::blocks::import::import_id::ImportTarget;
 use crate::blocks::import::{import_error, import_error_with_code, query_all_servers, with_pinned_host_keys};
 use crate::config::declare::object;
-use crate::config::model::k3s::DEFAULT_ADDRESS_POOL;
+use crate::config::model::k3s::DEFAULT_VIRTUAL_ADDRESS_POOL;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
 use crate::config::ssh_settings::PresentedHostKeys;
-use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::topology::VirtualAddressPool;
 use crate::etcd::yaml;
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
-use crate::host::{Fragment, Script, Secret};
+use crate::host::{Script, Secret, ShellFragment};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const READ_BACK_SCRIPT: Fragment = Fragment::commands(include_str!("k3s.sh"), &[REPORT_K3S_FUNCTIONS]);
+const READ_INSTALLED_K3S_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("k3s.sh"), &[REPORT_K3S_FACTS_FUNCTIONS]);
 
 /// A k3s cluster as read from its servers.
 pub(crate) struct ImportedK3sCluster {
@@ -34,26 +35,26 @@ pub(crate) struct ImportedK3sCluster {
 /// A k3s server as read from its machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedK3sServer {
-    host_keys: PresentedHostKeys,
+    ssh_host_keys: PresentedHostKeys,
     cluster_id: Option<String>,
-    extra_member_address: Option<Ipv4Addr>,
-    dependent_service: Option<String>,
-    token: Option<Secret>,
+    recorded_virtual_member_address: Option<Ipv4Addr>,
+    service_using_address_translation: Option<String>,
+    server_token: Option<Secret>,
     agent_token: Option<Secret>,
-    private_flannel: bool,
+    flannel_uses_private_network: bool,
     /// The file of k3s options that this provider wrote on the server.
-    pub options_yaml: Option<String>,
+    pub k3s_options_yaml: Option<String>,
     /// The path of the k3s binary that the server starts.
     pub binary_path: Option<String>,
     /// The Terraform object that owns this k3s server.
-    pub owning_object: Option<TerraformObjectId>,
+    pub owning_terraform_object: Option<TerraformObjectId>,
     /// The token with which agents join through this server.
     pub join_token: Option<Secret>,
 }
 
 impl ImportedK3sServer {
     fn k3s_option(&self, name: &str) -> Option<String> {
-        let options = yaml::parse_options(self.options_yaml.as_ref()?).ok()?;
+        let options = yaml::parse_options(self.k3s_options_yaml.as_ref()?).ok()?;
         options.get(name)?.as_str().map(str::to_owned)
     }
 
@@ -61,7 +62,7 @@ impl ImportedK3sServer {
     /// recorded on the server.
     fn member_address(&self) -> Option<Ipv4Addr> {
         let option = self.k3s_option("node-ip").and_then(|address| address.parse().ok());
-        option.or(self.extra_member_address)
+        option.or(self.recorded_virtual_member_address)
     }
 }
 
@@ -75,7 +76,7 @@ pub(crate) async fn read_cluster(
     given: &ImportTarget,
 ) -> Result<ImportedK3sCluster, Diagnostics> {
     let name = &given.cluster_name;
-    if given.adopted_from.is_some() {
+    if given.pre_adoption_service.is_some() {
         let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. This step changed nothing on any \
             server. Leave adopted_from out if this provider installed k3s: the import then only reads the servers. If a different tool installed k3s, \
             remove the import and its resources from the configuration, and keep managing k3s with that tool.";
@@ -84,26 +85,26 @@ pub(crate) async fn read_cluster(
     let servers = query_all_servers(connections, name, &given.servers, |host| async move {
         let script = Script::new("reading back what the server knows of the k3s cluster")
             .set("cluster", name)
-            .include(READ_BACK_SCRIPT);
+            .include(READ_INSTALLED_K3S_SCRIPT);
         let output = host.run_checked(&script).await?;
         let value = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let secret = |key: &str| output.multiline_value(key).map(|text| Secret::new(text.trim()));
         Ok(ImportedK3sServer {
-            host_keys: PresentedHostKeys::with_machine_revision(&host).await?,
+            ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
             cluster_id: value("id"),
-            extra_member_address: value("address").and_then(|address| address.parse().ok()),
-            dependent_service: value("service"),
-            token: secret("token"),
+            recorded_virtual_member_address: value("address").and_then(|address| address.parse().ok()),
+            service_using_address_translation: value("service"),
+            server_token: secret("token"),
             agent_token: secret("agent-token"),
-            private_flannel: value("private-flannel").is_some(),
-            options_yaml: output.multiline_value("options").map(str::to_owned),
+            flannel_uses_private_network: value("private-flannel").is_some(),
+            k3s_options_yaml: output.multiline_value("options").map(str::to_owned),
             binary_path: value("binary"),
-            owning_object: output.value("object").and_then(object_id_for_import),
+            owning_terraform_object: output.value("object").and_then(object_id_for_import),
             join_token: secret("join-token"),
         })
     })
     .await?;
-    let cluster_attributes = merge_into_cluster(name, &given.servers, &servers)
+    let cluster_attributes = merge_into_cluster_attributes(name, &given.servers, &servers)
         .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedK3sCluster {
         cluster_attributes,
@@ -112,7 +113,7 @@ pub(crate) async fn read_cluster(
 }
 
 /// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
-fn merge_into_cluster(
+fn merge_into_cluster_attributes(
     name: &str,
     given: &Value,
     servers: &BTreeMap<String, ImportedK3sServer>,
@@ -141,12 +142,12 @@ fn merge_into_cluster(
             ));
         }
     };
-    let Some(token) = servers.values().find_map(|server| server.token.as_ref()) else {
+    let Some(token) = servers.values().find_map(|server| server.server_token.as_ref()) else {
         return Err(format!(
             "None of the servers {} has the k3s installation or the token of this cluster. If k3s never ran there, no data is lost: run this command \
              on each server, and then `terraform apply` without an import.\n\n  {}",
             names(),
-            unit::manual_cleanup_command(name)
+            service_units::manual_cleanup_command(name)
         ));
     };
     let option = |name: &str| Value::from(servers.values().find_map(|server| server.k3s_option(name)));
@@ -166,7 +167,9 @@ fn merge_into_cluster(
             addresses.insert(server.clone(), address);
         }
     }
-    let service = servers.values().find_map(|server| server.dependent_service.clone());
+    let service = servers
+        .values()
+        .find_map(|server| server.service_using_address_translation.clone());
     let agent_token = |server: &ImportedK3sServer| {
         let id = server
             .k3s_option("agent-token-file")?
@@ -187,11 +190,17 @@ fn merge_into_cluster(
         agent_token,
         agent_token_id,
         remote_agents: remote_agents.then_some(true),
-        private_flannel: servers.values().any(|server| server.private_flannel).then_some(true),
+        private_flannel: servers
+            .values()
+            .any(|server| server.flannel_uses_private_network)
+            .then_some(true),
         name,
-        servers: with_pinned_host_keys(given, servers.iter().map(|(server, found)| (server, &found.host_keys))),
+        servers: with_pinned_host_keys(
+            given,
+            servers.iter().map(|(server, found)| (server, &found.ssh_host_keys))
+        ),
         datastore,
-        pool: infer_address_pool(given, &addresses),
+        pool: infer_member_address_pool(given, &addresses),
         token: token.expose(),
         id,
         service: service.unwrap_or_else(|| "k3s.service".to_owned()),
@@ -206,9 +215,9 @@ fn merge_into_cluster(
 
 /// Infers the attribute `pool` from the member addresses that are not the servers' private addresses. No server records
 /// the prefix length, so it is assumed to be 24.
-fn infer_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
+fn infer_member_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
     let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
-    let default = VirtualAddressPool::parse(DEFAULT_ADDRESS_POOL).ok();
+    let default = VirtualAddressPool::parse(DEFAULT_VIRTUAL_ADDRESS_POOL).ok();
     let of_pool = addresses
         .iter()
         .find(|(server, address)| own(server) != Some(address.to_string()));
@@ -217,7 +226,7 @@ fn infer_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> 
             let [a, b, c, _] = address.octets();
             format!("{a}.{b}.{c}.0/24")
         }
-        _ => DEFAULT_ADDRESS_POOL.to_owned(),
+        _ => DEFAULT_VIRTUAL_ADDRESS_POOL.to_owned(),
     }
 }
 
@@ -233,8 +242,8 @@ mod tests {
     fn imported_server(id: &str, address: &str) -> ImportedK3sServer {
         ImportedK3sServer {
             cluster_id: Some(id.to_owned()),
-            token: Some(Secret::new("secret")),
-            options_yaml: Some(format!("node-ip: \"{address}\"\n")),
+            server_token: Some(Secret::new("secret")),
+            k3s_options_yaml: Some(format!("node-ip: \"{address}\"\n")),
             ..ImportedK3sServer::default()
         }
     }
@@ -247,10 +256,12 @@ mod tests {
                 ("b1".to_owned(), imported_server("x", other)),
             ])
         };
-        let cluster = merge_into_cluster("main", &servers_sharing_an_address(), &servers("100.64.77.1")).unwrap();
+        let cluster =
+            merge_into_cluster_attributes("main", &servers_sharing_an_address(), &servers("100.64.77.1")).unwrap();
         assert_eq!(cluster.at_path(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
-        assert_eq!(cluster.get("pool").as_str(), Some(DEFAULT_ADDRESS_POOL));
-        let cluster = merge_into_cluster("main", &servers_sharing_an_address(), &servers("100.65.3.1")).unwrap();
+        assert_eq!(cluster.get("pool").as_str(), Some(DEFAULT_VIRTUAL_ADDRESS_POOL));
+        let cluster =
+            merge_into_cluster_attributes("main", &servers_sharing_an_address(), &servers("100.65.3.1")).unwrap();
         assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));
         assert!(cluster.get("datastore").is_null());
     }
@@ -259,7 +270,7 @@ mod tests {
     fn servers_that_do_not_form_one_cluster_are_refused() {
         let none = BTreeMap::from([("a1".to_owned(), ImportedK3sServer::default())]);
         assert!(
-            merge_into_cluster("main", &servers_sharing_an_address(), &none)
+            merge_into_cluster_attributes("main", &servers_sharing_an_address(), &none)
                 .unwrap_err()
                 .contains("created no k3s cluster")
         );
@@ -268,7 +279,7 @@ mod tests {
             ("b1".to_owned(), imported_server("y", "100.64.77.1")),
         ]);
         assert!(
-            merge_into_cluster("main", &servers_sharing_an_address(), &two)
+            merge_into_cluster_attributes("main", &servers_sharing_an_address(), &two)
                 .unwrap_err()
                 .contains("a1 has x, b1 has y")
         );

@@ -4,7 +4,7 @@
 //! servers: the token, the domain, the options, the initial members, and the CA certificates. The CAs' private keys are
 //! not.
 
-mod foreign;
+mod foreign_cluster;
 pub(crate) mod import_id;
 pub(crate) mod k3s;
 
@@ -16,16 +16,16 @@ use crate::config::declare::object;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, TLS};
+use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::topology::{AdvertisedUrlKind, timing};
-use crate::etcd::{binary, certificates, yaml};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
+use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
-use crate::host::{Fragment, Host, RunError, Script};
+use crate::host::{Host, RunError, Script, ShellFragment};
 use crate::plugin::block::ImportResponse;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -33,8 +33,10 @@ use crate::plugin::value::{Value, from_value};
 
 /// How long to wait for the connection to a server during an import.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-const READ_BACK_SCRIPT: Fragment =
-    Fragment::commands(include_str!("read_back.sh"), &[binary::BINARY_VERSION_FUNCTIONS]);
+const READ_INSTALLED_MEMBER_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("read_back.sh"),
+    &[binary_version::BINARY_VERSION_FUNCTIONS],
+);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedCluster {
@@ -50,13 +52,14 @@ impl ImportedCluster {
     fn new(mut cluster_attributes: Value, members: BTreeMap<String, ImportedMember>) -> Self {
         let urls = members
             .iter()
-            .filter_map(|(server, member)| Some((server.as_str(), member.client_url.as_deref()?)));
+            .filter_map(|(server, member)| Some((server.as_str(), member.comma_separated_client_urls.as_deref()?)));
         let topology =
             crate::config::model::cluster::topology(&cluster_attributes, &Path::root(), &mut Diagnostics::new());
-        let found = topology.and_then(|topology| AdvertisedUrlKind::infer_from_urls(&topology, &urls.collect()));
-        let kind = found.unwrap_or(AdvertisedUrlKind::PrivateAddresses);
+        let found = topology.and_then(|topology| AdvertisedClientUrlKind::infer_from_urls(&topology, &urls.collect()));
+        let kind = found.unwrap_or(AdvertisedClientUrlKind::PrivateAddresses);
         // A cluster of the provider's own has no value for the default.
-        let is_default = kind == AdvertisedUrlKind::Names && cluster_attributes.get(CLUSTER.adopted_from()).is_null();
+        let is_default =
+            kind == AdvertisedClientUrlKind::Names && cluster_attributes.get(CLUSTER.adopted_from()).is_null();
         cluster_attributes.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
         Self {
             cluster_attributes,
@@ -70,37 +73,37 @@ impl ImportedCluster {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ImportedMember {
     /// The host keys of the member's server and of its bastion, as `etcd_server` pins them.
-    host_keys: PresentedHostKeys,
+    ssh_host_keys: PresentedHostKeys,
     cluster_token: Option<String>,
     /// The Terraform object that owns the member.
-    pub owning_object: Option<TerraformObjectId>,
-    pub configuration: Option<String>,
-    bootstrap_configuration: Option<String>,
-    pub bootstrapped_empty_at: Option<String>,
-    leader_networks: Option<BTreeSet<String>>,
+    pub owning_terraform_object: Option<TerraformObjectId>,
+    pub config_file_contents: Option<String>,
+    bootstrap_config_file_contents: Option<String>,
+    pub empty_bootstrap_time: Option<String>,
+    preferred_leader_networks: Option<BTreeSet<String>>,
     ca_pems: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
-    pub executable: Option<String>,
+    pub executable_path: Option<String>,
     /// The version that the member's executable reports.
     pub version: Option<String>,
     /// The desired data directory of a member that this provider did not create. Only such a member has this field and
-    /// `config`, which no configuration file of the provider's tells.
-    pub data_dir: Option<String>,
-    pub extra_options: BTreeMap<String, String>,
+    /// `extra_options_if_adopted`, which no configuration file of the provider's tells.
+    pub data_dir_if_adopted: Option<String>,
+    pub extra_options_if_adopted: BTreeMap<String, String>,
     /// The member's etcd ID, in hexadecimal.
     pub member_id: Option<String>,
     /// The etcd ID of the member's cluster, in hexadecimal.
     pub cluster_id: Option<String>,
     /// The member's peer URLs in the member list, separated by commas.
-    pub peer_url: Option<String>,
+    pub comma_separated_peer_urls: Option<String>,
     /// The client URLs that the member advertises, separated by commas.
-    pub client_url: Option<String>,
+    pub comma_separated_client_urls: Option<String>,
     /// The names in the member's old certificate for clients that the new one will lack.
-    pub lost_certificate_names: Vec<String>,
+    pub server_cert_names_to_be_dropped: Vec<String>,
     /// The member's etcd options that have no effect, and are not imported.
-    pub dropped_options: Vec<String>,
-    adopted_from: Option<String>,
-    pub snapshots: Value,
+    pub options_not_needed_in_config: Vec<String>,
+    pre_adoption_service: Option<String>,
+    pub snapshots_attribute: Value,
 }
 
 /// Reads the cluster to import from its servers, whether this provider created it or it is to be adopted.
@@ -112,8 +115,8 @@ pub(crate) async fn read_cluster(
     connections: &Connections,
     given: &import_id::ImportTarget,
 ) -> Result<ImportedCluster, Diagnostics> {
-    match &given.adopted_from {
-        Some(service) => foreign::read_foreign_cluster(connections, given, service).await,
+    match &given.pre_adoption_service {
+        Some(service) => foreign_cluster::read_foreign_cluster(connections, given, service).await,
         None => read_provider_made_cluster(connections, &given.cluster_name, &given.servers).await,
     }
 }
@@ -145,7 +148,11 @@ where
             Ok(answer) => drop(found.insert(server, answer)),
             Err(error) => {
                 let problem = format!("Server {server} could not be queried: {error}");
-                diagnostics.append(import_error_with_code(RefusalCode::ImportUnreachable, name, &problem));
+                diagnostics.append(import_error_with_code(
+                    RefusalCode::ImportServerUnreachable,
+                    name,
+                    &problem,
+                ));
             }
         }
     }
@@ -173,7 +180,7 @@ pub(crate) fn with_pinned_host_keys<'k>(
 /// it.
 pub(crate) fn member_import_response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
     let object = found.as_ref().ok().map(|(_, object)| {
-        PrivateState::for_object(object.clone())
+        PrivateState::with_only_object_id(object.clone())
             .with_flag(PrivateFlag::UnchangedSinceImport)
             .encode()
     });
@@ -208,27 +215,27 @@ async fn read_provider_made_cluster(
     let members = query_all_servers(connections, name, servers, |host| async move {
         let script = Script::new("reading back what the server knows of the cluster")
             .set("cluster", name)
-            .include(READ_BACK_SCRIPT);
+            .include(READ_INSTALLED_MEMBER_SCRIPT);
         let output = host.run_checked(&script).await?;
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
         let ca = |kind: &'static str| Some((kind, decoded(kind)?));
         Ok(ImportedMember {
-            host_keys: PresentedHostKeys::with_machine_revision(&host).await?,
+            ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
             cluster_token: text("token"),
-            owning_object: output.value("object").and_then(object_id_for_import),
-            configuration: decoded("config"),
-            client_url: decoded("config")
+            owning_terraform_object: output.value("object").and_then(object_id_for_import),
+            config_file_contents: decoded("config"),
+            comma_separated_client_urls: decoded("config")
                 .and_then(|text| Some(parse_options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
-            bootstrap_configuration: decoded("founding"),
-            bootstrapped_empty_at: text("founded-empty")
+            bootstrap_config_file_contents: decoded("founding"),
+            empty_bootstrap_time: text("founded-empty")
                 .filter(|time| crate::config::model::cluster::parse_rfc3339(time).is_some()),
             ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(ca).collect(),
-            leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
-            executable: text("binary"),
+            preferred_leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
+            executable_path: text("binary"),
             version: text("version"),
-            adopted_from: text("adopted-from").filter(|name| import_id::is_valid_service_name(name)),
-            snapshots: snapshots_attribute(
+            pre_adoption_service: text("adopted-from").filter(|name| import_id::is_valid_service_name(name)),
+            snapshots_attribute: snapshots_attribute(
                 output.value("snapshots.schedule"),
                 output.value("snapshots.keep"),
                 output.value("snapshots.directory"),
@@ -237,7 +244,7 @@ async fn read_provider_made_cluster(
         })
     })
     .await?;
-    let cluster = merge_into_cluster(name, servers, &members)
+    let cluster = merge_into_cluster_attributes(name, servers, &members)
         .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedCluster::new(cluster, members))
 }
@@ -253,7 +260,7 @@ pub(crate) fn import_error_with_code(code: RefusalCode, what: &str, problem: &st
 }
 
 /// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
-fn merge_into_cluster(
+fn merge_into_cluster_attributes(
     name: &str,
     servers: &Value,
     members: &BTreeMap<String, ImportedMember>,
@@ -285,7 +292,7 @@ fn merge_into_cluster(
     };
     let configured = members
         .iter()
-        .find_map(|(server, member)| Some((server, parse_options(member.configuration.as_ref()?))));
+        .find_map(|(server, member)| Some((server, parse_options(member.config_file_contents.as_ref()?))));
     let Some((server, options)) = configured else {
         return Err(format!(
             "None of the servers {} has a member of the cluster {name:?}. The servers have the cluster's token, but no member's configuration. Check \
@@ -306,7 +313,7 @@ fn merge_into_cluster(
     let ca = |kind: &'static str| {
         let certificate = members.values().find_map(|member| member.ca_pems.get(kind));
         let certificate = certificate.map(String::as_str);
-        object!(AUTHORITY {
+        object!(CA {
             certificate,
             trusted: certificate,
             private_key: Value::Null
@@ -322,7 +329,7 @@ fn merge_into_cluster(
         );
     }
     let cas = if secured {
-        object!(AUTHORITIES {
+        object!(CLUSTER_CAS {
             peer: ca("peer-ca"),
             client: ca("client-ca")
         })
@@ -338,7 +345,7 @@ fn merge_into_cluster(
         let number = options.get(key).and_then(serde_json::Value::as_i64);
         Value::from(number.unwrap_or_else(|| i64::from(default)))
     };
-    let adopted_from = members.values().find_map(|member| member.adopted_from.clone());
+    let adopted_from = members.values().find_map(|member| member.pre_adoption_service.clone());
     // An adopted cluster has no initial members.
     let founders = match adopted_from {
         Some(_) => Vec::new(),
@@ -346,9 +353,11 @@ fn merge_into_cluster(
     };
     let servers = with_pinned_host_keys(
         servers,
-        members.iter().map(|(server, member)| (server, &member.host_keys)),
+        members.iter().map(|(server, member)| (server, &member.ssh_host_keys)),
     );
-    let leader_networks = members.values().find_map(|member| member.leader_networks.clone());
+    let leader_networks = members
+        .values()
+        .find_map(|member| member.preferred_leader_networks.clone());
     Ok(object!(CLUSTER {
         leader_networks: leader_networks.map(|names| Value::List(names.into_iter().map(Value::from).collect())),
         name,
@@ -356,12 +365,15 @@ fn merge_into_cluster(
         tls,
         token,
         domain,
-        heartbeat_interval: number("heartbeat-interval", timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
-        election_timeout: number("election-timeout", timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
+        heartbeat_interval: number(
+            "heartbeat-interval",
+            raft_timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms
+        ),
+        election_timeout: number("election-timeout", raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         founders,
         founded_empty_at: members
             .values()
-            .filter_map(|member| member.bootstrapped_empty_at.clone())
+            .filter_map(|member| member.empty_bootstrap_time.clone())
             .max(),
         certificate_authorities: cas,
         adopted_from
@@ -372,7 +384,7 @@ fn merge_into_cluster(
 fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let founding = members
         .values()
-        .find_map(|member| member.bootstrap_configuration.as_ref())
+        .find_map(|member| member.bootstrap_config_file_contents.as_ref())
         .map(|text| parse_options(text));
     let founding = founding
         .as_ref()

@@ -2,13 +2,13 @@ use super::*;
 
 fn imported_member(token: Option<&str>, peer_url: &str) -> ImportedMember {
     ImportedMember {
-        host_keys: PresentedHostKeys {
+        ssh_host_keys: PresentedHostKeys {
             machine_revision: None,
-            server: "ssh-ed25519 AAAA".into(),
-            bastion: Some("bastion ssh-ed25519 BBBB".into()),
+            server_key: "ssh-ed25519 AAAA".into(),
+            bastion_key: Some("bastion ssh-ed25519 BBBB".into()),
         },
         cluster_token: token.map(str::to_owned),
-        configuration: Some(format!(
+        config_file_contents: Some(format!(
             "initial-advertise-peer-urls: \"{peer_url}\"\nheartbeat-interval: 150\nelection-timeout: 1500\n"
         )),
         ..ImportedMember::default()
@@ -28,10 +28,10 @@ fn the_cluster_is_built_from_what_its_servers_report() {
     a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no bootstrap configuration.
     let b1 = imported_member(Some("t"), "https://b1.corp.example:2380");
-    a1.bootstrap_configuration =
+    a1.bootstrap_config_file_contents =
         Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());
     let members = BTreeMap::from([("a1".to_owned(), a1), ("b1".to_owned(), b1)]);
-    let cluster = merge_into_cluster("main", &servers(&["a1", "b1"]), &members).unwrap();
+    let cluster = merge_into_cluster_attributes("main", &servers(&["a1", "b1"]), &members).unwrap();
     assert_eq!(cluster.get("domain").as_str(), Some("corp.example"));
     assert_eq!(cluster.get("heartbeat_interval").as_i64(), Some(150));
     assert_eq!(cluster.get("founders").as_list(), Some(&["a1".into(), "a2".into()][..]));
@@ -52,7 +52,7 @@ fn the_cluster_is_built_from_what_its_servers_report() {
 fn servers_that_do_not_form_one_cluster_are_refused_with_a_reason() {
     let said = |members: [(&str, ImportedMember); 2]| {
         let members = members.map(|(name, member)| (name.to_owned(), member));
-        merge_into_cluster("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()
+        merge_into_cluster_attributes("main", &servers(&["a1", "b1"]), &members.into()).unwrap_err()
     };
     let url = "https://a1.main.etcd.internal:2380";
     let none = said([("a1", imported_member(None, url)), ("b1", imported_member(None, url))]);

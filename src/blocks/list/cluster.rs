@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 
-use crate::backend::etcd::cluster::servers::list_cluster_names;
+use crate::backend::etcd::cluster::server_scripts::list_clusters_on_server;
 use crate::config::declare::{attributes, object};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
@@ -46,14 +46,14 @@ impl ClusterList {
     }
 
     /// Connects to the server that `value` describes, and returns the names of the clusters that have files on it.
-    async fn clusters_on_server(&self, value: &Value) -> Result<BTreeSet<String>, String> {
+    async fn query_cluster_names_on_server(&self, value: &Value) -> Result<BTreeSet<String>, String> {
         let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
         let host = self
             .connections
             .connect(&model, QUERY_TIMEOUT, false)
             .await
             .map_err(|error| error.to_string())?;
-        list_cluster_names(&host, QUERY_TIMEOUT)
+        list_clusters_on_server(&host, QUERY_TIMEOUT)
             .await
             .map_err(|error| error.to_string())
     }
@@ -103,7 +103,7 @@ impl ListResource for ClusterList {
         };
         let looked = servers
             .iter()
-            .map(|(name, value)| async move { (name, self.clusters_on_server(value).await) });
+            .map(|(name, value)| async move { (name, self.query_cluster_names_on_server(value).await) });
         let mut clusters: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
         for (name, found) in join_all(looked).await {
             match found {

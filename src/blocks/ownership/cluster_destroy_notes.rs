@@ -4,56 +4,60 @@
 
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::leaving::ClusterPlan;
-use crate::fleet::run_notes::{NoteSubject, PlanEvent, current_run_id, last_event_in_run, note};
+use crate::core::membership::leaving::PlannedClusterOutcome;
+use crate::fleet::run_notes::{RunNoteEvent, RunNoteSubject, append_note, current_run_id, last_event_in_run};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
-fn subject_by_token(cluster: &Value) -> NoteSubject {
-    NoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
+fn note_subject_for_cluster_token(cluster: &Value) -> RunNoteSubject {
+    RunNoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
 }
 
-fn successor_subject(cluster: &Value) -> NoteSubject {
-    NoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
+fn note_subject_for_successor_cluster(cluster: &Value) -> RunNoteSubject {
+    RunNoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
 }
 
 /// Records in the run's notes that the plan destroys this cluster.
 pub fn record_planned_destroy(cluster: &Value) {
-    note(&subject_by_token(cluster), PlanEvent::Goes);
+    append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Goes);
 }
 
 /// Records in the run's notes that the plan may replace the cluster of this name. Terraform does not tell the provider
 /// which object a create replaces.
 pub fn record_possible_replacement(cluster: &Value) {
-    note(&successor_subject(cluster), PlanEvent::Comes);
+    append_note(&note_subject_for_successor_cluster(cluster), RunNoteEvent::Comes);
 }
 
-pub fn record_created(cluster: &Value) {
-    note(&successor_subject(cluster), PlanEvent::Done);
+pub fn record_cluster_created(cluster: &Value) {
+    append_note(&note_subject_for_successor_cluster(cluster), RunNoteEvent::Done);
 }
 
-/// Extends the private state of a planned delete in this cluster with what [`planned_outcome`] needs during the apply.
+/// Extends the private state of a planned delete in this cluster with what [`planned_cluster_outcome`] needs during the
+/// apply.
 pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut private: PrivateState) -> PrivateState {
     // Shows that the notes of the plan are still there.
-    note(&NoteSubject::DeleteInCluster, PlanEvent::Goes);
-    private.delete_run_id = current_run_id();
+    append_note(&RunNoteSubject::DeleteInCluster, RunNoteEvent::Goes);
+    private.run_id_of_delete_plan = current_run_id();
     let token = cluster.known(CLUSTER.token());
-    let stays = token.is_some_and(|token| connections.session(token).plans.cluster_stays());
+    let stays = token.is_some_and(|token| connections.cluster_session(token).shared_plan_info.plan_keeps_cluster());
     private
-        .with_flag_set_to(stays, PrivateFlag::ClusterStays)
-        .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::AllowsUnreachable)
+        .with_flag_set_to(stays, PrivateFlag::PlanKeepsCluster)
+        .with_flag_set_to(
+            connections.allows_unreachable(),
+            PrivateFlag::DeletePlanAllowedUnreachable,
+        )
 }
 
 /// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show.
-pub fn planned_outcome(cluster: &Value, private: &PrivateState) -> ClusterPlan {
-    let noted = |subject: &NoteSubject| last_event_in_run(private.delete_run_id.as_deref()?, subject);
-    if noted(&subject_by_token(cluster)) == Some(PlanEvent::Goes) {
-        ClusterPlan::MayBeDestroyed
-    } else if noted(&successor_subject(cluster)) == Some(PlanEvent::Comes) {
-        ClusterPlan::Unknown
-    } else if private.has_flag(PrivateFlag::ClusterStays) || noted(&NoteSubject::DeleteInCluster).is_some() {
-        ClusterPlan::Stays
+pub fn planned_cluster_outcome(cluster: &Value, private: &PrivateState) -> PlannedClusterOutcome {
+    let noted = |subject: &RunNoteSubject| last_event_in_run(private.run_id_of_delete_plan.as_deref()?, subject);
+    if noted(&note_subject_for_cluster_token(cluster)) == Some(RunNoteEvent::Goes) {
+        PlannedClusterOutcome::MayBeDestroyed
+    } else if noted(&note_subject_for_successor_cluster(cluster)) == Some(RunNoteEvent::Comes) {
+        PlannedClusterOutcome::Unknown
+    } else if private.has_flag(PrivateFlag::PlanKeepsCluster) || noted(&RunNoteSubject::DeleteInCluster).is_some() {
+        PlannedClusterOutcome::Stays
     } else {
-        ClusterPlan::Unknown
+        PlannedClusterOutcome::Unknown
     }
 }

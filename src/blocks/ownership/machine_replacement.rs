@@ -4,23 +4,23 @@ pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bootstrapped::is_bootstrapped_in_state;
-use crate::config::model::server::{has_another_instance_id, location_attributes};
+use super::bootstrap_status::is_bootstrapped_in_state;
+use crate::config::model::server::{address_and_host_key_attributes, has_another_instance_id};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::membership::member_state::MemberState;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::members::member_states::DownMember;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use warnings::MachineFinding;
+use warnings::MachineReplacementDiagnostic;
 
 /// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it. `down` queries the
 /// members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
 /// members.
-pub async fn check_quorum_risk(
-    session: &Session,
+pub async fn check_replacements_keep_quorum(
+    session: &ClusterSession,
     prior: &Value,
     planned: &Value,
     down: impl Future<Output = Vec<DownMember>>,
@@ -32,12 +32,12 @@ pub async fn check_quorum_risk(
         .flatten()
         .map(|(name, before)| match after.is_unknown() {
             true => (name.clone(), MachinePlan::MayBeReplaced),
-            false => (name.clone(), infer_machine_plan(before, after.entry(name))),
+            false => (name.clone(), infer_machine_replacement(before, after.entry(name))),
         })
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
-    let mut absent = session.observations.unavailable_servers();
+    let mut absent = session.cluster_observations.unavailable_servers();
     let replaces = machines
         .values()
         .any(|one| matches!(one, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
@@ -54,14 +54,14 @@ pub async fn check_quorum_risk(
     }
     let finding = find_quorum_risk(&machines, &absent.unwrap_or_default()).map(|risk| {
         match risk.quorum_loss_is_certain && protected {
-            true => MachineFinding::QuorumLossRefused { cluster, risk },
-            false => MachineFinding::MayLoseQuorum { cluster, risk },
+            true => MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk },
+            false => MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk },
         }
     });
     finding.into_iter().map(Diagnostic::from).collect()
 }
 
-fn infer_machine_plan(before: &Value, after: &Value) -> MachinePlan {
+fn infer_machine_replacement(before: &Value, after: &Value) -> MachinePlan {
     if after.is_null() {
         return MachinePlan::LeavesCluster;
     }
@@ -79,7 +79,7 @@ fn infer_machine_plan(before: &Value, after: &Value) -> MachinePlan {
     let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
     let is_explained = is_first_id
         || before.get(SERVER.machine_revision()).is_null()
-        || location_attributes().into_iter().any(is_written);
+        || address_and_host_key_attributes().into_iter().any(is_written);
     let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
     match unknown || unexplained {
         true => MachinePlan::MayBeReplaced,
@@ -89,40 +89,43 @@ fn infer_machine_plan(before: &Value, after: &Value) -> MachinePlan {
 
 /// How much of the cluster a refresh found on a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RefreshedContents {
+pub enum ServerContentsAtRefresh {
     /// The server was not reached.
     Unreachable,
     NoClusterFiles,
     /// Files of the cluster, and no data of a member.
-    FilesWithoutData,
+    ClusterFilesWithoutData,
     MemberData,
 }
 
 /// Records for the plan which servers are unreachable or have no member data, and warns of new machines in a cluster
 /// that still has data. Servers in `unwritten` never got any files, and cause no warning.
 pub fn record_unavailable_servers<'a>(
-    session: &Session,
+    session: &ClusterSession,
     state: &Value,
     unwritten: &BTreeSet<String>,
-    machines: impl Iterator<Item = (&'a str, RefreshedContents)>,
+    machines: impl Iterator<Item = (&'a str, ServerContentsAtRefresh)>,
 ) -> Diagnostics {
     let (mut absent, mut servers) = (UnavailableServers::default(), Vec::new());
     for (name, holds) in machines {
         match holds {
-            RefreshedContents::Unreachable => absent.unreachable.insert(name.to_owned()),
-            RefreshedContents::NoClusterFiles | RefreshedContents::FilesWithoutData => {
+            ServerContentsAtRefresh::Unreachable => absent.unreachable.insert(name.to_owned()),
+            ServerContentsAtRefresh::NoClusterFiles | ServerContentsAtRefresh::ClusterFilesWithoutData => {
                 absent.without_data.insert(name.to_owned())
             }
-            RefreshedContents::MemberData => continue,
+            ServerContentsAtRefresh::MemberData => continue,
         };
-        if holds == RefreshedContents::NoClusterFiles && !unwritten.contains(name) {
+        if holds == ServerContentsAtRefresh::NoClusterFiles && !unwritten.contains(name) {
             servers.push(name);
         }
     }
-    session.observations.record_unavailable_servers(absent);
-    if servers.is_empty() || !is_bootstrapped_in_state(state) || session.observations.is_all_data_lost() {
+    session.cluster_observations.record_unavailable_servers(absent);
+    if servers.is_empty()
+        || !is_bootstrapped_in_state(state)
+        || session.cluster_observations.bootstrapped_cluster_lost_all_data()
+    {
         return Diagnostics::new();
     }
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();
-    Diagnostic::from(MachineFinding::MachinesAreNew { cluster, servers }).into()
+    Diagnostic::from(MachineReplacementDiagnostic::MachinesAreNew { cluster, servers }).into()
 }

@@ -1,13 +1,13 @@
 //! Keeps one Terraform object from deleting or replacing what another one owns.
 
-pub(crate) mod address_change;
-pub mod bootstrapped;
-pub mod change;
+pub(crate) mod address_change_refusals;
+pub mod bootstrap_status;
+pub(crate) mod change_order_refusals;
 pub mod cluster_destroy_notes;
-pub mod earlier_cluster;
+pub(crate) mod cluster_shrink_warnings;
+pub mod earlier_cluster_advice;
 pub mod machine_replacement;
-pub mod objects;
-pub(crate) mod ordering;
+pub mod member_apply_request;
 pub(crate) mod outdated_state;
-pub mod rebootstrap;
-pub(crate) mod shrinking;
+pub mod rebootstrap_protection;
+pub mod terraform_objects;

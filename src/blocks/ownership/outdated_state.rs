@@ -2,7 +2,7 @@
 //! [`crate::core::membership::outdated_state`].
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::members::warnings::OUTDATED_STATE_ADVICE;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -11,19 +11,19 @@ use crate::plugin::value::Value;
 #[strum(serialize_all = "kebab-case", prefix = "older-state-")]
 pub(crate) enum OutdatedStateRefusal {
     #[strum(serialize = "token")]
-    UnknownToken(Vec<String>),
+    ServersWithUnknownToken(Vec<String>),
     #[strum(serialize = "authorities")]
     CasNotInState(Vec<String>),
     /// The address translation rules of a k3s cluster would drop these voters, whose servers are not in the state.
     #[strum(serialize = "voters")]
-    UnknownVoters(Vec<String>),
+    VotersNotInState(Vec<String>),
 }
 
 impl OutdatedStateRefusal {
     pub(crate) fn into_diagnostic(self, cluster: &str) -> Diagnostic {
         let code: &'static str = (&self).into();
         let evidence = match self {
-            Self::UnknownToken(servers) => format!(
+            Self::ServersWithUnknownToken(servers) => format!(
                 "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
                 servers.join(", ")
             ),
@@ -32,7 +32,7 @@ impl OutdatedStateRefusal {
                  make these servers trust the retired CA again.",
                 servers.join(", ")
             ),
-            Self::UnknownVoters(members) => format!(
+            Self::VotersNotInState(members) => format!(
                 "These members vote in the cluster, but their servers are in neither the state nor the configuration: {}. This apply would remove \
                  the rules by which the other servers reach them.",
                 members.join(", ")
@@ -48,10 +48,10 @@ impl OutdatedStateRefusal {
 }
 
 /// Records the servers of the prior state and of the plan in the session, for the refreshes of the members.
-pub(crate) fn record_cluster_servers(session: &Session, prior: &Value, planned: &Value) {
+pub(crate) fn record_servers_in_state_and_plan(session: &ClusterSession, prior: &Value, planned: &Value) {
     if let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) {
         session
-            .observations
-            .record_cluster_servers(before.keys().chain(after.keys()).cloned().collect());
+            .cluster_observations
+            .record_servers_in_state_and_plan(before.keys().chain(after.keys()).cloned().collect());
     }
 }

@@ -118,7 +118,7 @@ fn a_failed_update_keeps_the_state_of_a_member_and_a_server() {
     );
     assert_eq!(response.state, prior);
     assert!(
-        PrivateState::decode(&response.private).has_flag(PrivateFlag::ViewNotWritten),
+        PrivateState::decode(&response.private).has_flag(PrivateFlag::PeerAddressesNotWritten),
         "the next plan would not show what is still to be done"
     );
     let response = run_failing_update(

@@ -7,7 +7,7 @@ use crate::config::warnings::SharedWarning;
 use crate::core::membership::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::store::destination::SnapshotDestination;
-use crate::store::stores::Stores;
+use crate::store::store_selection::Stores;
 
 /// Renders the error of a failed snapshot as a diagnostic: at `path` or `directory` if the file could not be written,
 /// and else at `cluster`.
@@ -19,14 +19,14 @@ pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &S
     };
     let detail = match place {
         // The store may have accepted the upload, and then failed to confirm it.
-        SnapshotDestination::File(file) if !Stores::default().for_path(file).is_local() => {
+        SnapshotDestination::File(file) if !Stores::default().store_for_path(file).is_on_local_disk() => {
             format!("{error}. Nothing was deleted.")
         }
         _ => format!("{error}. This step changed nothing: earlier snapshots are as they were."),
     };
     let code: Option<&'static str> = match error {
         TakeSnapshotError::NoSuitableMember(refusal) => Some(refusal.into()),
-        TakeSnapshotError::Unreachable(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
+        TakeSnapshotError::NoMemberReachable(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
         TakeSnapshotError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
         _ => None,
     };
@@ -56,17 +56,24 @@ pub fn stored_snapshot_warnings(
     taken: &TakenSnapshot,
     pruned: &std::io::Result<crate::store::PruneResult>,
 ) -> Diagnostics {
-    let old = taken.member_had_no_leader.then_some(SharedWarning::SnapshotMayBeOld {
-        member: &taken.source_server,
-        revision: taken.snapshot_info.revision,
-    });
-    let file = &taken.file;
+    let old = taken
+        .member_had_no_leader
+        .then_some(SharedWarning::SnapshotFromMemberWithoutLeader {
+            member: &taken.source_server,
+            revision: taken.snapshot_info.revision,
+        });
+    let new_snapshot_file = &taken.file;
     let stay = match pruned {
-        Ok(pruned) => (pruned.kept_from_earlier_cluster > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
-            file,
-            count: pruned.kept_from_earlier_cluster,
+        Ok(pruned) => {
+            (pruned.earlier_cluster_snapshots_kept > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
+                new_snapshot_file,
+                kept_count: pruned.earlier_cluster_snapshots_kept,
+            })
+        }
+        Err(error) => Some(SharedWarning::PruningOldSnapshotsFailed {
+            new_snapshot_file,
+            error,
         }),
-        Err(error) => Some(SharedWarning::OldSnapshotsNotDeleted { file, error }),
     };
     old.into_iter().chain(stay).map(Diagnostic::from).collect()
 }

@@ -1,7 +1,7 @@
 //! Takes snapshots, for the resource and for the action.
 
 pub mod diagnostics;
-pub mod encryption;
-pub mod model;
+pub mod encryption_warning;
 pub mod planned_restore;
+pub mod schema;
 pub mod take;

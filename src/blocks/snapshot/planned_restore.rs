@@ -2,13 +2,13 @@
 //! their settings against it.
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::reconcile::session::PlannedRestore;
+use crate::core::reconcile::cluster_session::PlannedRestore;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::value::Value;
 
 /// The key of the session that holds a cluster's planned restore. It consists of the names of the cluster and its
 /// servers, since a new cluster has no token yet.
-fn session_key(cluster: &Value) -> Option<String> {
+fn planned_restore_session_key(cluster: &Value) -> Option<String> {
     let servers: Vec<&str> = cluster.known(CLUSTER.servers())?.keys().map(String::as_str).collect();
     Some(format!(
         "restore {} {}",
@@ -18,11 +18,17 @@ fn session_key(cluster: &Value) -> Option<String> {
 }
 
 pub fn record_planned_restore(connections: &Connections, cluster: &Value, restore: Option<PlannedRestore>) {
-    if let Some(key) = session_key(cluster) {
-        connections.session(&key).plans.record_planned_restore(restore);
+    if let Some(key) = planned_restore_session_key(cluster) {
+        connections
+            .cluster_session(&key)
+            .shared_plan_info
+            .record_planned_restore(restore);
     }
 }
 
 pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<PlannedRestore> {
-    connections.session(&session_key(cluster)?).plans.planned_restore()
+    connections
+        .cluster_session(&planned_restore_session_key(cluster)?)
+        .shared_plan_info
+        .planned_restore()
 }

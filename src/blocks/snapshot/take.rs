@@ -7,10 +7,10 @@ use tokio::io::{AsyncWriteExt as _, BufWriter};
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient::clock;
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::core::membership::snapshot::{SnapshotCandidate, SnapshotRefusal, choose_snapshot_member};
+use crate::core::membership::snapshot::{SnapshotRefusal, SnapshotSourceCandidate, choose_snapshot_source_member};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiError, MemberApi, Status};
 use crate::etcd::snapshot::encryption::encrypt;
@@ -35,30 +35,30 @@ pub struct SnapshotJob<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// The name of the server whose member has to send the snapshot. With `None`, the best member is chosen.
-    pub requested_member: Option<&'a str>,
+    pub requested_source_server: Option<&'a str>,
     pub destination: &'a SnapshotDestination,
     /// The age public keys that the snapshot is encrypted for. `None` leaves it unencrypted.
     pub age_recipients: Option<Vec<String>>,
     /// Canceled when Terraform stops the run.
     pub stop_token: &'a CancellationToken,
     /// Called when a member was chosen, and after each chunk of the snapshot.
-    pub on_progress: &'a (dyn Fn(Progress<'_>) + Send + Sync),
+    pub on_progress: &'a (dyn Fn(SnapshotProgress<'_>) + Send + Sync),
 }
 
 /// A progress event while a snapshot is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress<'a> {
+pub enum SnapshotProgress<'a> {
     /// The member on the server with this name was chosen to send the snapshot.
-    MemberChosen(&'a str),
+    SourceMemberChosen(&'a str),
     /// The number of bytes that are written so far, and the snapshot's total size.
-    BytesWritten(u64, u64),
+    BytesWrittenOfTotal(u64, u64),
 }
 
 #[derive(Debug)]
 pub struct TakenSnapshot {
     pub file: String,
     /// The ID of this write, which distinguishes the snapshot from others that were stored at the same path.
-    pub write_id: Option<TerraformObjectId>,
+    pub unique_write_id: Option<TerraformObjectId>,
     pub snapshot_info: SnapshotInfo,
     /// The name of the server whose member sent the snapshot.
     pub source_server: String,
@@ -76,7 +76,7 @@ pub struct TakenSnapshot {
 pub enum TakeSnapshotError {
     /// No member could be queried.
     #[error("no member of the cluster could be queried: {0}")]
-    Unreachable(String),
+    NoMemberReachable(String),
     /// No member is suitable as the source of the snapshot.
     #[error("{0}")]
     NoSuitableMember(SnapshotRefusal),
@@ -108,7 +108,7 @@ pub enum TakeSnapshotError {
     #[error("the member on {member} sent an invalid snapshot: {source}")]
     InvalidSnapshot { member: String, source: SnapshotError },
     #[error("stopped on request")]
-    Stopped,
+    Interrupted,
 }
 
 impl SnapshotJob<'_> {
@@ -121,17 +121,17 @@ impl SnapshotJob<'_> {
     pub async fn run(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         tokio::select! {
             taken = self.take_from_best_member() => taken,
-            () = self.stop_token.cancelled() => Err(TakeSnapshotError::Stopped),
+            () = self.stop_token.cancelled() => Err(TakeSnapshotError::Interrupted),
         }
     }
 
     async fn take_from_best_member(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         let etcd_client =
             client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
-        let etcd_client = etcd_client.map_err(TakeSnapshotError::Unreachable)?;
+        let etcd_client = etcd_client.map_err(TakeSnapshotError::NoMemberReachable)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let found = match self.requested_member {
+        let found = match self.requested_source_server {
             Some(_) => None,
             None => {
                 data_comparison::compare_responding_voters(
@@ -146,41 +146,41 @@ impl SnapshotJob<'_> {
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
         let earlier = self
             .connections
-            .session(self.cluster.token())
-            .observations
+            .cluster_session(self.cluster.token())
+            .cluster_observations
             .data_divergence();
         let is_suspect = |status: &Status| {
             [&found, &earlier]
                 .into_iter()
                 .flatten()
-                .any(|one| one.is_suspect(status.member_id))
+                .any(|one| one.member_has_suspect_data(status.member_id))
         };
-        let candidates: Vec<SnapshotCandidate> = responses
+        let candidates: Vec<SnapshotSourceCandidate> = responses
             .iter()
             .map(|(name, _, status)| snapshot_candidate(name, status, is_suspect(status)))
             .collect();
-        let chosen =
-            choose_snapshot_member(&candidates, self.requested_member).map_err(TakeSnapshotError::NoSuitableMember)?;
+        let chosen = choose_snapshot_source_member(&candidates, self.requested_source_server)
+            .map_err(TakeSnapshotError::NoSuitableMember)?;
         let found = responses.iter().find(|(name, _, _)| *name == chosen.name);
         let (member, api, status) =
             found.ok_or(TakeSnapshotError::NoSuitableMember(SnapshotRefusal::NoMemberResponds))?;
-        (self.on_progress)(Progress::MemberChosen(member));
+        (self.on_progress)(SnapshotProgress::SourceMemberChosen(member));
         let taken_at = clock::now();
         let unwritable = |path: &str, source| TakeSnapshotError::WriteFailed {
             path: path.to_owned(),
             source,
         };
         let goal = self.destination.path();
-        let store = self.connections.snapshot_stores().for_path(goal);
+        let store = self.connections.snapshot_stores().store_for_path(goal);
         let mut draft = store
-            .create_draft(self.destination, &self.cluster.name)
+            .create_draft_file(self.destination, &self.cluster.name)
             .map_err(|source| unwritable(goal, source))?;
-        let (size, sha256) = self.download_to_draft(&draft, member, api).await?;
+        let (size, sha256) = self.download_and_verify_to_temp_file(&draft, member, api).await?;
         let useless = |source| TakeSnapshotError::InvalidSnapshot {
             member: member.clone(),
             source,
         };
-        let inside = snapshot::read_metadata(draft.path()).map_err(useless)?;
+        let inside = snapshot::read_revision_and_versions(draft.path()).map_err(useless)?;
         let name = SnapshotName {
             taken_at,
             revision: inside.revision,
@@ -193,16 +193,16 @@ impl SnapshotJob<'_> {
         };
         if let Some(recipients) = self.age_recipients.clone() {
             let encrypted =
-                DraftFile::converted_from(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
+                DraftFile::create_by_converting(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
             draft = encrypted.map_err(|source| unwritable(&file, source))?;
         }
-        let write_id = store
-            .put(draft, &file)
+        let unique_write_id = store
+            .store_atomically(draft, &file)
             .await
             .map_err(|source| unwritable(&file, source))?;
         Ok(TakenSnapshot {
             file,
-            write_id,
+            unique_write_id,
             snapshot_info: SnapshotInfo {
                 size,
                 sha256,
@@ -220,7 +220,7 @@ impl SnapshotJob<'_> {
 
     /// Streams the snapshot from the member into the file `draft`, and verifies it. Returns its size in bytes and its
     /// SHA-256.
-    async fn download_to_draft(
+    async fn download_and_verify_to_temp_file(
         &self,
         draft: &DraftFile,
         member: &str,
@@ -248,9 +248,9 @@ impl SnapshotJob<'_> {
             // use.
             let total = *announced.get_or_insert(written.saturating_add(left));
             let member = member.to_owned();
-            match check_size(written, total, free_bytes) {
-                SizeCheck::Fits => {}
-                SizeCheck::NotEnoughFreeSpace => {
+            match check_snapshot_size(written, total, free_bytes) {
+                SnapshotSizeCheck::Fits => {}
+                SnapshotSizeCheck::NotEnoughFreeSpace => {
                     return Err(TakeSnapshotError::NotEnoughFreeSpace {
                         member,
                         announced_bytes: total,
@@ -258,7 +258,7 @@ impl SnapshotJob<'_> {
                         path: path.display().to_string(),
                     });
                 }
-                SizeCheck::LargerThanAnnounced => {
+                SnapshotSizeCheck::LargerThanAnnounced => {
                     return Err(TakeSnapshotError::LargerThanAnnounced {
                         member,
                         announced_bytes: total,
@@ -267,11 +267,11 @@ impl SnapshotJob<'_> {
             }
             checking.update(&chunk);
             file.write_all(&chunk).await.map_err(unwritable)?;
-            (self.on_progress)(Progress::BytesWritten(written, total.max(written)));
+            (self.on_progress)(SnapshotProgress::BytesWrittenOfTotal(written, total.max(written)));
         }
         file.flush().await.map_err(unwritable)?;
         checking
-            .finish("it")
+            .verify_into_size_and_sha256("it")
             .map_err(|source| TakeSnapshotError::InvalidSnapshot {
                 member: member.to_owned(),
                 source,
@@ -283,7 +283,7 @@ impl SnapshotJob<'_> {
 const CHECKSUM_TRAILER_BYTES: u64 = 32;
 
 #[derive(Debug, PartialEq, Eq)]
-enum SizeCheck {
+enum SnapshotSizeCheck {
     Fits,
     NotEnoughFreeSpace,
     LargerThanAnnounced,
@@ -291,24 +291,24 @@ enum SizeCheck {
 
 /// Checks that a snapshot of `announced` bytes fits into `free` bytes of disk space, and that the bytes `written` so
 /// far do not exceed the announced size.
-fn check_size(written: u64, announced: u64, free: u64) -> SizeCheck {
+fn check_snapshot_size(written: u64, announced: u64, free: u64) -> SnapshotSizeCheck {
     let max = announced.saturating_add(CHECKSUM_TRAILER_BYTES);
     if max > free {
-        SizeCheck::NotEnoughFreeSpace
+        SnapshotSizeCheck::NotEnoughFreeSpace
     } else if written > max {
-        SizeCheck::LargerThanAnnounced
+        SnapshotSizeCheck::LargerThanAnnounced
     } else {
-        SizeCheck::Fits
+        SnapshotSizeCheck::Fits
     }
 }
 
-fn snapshot_candidate(name: &str, status: &Status, is_suspect: bool) -> SnapshotCandidate {
-    SnapshotCandidate {
+fn snapshot_candidate(name: &str, status: &Status, is_suspect: bool) -> SnapshotSourceCandidate {
+    SnapshotSourceCandidate {
         name: name.to_owned(),
         has_leader: status.has_leader(),
         is_leader: status.is_leader(),
         is_voter: !status.is_learner,
-        is_corrupt: status.is_corrupt() || is_suspect,
+        is_corrupt: status.has_corrupt_alarm() || is_suspect,
         applied_index: status.raft_applied_index,
     }
 }
@@ -319,15 +319,27 @@ mod tests {
 
     #[test]
     fn writes_are_limited_by_announced_size_and_free_space() {
-        assert_eq!(check_size(32_768, 20_512, u64::MAX), SizeCheck::LargerThanAnnounced);
         assert_eq!(
-            check_size(20_512, 20_480, 1 << 30),
-            SizeCheck::Fits,
+            check_snapshot_size(32_768, 20_512, u64::MAX),
+            SnapshotSizeCheck::LargerThanAnnounced
+        );
+        assert_eq!(
+            check_snapshot_size(20_512, 20_480, 1 << 30),
+            SnapshotSizeCheck::Fits,
             "the checksum comes behind it"
         );
-        assert_eq!(check_size(20_513, 20_480, 1 << 30), SizeCheck::LargerThanAnnounced);
-        assert_eq!(check_size(32_768, 2 << 30, 1 << 30), SizeCheck::NotEnoughFreeSpace);
-        assert_eq!(check_size(32_768, u64::MAX, 1 << 30), SizeCheck::NotEnoughFreeSpace);
+        assert_eq!(
+            check_snapshot_size(20_513, 20_480, 1 << 30),
+            SnapshotSizeCheck::LargerThanAnnounced
+        );
+        assert_eq!(
+            check_snapshot_size(32_768, 2 << 30, 1 << 30),
+            SnapshotSizeCheck::NotEnoughFreeSpace
+        );
+        assert_eq!(
+            check_snapshot_size(32_768, u64::MAX, 1 << 30),
+            SnapshotSizeCheck::NotEnoughFreeSpace
+        );
         assert!(free_space("/".as_ref()).is_ok_and(|free| free > 0));
     }
 }

@@ -5,13 +5,13 @@ use time::{Duration, OffsetDateTime};
 
 use crate::config::field::Field;
 use crate::config::refusals::{RefusalCode, SharedRefusal};
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, CaModel, TLS};
+use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, CaModel, TLS};
 use crate::config::warnings::SharedWarning;
 use crate::etcd::certificates::{
     Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, parse_all,
 };
 use crate::etcd::version::MinorVersion;
-use crate::input::{diagnose_key_text, normalize_whitespace};
+use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
@@ -21,33 +21,35 @@ const EXPIRY_WARNING_PERIOD: Duration = Duration::days(90);
 
 /// For the peer CA and the client CA: the field in `certificate_authorities`, and the attribute of `tls` in which a
 /// user supplies it.
-pub(crate) const CA_FIELDS: [(Field<CaModel>, Field<String>); 2] = [
-    (AUTHORITIES.peer(), TLS.peer_ca_certificate()),
-    (AUTHORITIES.client(), TLS.client_ca_certificate()),
+pub(crate) const CA_STATE_AND_CONFIG_FIELDS: [(Field<CaModel>, Field<String>); 2] = [
+    (CLUSTER_CAS.peer(), TLS.peer_ca_certificate()),
+    (CLUSTER_CAS.client(), TLS.client_ca_certificate()),
 ];
 
 /// Checks the peer CA and the client CA: the certificates in `tls`, or else those in the cluster's state.
 pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let bundles = CA_FIELDS.map(|(kind, attribute)| {
+    let bundles = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
         let given = planned.get(CLUSTER.tls()).get(attribute);
         let (text, given) = match given {
             Value::String(text) => (text.as_str(), true),
             Value::Unknown => return None,
-            _ => (ca_in_state(prior, kind).known(AUTHORITY.certificate())?, false),
+            _ => (ca_in_state(prior, kind).known(CA.certificate())?, false),
         };
         let at = CLUSTER.tls().to_path().join(attribute);
         let changes = |field| prior.get(CLUSTER.tls()).get(field) != planned.get(CLUSTER.tls()).get(field);
         let replaced = changes(attribute) || changes(TLS.ca_rotation()) || !prior.get(CLUSTER.rotation()).is_null();
         match parse_all(text) {
             Ok(all) => {
-                let present = ca_in_state(prior, kind).get(AUTHORITY.certificate());
+                let present = ca_in_state(prior, kind).get(CA.certificate());
                 let runs = present.as_str().map(normalize_whitespace) == Some(normalize_whitespace(text));
                 if given || !replaced {
                     diagnostics.append(check_ca_validity(kind, &all[0], (given, runs), now, &at));
                 }
                 if given && !runs && all[0].is_ca && all[0].not_after > now {
-                    diagnostics.extend(check_by_trial_issuance(kind, text, planned, now).map(|refusal| refusal.at(at)));
+                    diagnostics.extend(
+                        check_ca_by_issuing_test_certificate(kind, text, planned, now).map(|refusal| refusal.at(at)),
+                    );
                 }
                 Some(all)
             }
@@ -60,7 +62,10 @@ pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> 
     });
     if let [Some(peers), Some(clients)] = &bundles {
         let before = |attribute| prior.get(CLUSTER.tls()).get(attribute) == planned.get(CLUSTER.tls()).get(attribute);
-        let known = !prior.is_null() && CA_FIELDS.iter().all(|(_, attribute)| before(*attribute));
+        let known = !prior.is_null()
+            && CA_STATE_AND_CONFIG_FIELDS
+                .iter()
+                .all(|(_, attribute)| before(*attribute));
         diagnostics.append(check_cas_are_separate(peers, clients, known));
         if !known && !diagnostics.has_errors() {
             diagnostics.append(refuse_swapped_cas(prior, peers, clients));
@@ -71,7 +76,7 @@ pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> 
 
 /// Refuses a new CA if etcd would reject the certificates that it signs. If the servers are not known yet, the plan
 /// during the apply tries their names.
-fn check_by_trial_issuance(
+fn check_ca_by_issuing_test_certificate(
     kind: Field<CaModel>,
     certificate: &str,
     planned: &Value,
@@ -84,9 +89,11 @@ fn check_by_trial_issuance(
         topology
             .servers()
             .values()
-            .map(|server| match kind == AUTHORITIES.peer() {
+            .map(|server| match kind == CLUSTER_CAS.peer() {
                 true => LeafRequest::for_incoming_peers(server, topology.domain(), MinorVersion::NEWEST),
-                false => LeafRequest::for_serving_clients(server, topology.domain()).with_extra_hosts(&extra),
+                false => {
+                    LeafRequest::for_serving_clients(server, topology.domain()).with_extra_names_and_addresses(&extra)
+                }
             })
     });
     let unfit = ca_suitability::find_ca_problem(certificate, &requests.collect::<Vec<_>>(), now)?;
@@ -103,16 +110,20 @@ fn check_by_trial_issuance(
 /// Refuses to make the present peer CA the client CA, or the reverse: certificates that it signed are still in use.
 fn refuse_swapped_cas(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     let present = |kind: Field<CaModel>| {
-        let text = ca_in_state(prior, kind).known(AUTHORITY.certificate());
+        let text = ca_in_state(prior, kind).known(CA.certificate());
         text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
     };
-    let (of_peers, of_clients) = (present(AUTHORITIES.peer()), present(AUTHORITIES.client()));
+    let (of_peers, of_clients) = (present(CLUSTER_CAS.peer()), present(CLUSTER_CAS.client()));
     let is_in =
         |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
         .into_iter()
         .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
-    let refused = was_others.map(|one| Diagnostic::from(SharedRefusal::CaRolesSwapped { subject: &one.subject }));
+    let refused = was_others.map(|one| {
+        Diagnostic::from(SharedRefusal::PeerAndClientCaSwapped {
+            ca_subject: &one.subject,
+        })
+    });
     refused.into_iter().collect()
 }
 
@@ -126,12 +137,12 @@ fn error_as_sentence(error: &CertificateError) -> String {
     format!("{first}{}.", letters.as_str())
 }
 
-/// Checks that the certificate `first` is a CA, has not expired and does not expire soon. `given` means that the user
-/// supplied it, and `runs` that the cluster already uses it.
+/// Checks that the certificate `first` is a CA, has not expired and does not expire soon. `is_user_supplied` means that
+/// the user supplied it, and `is_used_by_cluster` that the cluster already uses it.
 fn check_ca_validity(
     kind: Field<CaModel>,
     first: &CertificateInfo,
-    (is_user_supplied, is_in_use): (bool, bool),
+    (is_user_supplied, is_used_by_cluster): (bool, bool),
     now: OffsetDateTime,
     attribute_path: &Path,
 ) -> Diagnostics {
@@ -149,11 +160,11 @@ fn check_ca_validity(
     if first.not_after <= now {
         return Diagnostic::from(SharedWarning::CaExpired {
             subject,
-            role: kind,
+            peer_or_client: kind,
             expiry,
             attribute_path,
             is_user_supplied,
-            is_in_use,
+            is_used_by_cluster,
         })
         .into();
     }
@@ -161,7 +172,7 @@ fn check_ca_validity(
         let days_left = (first.not_after - now).whole_days();
         return Diagnostic::from(SharedWarning::CaExpiresSoon {
             subject,
-            role: kind,
+            peer_or_client: kind,
             expiry,
             attribute_path,
             is_user_supplied,
@@ -176,8 +187,9 @@ fn check_ca_validity(
 /// certificate of a bundle, and what those signed: Go treats an intermediate one as a root. If the cluster already has
 /// these CAs (`known`), this is only a warning.
 fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
-    let signs =
-        |one: &CertificateInfo, other: &CertificateInfo| one.public_key == other.public_key || other.was_signed_by(one);
+    let signs = |one: &CertificateInfo, other: &CertificateInfo| {
+        one.public_key == other.public_key || other.names_as_issuer(one)
+    };
     let pairs = peers
         .iter()
         .flat_map(|peer| clients.iter().map(move |client| (peer, client)));
@@ -199,7 +211,7 @@ fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo]
         }
     });
     let Some(reason) = reasons.next() else {
-        return warn_of_unknown_issuer(peers, clients);
+        return warn_if_client_ca_may_chain_to_peer_ca(peers, clients);
     };
     let severity = if known { Severity::Warning } else { Severity::Error };
     Diagnostic::from(SharedWarning::PeersAndClientsShareCa { reason, severity }).into()
@@ -207,11 +219,11 @@ fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo]
 
 /// Warns if the client CA may chain to the peer CA through an intermediate CA that is in neither bundle. A client can
 /// send that one along.
-fn warn_of_unknown_issuer(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+fn warn_if_client_ca_may_chain_to_peer_ca(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
     // The chain would have two intermediates: the unknown CA and the client CA.
-    let leads_far = |peer: &&CertificateInfo| peer.path_length.is_none_or(|between| between >= 2);
+    let leads_far = |peer: &&CertificateInfo| peer.max_intermediate_cas.is_none_or(|between| between >= 2);
     let possible = clients.iter().find_map(|client| {
-        if client.was_signed_by(client) || clients.iter().any(|other| client.was_signed_by(other)) {
+        if client.names_as_issuer(client) || clients.iter().any(|other| client.names_as_issuer(other)) {
             return None;
         }
         // If both have the same issuer, that issuer is above the peer CA, not below it.
@@ -237,9 +249,9 @@ pub fn check_ca_private_key(
 ) -> Option<Diagnostic> {
     let keys = keys?;
     let name = cluster.known(CLUSTER.name())?;
-    let certificate = ca_in_state(cluster, kind).known(AUTHORITY.certificate())?;
-    let next = ca_in_state(cluster, kind).known(AUTHORITY.next_certificate());
-    let flaw = diagnose_key_text(keys);
+    let certificate = ca_in_state(cluster, kind).known(CA.certificate())?;
+    let next = ca_in_state(cluster, kind).known(CA.next_certificate());
+    let flaw = find_common_mistake_in_key_text(keys);
     let keys = PrivateKeyPem::new(keys.to_owned()).split_pem_blocks();
     // The last reason, if none of them fits.
     let fits = |certificate: &str| {

@@ -3,13 +3,13 @@
 use super::cluster::ClusterCas;
 use crate::ambient::clock;
 use crate::config::schema::member::MEMBER;
-use crate::etcd::api::TlsMaterial;
+use crate::etcd::api::ClientTlsCredentials;
 use crate::etcd::certificates::{Ca, CertificateError, ETCD_ROOT_USER, LeafCertificate, LeafRequest, PrivateKeyPem};
 use crate::host::Secret;
 use time::Duration;
 
 /// The lifetime of the client certificate that the provider presents to members during one run.
-pub const RUN_CERTIFICATE_LIFETIME: Duration = Duration::hours(24);
+pub const PROVIDER_CLIENT_CERT_LIFETIME: Duration = Duration::hours(24);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CaKeyError {
@@ -39,7 +39,7 @@ impl CaKeys {
             certificate,
             keys.ok_or(CaKeyError::MissingKey(
                 "clients",
-                MEMBER.client_ca_private_key_wo().as_str(),
+                MEMBER.client_ca_private_key_wo().attribute_name(),
             ))?,
         )
     }
@@ -49,11 +49,11 @@ impl CaKeys {
     /// # Errors
     ///
     /// If the client CA's key is missing or does not match its certificate.
-    pub fn issue_provider_certificate(&self, cas: &ClusterCas) -> Result<TlsMaterial, CaKeyError> {
-        let request = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(RUN_CERTIFICATE_LIFETIME);
+    pub fn issue_provider_client_certificate(&self, cas: &ClusterCas) -> Result<ClientTlsCredentials, CaKeyError> {
+        let request = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(PROVIDER_CLIENT_CERT_LIFETIME);
         let leaf = self.issue_from_client_ca(&cas.client.certificate, &request)?;
-        Ok(TlsMaterial {
-            ca_pem: cas.client.trusted_pem().to_owned(),
+        Ok(ClientTlsCredentials {
+            ca_pem: cas.client.trusted_certificates_pem().to_owned(),
             cert_pem: leaf.cert_pem,
             key_pem: Secret::new(leaf.key_pem.expose()),
         })
@@ -78,7 +78,7 @@ impl CaKeys {
             certificate,
             keys.ok_or(CaKeyError::MissingKey(
                 "peers",
-                MEMBER.peer_ca_private_key_wo().as_str(),
+                MEMBER.peer_ca_private_key_wo().attribute_name(),
             ))?,
         )
     }

@@ -9,20 +9,20 @@ use super::server::{self, ServerModel};
 use crate::config::field::Field;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 pub use crate::config::schema::cluster::{CaModel, ClusterCas, ClusterModel, RestoreModel, TlsModel};
-use crate::core::topology::{ClusterName, Domain, Scheme, Topology, ViewError, timing};
+use crate::core::topology::{ClusterName, Domain, PeerAddressError, Scheme, Topology, raft_timing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 /// The key that deduplicates the warning that this server was not written to. The cluster's update warns, or else the
 /// member's.
-pub fn skipped_write_warning_key(server: &str) -> String {
+pub fn unwritten_server_warning_dedup_key(server: &str) -> String {
     format!("{server} was not written to")
 }
 
 impl CaModel {
     /// The certificates that members and clients trust, in PEM.
-    pub fn trusted_pem(&self) -> &str {
+    pub fn trusted_certificates_pem(&self) -> &str {
         self.trusted.as_deref().unwrap_or(&self.certificate)
     }
 }
@@ -51,7 +51,7 @@ pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
 impl ClusterModel {
     /// The cluster's name as it appears in snapshot file names, and the time before which snapshots with that name
     /// belong to an earlier cluster.
-    pub fn snapshot_name_and_cutoff(&self) -> (&str, Option<time::OffsetDateTime>) {
+    pub fn name_and_empty_bootstrap_time(&self) -> (&str, Option<time::OffsetDateTime>) {
         (&self.name, self.founded_empty_at.as_deref().and_then(parse_rfc3339))
     }
 
@@ -70,7 +70,7 @@ impl ClusterModel {
     }
 
     /// The servers of the initial members, which bootstrap the cluster: `founders`, or all servers if that is not set.
-    pub fn initial_members(&self) -> BTreeSet<String> {
+    pub fn initial_member_servers(&self) -> BTreeSet<String> {
         let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
         named.unwrap_or_else(|| self.servers.keys().cloned().collect())
     }
@@ -96,7 +96,7 @@ impl ClusterModel {
             .and_then(|measured| measured.majority_round_trip_ms.clone());
         LeaderPreference {
             preferred_servers: servers.map(|(name, _)| name.clone()).collect(),
-            majority_round_trips_ms: to_majority.unwrap_or_default(),
+            round_trip_to_majority_ms: to_majority.unwrap_or_default(),
         }
     }
 
@@ -105,10 +105,10 @@ impl ClusterModel {
     }
 
     /// How long a connection between members may receive nothing before it counts as silent.
-    pub fn peer_idle_timeout_ms(&self) -> u32 {
-        timing::peer_idle_timeout_ms(
+    pub fn silent_connection_timeout_ms(&self) -> u32 {
+        raft_timing::peer_connection_idle_timeout_ms(
             self.election_timeout
-                .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
+                .unwrap_or(raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         )
     }
 
@@ -127,8 +127,8 @@ impl ClusterModel {
     /// # Errors
     ///
     /// If the cluster has no such server.
-    pub fn server(&self, name: &str) -> Result<&ServerModel, ViewError> {
-        self.servers.get(name).ok_or_else(|| ViewError::UnknownServer {
+    pub fn server(&self, name: &str) -> Result<&ServerModel, PeerAddressError> {
+        self.servers.get(name).ok_or_else(|| PeerAddressError::UnknownServer {
             name: name.to_owned(),
             known_servers: self.servers.keys().cloned().collect::<Vec<_>>().join(", "),
         })
@@ -149,7 +149,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
     let mut complete = block.known(CLUSTER.servers()).is_some();
     for (key, value) in block.known(CLUSTER.servers()).into_iter().flatten() {
         let server_at = servers_at.key(key);
-        match server::to_topology(value, &server_at, diagnostics) {
+        match server::to_topology_server(value, &server_at, diagnostics) {
             Some(server) => servers.push((key.clone(), server)),
             None => complete = false,
         }
@@ -207,7 +207,7 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
                         let name = server.as_str();
                         servers_at
                             .key(keys.get(name).map_or(name, String::as_str))
-                            .join(server::attribute_for_field(field))
+                            .join(server::attribute_for_topology_field(field))
                     },
                 );
                 diagnostics.push(Diagnostic::error("These servers can't form a cluster", error.to_string()).at(path));

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use crate::config::declare::{attributes, object};
 use crate::config::field::Field;
-use crate::config::model::k3s::API_PORT;
+use crate::config::model::k3s::KUBERNETES_API_PORT;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT};
 use crate::config::schema::server::SERVER;
-use crate::core::topology::links::K3S_LINK_PORT;
-use crate::core::topology::translation::{ETCD_PORTS, KUBELET_PORT, WIREGUARD_PORT};
-use crate::core::topology::{Address, LINK_PORT};
-use crate::plugin::codec::attributes_type;
+use crate::core::topology::k3s_address_translation::{K3S_ETCD_CLIENT_AND_PEER_PORTS, KUBELET_PORT, WIREGUARD_PORT};
+use crate::core::topology::ssh_links::K3S_SSH_LINK_PORT;
+use crate::core::topology::{IpOrDnsName, SSH_LINK_PORT};
+use crate::plugin::codec::object_type_of_attributes;
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 
@@ -21,12 +21,12 @@ const VXLAN_PORT: i64 = 8472;
 /// The address range of pods: k3s' default `cluster-cidr`.
 const POD_CIDR: &str = "10.42.0.0/16";
 /// The attribute that marks a node in `k3s_flows` as an agent, and so not a server of the cluster.
-const AGENT_ATTRIBUTE: &str = "agent";
+const K3S_AGENT_FLAG_ATTRIBUTE: &str = "agent";
 
 /// A service that listens on a server.
-pub(crate) struct Service {
+pub(crate) struct ListeningService {
     /// The service's name, as a flow's `purpose` shows it.
-    pub(crate) purpose: &'static str,
+    pub(crate) purpose_label: &'static str,
     protocol: &'static str,
     port: ServicePort,
 }
@@ -35,14 +35,14 @@ enum ServicePort {
     /// A port that is the same on every server.
     Fixed(i64),
     /// The port is in this attribute of the server, or else is this default.
-    FromAttribute(Field<i64>, i64),
+    FromServerAttributeOrDefault(Field<i64>, i64),
 }
 
 impl ServicePort {
-    fn value_for_server(&self, server: &Value) -> Value {
+    fn port_on_server(&self, server: &Value) -> Value {
         match self {
             Self::Fixed(port) => (*port).into(),
-            Self::FromAttribute(field, default) => match server.get(field) {
+            Self::FromServerAttributeOrDefault(field, default) => match server.get(field) {
                 Value::Null => (*default).into(),
                 port => port.clone(),
             },
@@ -50,30 +50,33 @@ impl ServicePort {
     }
 }
 
-const fn tcp_service(purpose: &'static str, port: ServicePort) -> Service {
-    Service {
-        purpose,
+const fn tcp_service(purpose_label: &'static str, port: ServicePort) -> ListeningService {
+    ListeningService {
+        purpose_label,
         protocol: "tcp",
         port,
     }
 }
 
-pub(crate) const PEER_SERVICE: Service = tcp_service(
+pub(crate) const PEER_SERVICE: ListeningService = tcp_service(
     "peer",
-    ServicePort::FromAttribute(SERVER.peer_port(), DEFAULT_PEER_PORT),
+    ServicePort::FromServerAttributeOrDefault(SERVER.peer_port(), DEFAULT_PEER_PORT),
 );
 
 /// The relay's SSH link service, to which `outbound_only` servers connect.
-pub(crate) const LINK_SERVICE: Service = tcp_service("link", ServicePort::Fixed(LINK_PORT as i64));
+pub(crate) const SSH_LINK_SERVICE: ListeningService = tcp_service("link", ServicePort::Fixed(SSH_LINK_PORT as i64));
 
-const K3S_SERVICES: [Service; 6] = [
-    tcp_service(LINK_SERVICE.purpose, ServicePort::Fixed(K3S_LINK_PORT as i64)),
-    tcp_service("client", ServicePort::Fixed(ETCD_PORTS[0] as i64)),
-    tcp_service("peer", ServicePort::Fixed(ETCD_PORTS[1] as i64)),
-    tcp_service("kubernetes", ServicePort::Fixed(API_PORT as i64)),
+const K3S_SERVICES: [ListeningService; 6] = [
+    tcp_service(
+        SSH_LINK_SERVICE.purpose_label,
+        ServicePort::Fixed(K3S_SSH_LINK_PORT as i64),
+    ),
+    tcp_service("client", ServicePort::Fixed(K3S_ETCD_CLIENT_AND_PEER_PORTS[0] as i64)),
+    tcp_service("peer", ServicePort::Fixed(K3S_ETCD_CLIENT_AND_PEER_PORTS[1] as i64)),
+    tcp_service("kubernetes", ServicePort::Fixed(KUBERNETES_API_PORT as i64)),
     tcp_service("kubelet", ServicePort::Fixed(KUBELET_PORT as i64)),
-    Service {
-        purpose: "wireguard",
+    ListeningService {
+        purpose_label: "wireguard",
         protocol: "udp",
         port: ServicePort::Fixed(WIREGUARD_PORT as i64),
     },
@@ -81,52 +84,66 @@ const K3S_SERVICES: [Service; 6] = [
 
 /// The services of a node that its own pods connect to. They have separate purposes, since configurations index the
 /// flows of one pair by purpose.
-const SERVICES_FOR_PODS: [Service; 2] = [
-    tcp_service("pod-kubernetes", ServicePort::Fixed(API_PORT as i64)),
+const NODE_SERVICES_USED_BY_PODS: [ListeningService; 2] = [
+    tcp_service("pod-kubernetes", ServicePort::Fixed(KUBERNETES_API_PORT as i64)),
     tcp_service("pod-kubelet", ServicePort::Fixed(KUBELET_PORT as i64)),
 ];
 /// The services that machines outside the cluster connect to.
-pub(crate) const EXTERNAL_SERVICES: [Service; 3] = [
+pub(crate) const SERVICES_USED_FROM_OUTSIDE: [ListeningService; 3] = [
     tcp_service(
         "client",
-        ServicePort::FromAttribute(SERVER.client_port(), DEFAULT_CLIENT_PORT),
+        ServicePort::FromServerAttributeOrDefault(SERVER.client_port(), DEFAULT_CLIENT_PORT),
     ),
-    tcp_service("kubernetes", ServicePort::Fixed(API_PORT as i64)),
-    tcp_service("ssh", ServicePort::FromAttribute(SERVER.ssh().port(), SSH_PORT)),
+    tcp_service("kubernetes", ServicePort::Fixed(KUBERNETES_API_PORT as i64)),
+    tcp_service(
+        "ssh",
+        ServicePort::FromServerAttributeOrDefault(SERVER.ssh().port(), SSH_PORT),
+    ),
 ];
 
 /// The source and destination of a firewall flow, without the service at the destination.
-pub(crate) struct Flow<'a> {
-    pub(crate) from: (&'a str, &'a Value),
-    pub(crate) to: (&'a str, &'a Value),
+pub(crate) struct FlowEndpoints<'a> {
+    pub(crate) source_name_and_server: (&'a str, &'a Value),
+    pub(crate) destination_name_and_server: (&'a str, &'a Value),
     pub(crate) source_cidr: Value,
     pub(crate) destination_address: &'a Value,
 }
 
-impl Flow<'_> {
-    pub(crate) fn add_for_service(self, service: &Service, source: &str, flows: &mut BTreeMap<String, Value>) {
-        let key = format!("{} {} from {source}", self.to.0, service.purpose);
+impl FlowEndpoints<'_> {
+    pub(crate) fn insert_flow_to_service(
+        self,
+        service: &ListeningService,
+        source: &str,
+        flows: &mut BTreeMap<String, Value>,
+    ) {
+        let key = format!(
+            "{} {} from {source}",
+            self.destination_name_and_server.0, service.purpose_label
+        );
         let flow = object!(FLOW {
-            from: self.from.0,
-            from_network: self.from.1.get(SERVER.network()).clone(),
-            to: self.to.0,
-            to_network: self.to.1.get(SERVER.network()).clone(),
+            from: self.source_name_and_server.0,
+            from_network: self.source_name_and_server.1.get(SERVER.network()).clone(),
+            to: self.destination_name_and_server.0,
+            to_network: self.destination_name_and_server.1.get(SERVER.network()).clone(),
             source_cidr: self.source_cidr,
             address: self.destination_address.clone(),
-            port: service.port.value_for_server(self.to.1),
+            port: service.port.port_on_server(self.destination_name_and_server.1),
             protocol: service.protocol,
-            purpose: service.purpose
+            purpose: service.purpose_label
         });
         flows.insert(key, flow);
     }
 }
 
-pub(crate) fn flows_type() -> Type {
-    Type::Map(Box::new(attributes_type(&FLOW.attributes())))
+pub(crate) fn flow_map_terraform_type() -> Type {
+    Type::Map(Box::new(object_type_of_attributes(&FLOW.attributes())))
 }
 
 /// The flows from every server to these services on every other server, as a Terraform map.
-pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services: &[Service]) -> Result<Value, String> {
+pub(crate) fn flows_between_servers(
+    servers: &BTreeMap<String, Value>,
+    services: &[ListeningService],
+) -> Result<Value, String> {
     let mut flows = BTreeMap::new();
     for (to, server) in servers {
         for (from, other) in servers.iter().filter(|(from, _)| *from != to) {
@@ -150,23 +167,23 @@ pub(crate) fn flows_between_servers(servers: &BTreeMap<String, Value>, services:
                 let keeps =
                     is_outbound_only(other) && !is_outbound_only(server) && has_peers_in_other_networks(servers, other);
                 let services = services.iter().filter(|service| {
-                    if service.purpose == LINK_SERVICE.purpose {
+                    if service.purpose_label == SSH_LINK_SERVICE.purpose_label {
                         keeps
                     } else {
                         !by_link
                     }
                 });
                 for service in services {
-                    let flow = Flow {
-                        from: (from, other),
-                        to: (to, server),
+                    let flow = FlowEndpoints {
+                        source_name_and_server: (from, other),
+                        destination_name_and_server: (to, server),
                         source_cidr: match source.is_null() && is_outbound_only(other) {
                             true => "0.0.0.0/0".into(),
                             false => single_address_cidr(source)?,
                         },
                         destination_address,
                     };
-                    flow.add_for_service(service, &name, &mut flows);
+                    flow.insert_flow_to_service(service, &name, &mut flows);
                 }
             }
         }
@@ -183,7 +200,7 @@ pub(crate) fn flows_between_k3s_nodes(
     let share_network = |with_agents: bool| {
         let counted = nodes
             .values()
-            .filter(|node| with_agents || *node.entry(AGENT_ATTRIBUTE) != Value::from(true));
+            .filter(|node| with_agents || *node.entry(K3S_AGENT_FLAG_ATTRIBUTE) != Value::from(true));
         let networks: Vec<&Value> = counted.map(|node| node.get(SERVER.network())).collect();
         networks.windows(2).all(|pair| pair.first() == pair.last())
     };
@@ -192,33 +209,35 @@ pub(crate) fn flows_between_k3s_nodes(
             call and in etcd_k3s_cluster".into());
     }
     let is_one_network = share_network(true) && remote_agents != Some(true);
-    let vxlan = Service {
-        purpose: "vxlan",
+    let vxlan = ListeningService {
+        purpose_label: "vxlan",
         protocol: "udp",
         port: ServicePort::Fixed(VXLAN_PORT),
     };
-    let services: Vec<Service> = K3S_SERVICES
+    let services: Vec<ListeningService> = K3S_SERVICES
         .into_iter()
         .chain(is_one_network.then_some(vxlan))
         .collect();
-    let is_known = nodes.values().all(|node| !node.entry(AGENT_ATTRIBUTE).is_unknown());
+    let is_known = nodes
+        .values()
+        .all(|node| !node.entry(K3S_AGENT_FLAG_ATTRIBUTE).is_unknown());
     let (Value::Map(mut flows), true) = (flows_between_servers(nodes, &services)?, is_known) else {
         return Ok(Value::Unknown);
     };
     let is_agent = |name: &str| {
         nodes
             .get(name)
-            .is_some_and(|node| *node.entry(AGENT_ATTRIBUTE) == Value::from(true))
+            .is_some_and(|node| *node.entry(K3S_AGENT_FLAG_ATTRIBUTE) == Value::from(true))
     };
     for (to, node) in nodes {
-        for service in &SERVICES_FOR_PODS {
-            let flow = Flow {
-                from: (to, node),
-                to: (to, node),
+        for service in &NODE_SERVICES_USED_BY_PODS {
+            let flow = FlowEndpoints {
+                source_name_and_server: (to, node),
+                destination_name_and_server: (to, node),
                 source_cidr: POD_CIDR.into(),
                 destination_address: node.get(SERVER.private_address()),
             };
-            flow.add_for_service(service, to, &mut flows);
+            flow.insert_flow_to_service(service, to, &mut flows);
         }
         // An agent has no translation: across networks it dials public addresses, also those of its own network.
         let is_near = |(from, other): &(&String, &Value)| {
@@ -231,15 +250,15 @@ pub(crate) fn flows_between_k3s_nodes(
         for (from, other) in nodes.iter().filter(is_near) {
             for service in services
                 .iter()
-                .filter(|service| service.purpose != LINK_SERVICE.purpose)
+                .filter(|service| service.purpose_label != SSH_LINK_SERVICE.purpose_label)
             {
-                let flow = Flow {
-                    from: (from, other),
-                    to: (to, node),
+                let flow = FlowEndpoints {
+                    source_name_and_server: (from, other),
+                    destination_name_and_server: (to, node),
                     source_cidr: single_address_cidr(other.get(SERVER.public_address()))?,
                     destination_address: node.get(SERVER.public_address()),
                 };
-                flow.add_for_service(service, &format!("{from} (public)"), &mut flows);
+                flow.insert_flow_to_service(service, &format!("{from} (public)"), &mut flows);
             }
         }
     }
@@ -289,7 +308,7 @@ fn single_address_cidr(address: &Value) -> Result<Value, String> {
     let Some(text) = address.as_str() else {
         return Ok(address.clone());
     };
-    let address: Address = text.parse()?;
+    let address: IpOrDnsName = text.parse()?;
     // The address behind a name changes.
     let Some(address) = address.to_canonical().ip() else {
         return Ok("0.0.0.0/0".into());
@@ -300,7 +319,7 @@ fn single_address_cidr(address: &Value) -> Result<Value, String> {
 
 attributes! {
     /// A firewall flow as the provider's functions return it to Terraform.
-    pub(crate) struct FlowObject as FLOW {
+    pub(crate) struct FirewallFlowModel as FLOW {
         from: String,
         from_network: String,
         to: String,

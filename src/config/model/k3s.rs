@@ -8,16 +8,16 @@ use crate::config::model::cluster::{self, ClusterModel};
 use crate::config::model::server;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
-pub use crate::config::schema::k3s::{DEFAULT_ADDRESS_POOL, Datastore, K3sClusterModel};
+pub use crate::config::schema::k3s::{DEFAULT_VIRTUAL_ADDRESS_POOL, ExternalDatastoreModel, K3sClusterModel};
 use crate::config::schema::server::SERVER;
-use crate::core::topology::{AddressTranslation, ServerName, Topology, VirtualAddressPool};
+use crate::core::topology::{K3sAddressTranslation, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// The port at which k3s listens for other servers, agents and `kubectl`.
-pub const API_PORT: u16 = 6443;
+pub const KUBERNETES_API_PORT: u16 = 6443;
 
 /// Whether two values of `datastore` appear to be the same etcd cluster. They do if only ports and files differ, or if
 /// members changed while at least one member and the CA file stay. The members of one cluster have names in one domain.
@@ -57,13 +57,13 @@ impl K3sClusterModel {
 
     /// Whether nodes are in several networks. The options of flannel, the advertised addresses and the rules for pods
     /// follow from it.
-    pub fn spans_networks(&self, topology: &Topology) -> bool {
+    pub fn has_nodes_in_several_networks(&self, topology: &Topology) -> bool {
         topology.has_several_networks() || self.remote_agents == Some(true)
     }
 
     /// The k3s cluster's embedded etcd as a [`ClusterModel`] with only a name, servers and the ID, for code that etcd
     /// and k3s share. A client for it must reach members by address.
-    pub fn as_etcd_cluster(&self) -> ClusterModel {
+    pub fn embedded_etcd_as_cluster_model(&self) -> ClusterModel {
         ClusterModel {
             founded_empty_at: None,
             leader_networks: None,
@@ -153,16 +153,16 @@ pub fn has_embedded_etcd(block: &Value) -> Option<bool> {
 
 /// Builds the address translation of a k3s cluster block, keeping the member addresses that are already `assigned`.
 /// `None` while the pool is unknown, or if there are errors.
-pub fn address_translation(
+pub fn build_virtual_address_translation(
     block: &Value,
     topology: &Topology,
     assigned: &Value,
     at: &Path,
     diagnostics: &mut Diagnostics,
-) -> Option<AddressTranslation> {
+) -> Option<K3sAddressTranslation> {
     let pool = match block.get(K3S_CLUSTER.pool()) {
         Value::Unknown => return None,
-        pool => VirtualAddressPool::parse(pool.as_str().unwrap_or(DEFAULT_ADDRESS_POOL)),
+        pool => VirtualAddressPool::parse(pool.as_str().unwrap_or(DEFAULT_VIRTUAL_ADDRESS_POOL)),
     };
     let pool = match pool {
         Ok(pool) => pool,
@@ -177,8 +177,8 @@ pub fn address_translation(
         .flatten()
         .filter_map(|(name, address)| Some((ServerName::parse(name).ok()?, address.as_str()?.parse().ok()?)))
         .collect();
-    let ports = join_ports(block);
-    match AddressTranslation::new(topology, pool, &assigned, &ports) {
+    let ports = join_ports_or_default(block);
+    match K3sAddressTranslation::new(topology, pool, &assigned, &ports) {
         Ok(translation) => Some(translation),
         Err(errors) => {
             for error in errors {
@@ -187,7 +187,7 @@ pub fn address_translation(
                     Some((server, field)) => at
                         .join(K3S_CLUSTER.servers())
                         .key(server.as_str())
-                        .join(server::attribute_for_field(field)),
+                        .join(server::attribute_for_topology_field(field)),
                 };
                 let summary = "The member addresses of these servers can't be translated";
                 diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
@@ -197,13 +197,13 @@ pub fn address_translation(
     }
 }
 
-pub fn join_ports(block: &Value) -> Vec<u16> {
+pub fn join_ports_or_default(block: &Value) -> Vec<u16> {
     match block.known(K3S_CLUSTER.join_ports()) {
         Some(ports) => ports
             .iter()
             .filter_map(|port| u16::try_from(port.as_i64()?).ok())
             .collect(),
-        None => vec![API_PORT],
+        None => vec![KUBERNETES_API_PORT],
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::bootstrap_phase::NEEDS_NEW_PERMITS;
-use super::server::{has_link_settings_changed, may_be_another_machine};
+use super::bootstrap_phase::PHASE_NEEDS_NEW_PERMITS;
+use super::server::{may_be_another_machine, ssh_link_settings_change};
 use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::PreflightModel;
 use crate::config::schema::server::SERVER;
@@ -48,13 +48,13 @@ pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<St
 /// new, moved or reached differently. `None` while the servers are not known.
 pub fn servers_needing_preflight(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let servers = planned.known(CLUSTER.servers())?;
-    let bootstraps = prior.is_null() || prior.known(CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS);
+    let bootstraps = prior.is_null() || prior.known(CLUSTER.founding()) == Some(PHASE_NEEDS_NEW_PERMITS);
     let fresh = servers.iter().filter(|(name, server)| {
         let before = prior.get(CLUSTER.servers()).entry(name);
         bootstraps
             || before.is_null()
             || may_be_another_machine(before, server)
-            || has_link_settings_changed(before, server)
+            || ssh_link_settings_change(before, server)
     });
     Some(fresh.map(|(name, _)| name.clone()).collect())
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::core::membership::leaving::ClusterPlan;
-use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::leaving::PlannedClusterOutcome;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 
 /// The version of the JSON format that is written. A reader ignores unknown fields, so a new version is needed only if
 /// a field changes its meaning.
@@ -19,94 +19,94 @@ const FORMAT_VERSION: u32 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PrivateFlag {
     /// The create of a member was interrupted before the member was verified.
-    CreateNotVerified,
+    CreateStoppedBeforeVerification,
     /// The plan creates the object. Terraform also passes this to the delete of the object that it replaces, which can
     /// so tell a replacement from a permanent removal.
-    PlannedCreate,
+    PlanCreatesResource,
     /// This run's plan keeps the object's cluster.
-    ClusterStays,
+    PlanKeepsCluster,
     /// This run plans the object's cluster after the object, so whether the cluster stays was not known yet.
-    ClusterPlanUnknown,
+    ClusterNotPlannedYet,
     /// This run's plan of the cluster recovers it without the member's server.
-    ServerLostInRecovery,
+    PlannedRecoveryDropsServer,
     /// The member's server was unreachable when its peer addresses changed, so it still has the old ones.
-    ViewNotWritten,
+    PeerAddressesNotWritten,
     /// The last refresh found that another Terraform object owns the resource, or that its ownership claim was restored
     /// from a snapshot.
-    OwnedByOtherObject,
+    OwnedByOtherTerraformObject,
     /// The object was just imported, so it takes over the ownership claim from any other Terraform object.
     JustImported,
     /// An import created the object, and no apply has changed it since. The state may have the same resource at another
     /// address.
     UnchangedSinceImport,
     /// The member has responded as part of a quorum, so it must never get a bootstrap permit again.
-    HadQuorum,
+    MemberWasPartOfQuorum,
     /// The plan keeps the object's block in the configuration. The create of a replacement gets this flag, and so knows
     /// that it is the same block.
-    BlockStaysInConfig,
+    ResourceStaysInConfig,
     /// The state has a key's value byte for byte. Earlier provider versions stored a sanitized copy.
-    StoresExactValue,
+    StateHasExactKeyValue,
     /// The configuration gives a key's value in base64.
-    ValueIsBase64,
+    KeyValueIsConfiguredAsBase64,
     /// The k3s server that is to be created has `keep_data`. The delete of the server that it replaces needs this flag,
     /// since it sees only its own state.
-    ReplacementKeepsData,
+    K3sReplacementKeepsData,
     /// The plan of the object's delete had `allow_unreachable`. The job that applies the plan may have a different
     /// environment.
-    AllowsUnreachable,
+    DeletePlanAllowedUnreachable,
     /// The last refresh found that the certificate is to be renewed.
-    RenewalDue,
+    CertificateRenewalDue,
     /// The member's last refresh could not observe its server.
-    ServerNotObserved,
+    RefreshCouldNotObserveServer,
 }
 
 impl PrivateFlag {
     const ALL: [Self; 17] = [
-        Self::CreateNotVerified,
-        Self::PlannedCreate,
-        Self::ClusterStays,
-        Self::ClusterPlanUnknown,
-        Self::ServerLostInRecovery,
-        Self::ViewNotWritten,
-        Self::OwnedByOtherObject,
+        Self::CreateStoppedBeforeVerification,
+        Self::PlanCreatesResource,
+        Self::PlanKeepsCluster,
+        Self::ClusterNotPlannedYet,
+        Self::PlannedRecoveryDropsServer,
+        Self::PeerAddressesNotWritten,
+        Self::OwnedByOtherTerraformObject,
         Self::JustImported,
         Self::UnchangedSinceImport,
-        Self::HadQuorum,
-        Self::BlockStaysInConfig,
-        Self::StoresExactValue,
-        Self::ValueIsBase64,
-        Self::ReplacementKeepsData,
-        Self::AllowsUnreachable,
-        Self::RenewalDue,
-        Self::ServerNotObserved,
+        Self::MemberWasPartOfQuorum,
+        Self::ResourceStaysInConfig,
+        Self::StateHasExactKeyValue,
+        Self::KeyValueIsConfiguredAsBase64,
+        Self::K3sReplacementKeepsData,
+        Self::DeletePlanAllowedUnreachable,
+        Self::CertificateRenewalDue,
+        Self::RefreshCouldNotObserveServer,
     ];
 
     /// The text that represents the flag in private state, in JSON and in the legacy format. It must never change: it
     /// is in users' states.
-    fn code(self) -> &'static str {
+    fn stored_text(self) -> &'static str {
         match self {
-            Self::CreateNotVerified => "unverified",
-            Self::PlannedCreate => "created",
-            Self::ClusterStays => "cluster-stays",
-            Self::ClusterPlanUnknown => "cluster-unknown",
-            Self::ServerLostInRecovery => "lost",
-            Self::ViewNotWritten => "unreached",
-            Self::OwnedByOtherObject => "other-object",
+            Self::CreateStoppedBeforeVerification => "unverified",
+            Self::PlanCreatesResource => "created",
+            Self::PlanKeepsCluster => "cluster-stays",
+            Self::ClusterNotPlannedYet => "cluster-unknown",
+            Self::PlannedRecoveryDropsServer => "lost",
+            Self::PeerAddressesNotWritten => "unreached",
+            Self::OwnedByOtherTerraformObject => "other-object",
             Self::JustImported => "imported",
             Self::UnchangedSinceImport => "from-import",
-            Self::HadQuorum => "had-quorum",
-            Self::BlockStaysInConfig => "planned",
-            Self::StoresExactValue => "exact-value",
-            Self::ValueIsBase64 => "base64",
-            Self::ReplacementKeepsData => "keeps-data",
-            Self::AllowsUnreachable => "allows-unreachable",
-            Self::RenewalDue => "due",
-            Self::ServerNotObserved => "unobserved",
+            Self::MemberWasPartOfQuorum => "had-quorum",
+            Self::ResourceStaysInConfig => "planned",
+            Self::StateHasExactKeyValue => "exact-value",
+            Self::KeyValueIsConfiguredAsBase64 => "base64",
+            Self::K3sReplacementKeepsData => "keeps-data",
+            Self::DeletePlanAllowedUnreachable => "allows-unreachable",
+            Self::CertificateRenewalDue => "due",
+            Self::RefreshCouldNotObserveServer => "unobserved",
         }
     }
 
     fn parse(code: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|note| note.code() == code)
+        Self::ALL.into_iter().find(|note| note.stored_text() == code)
     }
 }
 
@@ -114,11 +114,11 @@ impl PrivateFlag {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrivateState {
     /// The ID of the Terraform object. Objects that the first versions of the provider created have none.
-    pub object_id: Option<TerraformObjectId>,
+    pub terraform_object_id: Option<TerraformObjectId>,
     /// Identifies the role, user or `etcd_auth` that the plan creates.
-    pub planned_access_resource: Option<String>,
+    pub access_resource_to_create: Option<String>,
     /// The ID of the Terraform run that planned the object's delete.
-    pub delete_run_id: Option<String>,
+    pub run_id_of_delete_plan: Option<String>,
     /// The codes of the reasons for which the plan restarts the member. `None` if the plan makes no promise about
     /// restarts.
     pub planned_restart_reasons: Option<BTreeSet<String>>,
@@ -132,13 +132,13 @@ struct PrivateStateJson {
     version: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "object")]
-    object_id: Option<String>,
+    terraform_object_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "thing")]
-    planned_access_resource: Option<String>,
+    access_resource_to_create: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "run")]
-    delete_run_id: Option<String>,
+    run_id_of_delete_plan: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "restarts")]
     planned_restart_reasons: Option<BTreeSet<String>>,
@@ -149,9 +149,9 @@ struct PrivateStateJson {
 
 impl PrivateState {
     /// A private state with this object ID and no flags.
-    pub fn for_object(object_id: Option<TerraformObjectId>) -> Self {
+    pub fn with_only_object_id(terraform_object_id: Option<TerraformObjectId>) -> Self {
         Self {
-            object_id,
+            terraform_object_id,
             ..Self::default()
         }
     }
@@ -159,16 +159,19 @@ impl PrivateState {
     /// The private state for the plan of a create, given the bytes that Terraform sent. It keeps the ID of the object
     /// that is replaced, since the delete of that object gets the same private state.
     pub fn for_planned_create(private: &[u8]) -> Self {
-        Self::for_object(Self::decode(private).object_id).with_flag(PrivateFlag::PlannedCreate)
+        Self::with_only_object_id(Self::decode(private).terraform_object_id).with_flag(PrivateFlag::PlanCreatesResource)
     }
 
     /// Decodes private state from JSON, or from the legacy format of space-separated tokens.
     pub fn decode(private: &[u8]) -> Self {
         if let Some(written) = parse_if_json::<PrivateStateJson>(private) {
             return Self {
-                object_id: written.object_id.as_deref().and_then(TerraformObjectId::parse),
-                planned_access_resource: written.planned_access_resource,
-                delete_run_id: written.delete_run_id,
+                terraform_object_id: written
+                    .terraform_object_id
+                    .as_deref()
+                    .and_then(TerraformObjectId::parse),
+                access_resource_to_create: written.access_resource_to_create,
+                run_id_of_delete_plan: written.run_id_of_delete_plan,
                 planned_restart_reasons: written.planned_restart_reasons,
                 flags: written
                     .flags
@@ -180,10 +183,10 @@ impl PrivateState {
         let text = String::from_utf8_lossy(private);
         let words = || text.split_ascii_whitespace();
         Self {
-            planned_access_resource: None,
-            delete_run_id: None,
+            access_resource_to_create: None,
+            run_id_of_delete_plan: None,
             planned_restart_reasons: None,
-            object_id: words().find_map(|word| TerraformObjectId::parse(word.strip_prefix("object=")?)),
+            terraform_object_id: words().find_map(|word| TerraformObjectId::parse(word.strip_prefix("object=")?)),
             flags: words().filter_map(PrivateFlag::parse).collect(),
         }
     }
@@ -195,11 +198,11 @@ impl PrivateState {
         }
         let written = PrivateStateJson {
             version: FORMAT_VERSION,
-            object_id: self.object_id.as_ref().map(ToString::to_string),
-            planned_access_resource: self.planned_access_resource.clone(),
-            delete_run_id: self.delete_run_id.clone(),
+            terraform_object_id: self.terraform_object_id.as_ref().map(ToString::to_string),
+            access_resource_to_create: self.access_resource_to_create.clone(),
+            run_id_of_delete_plan: self.run_id_of_delete_plan.clone(),
             planned_restart_reasons: self.planned_restart_reasons.clone(),
-            flags: self.flags.iter().map(|note| note.code().to_owned()).collect(),
+            flags: self.flags.iter().map(|note| note.stored_text().to_owned()).collect(),
         };
         serde_json::to_vec(&written).unwrap_or_default()
     }
@@ -229,26 +232,29 @@ impl PrivateState {
     }
 
     /// Records, for the planned delete of this object, what the plan does to the object's cluster.
-    pub fn with_cluster_plan(self, plan: ClusterPlan) -> Self {
-        self.with_flag_set_to(plan == ClusterPlan::Stays, PrivateFlag::ClusterStays)
-            .with_flag_set_to(plan == ClusterPlan::Unknown, PrivateFlag::ClusterPlanUnknown)
+    pub fn with_cluster_plan_flags(self, plan: PlannedClusterOutcome) -> Self {
+        self.with_flag_set_to(plan == PlannedClusterOutcome::Stays, PrivateFlag::PlanKeepsCluster)
+            .with_flag_set_to(
+                plan == PlannedClusterOutcome::Unknown,
+                PrivateFlag::ClusterNotPlannedYet,
+            )
     }
 
-    /// Returns the cluster plan that [`Self::with_cluster_plan`] recorded, and the private state without it, since it
-    /// holds for one run only.
-    pub fn take_cluster_plan(self) -> (ClusterPlan, Self) {
+    /// Returns the cluster plan that [`Self::with_cluster_plan_flags`] recorded, and the private state without it,
+    /// since it holds for one run only.
+    pub fn take_cluster_plan_flags(self) -> (PlannedClusterOutcome, Self) {
         let plan = match (
-            self.has_flag(PrivateFlag::ClusterStays),
-            self.has_flag(PrivateFlag::ClusterPlanUnknown),
+            self.has_flag(PrivateFlag::PlanKeepsCluster),
+            self.has_flag(PrivateFlag::ClusterNotPlannedYet),
         ) {
-            (true, _) => ClusterPlan::Stays,
-            (false, true) => ClusterPlan::Unknown,
-            (false, false) => ClusterPlan::MayBeDestroyed,
+            (true, _) => PlannedClusterOutcome::Stays,
+            (false, true) => PlannedClusterOutcome::Unknown,
+            (false, false) => PlannedClusterOutcome::MayBeDestroyed,
         };
         (
             plan,
-            self.without_flag(PrivateFlag::ClusterStays)
-                .without_flag(PrivateFlag::ClusterPlanUnknown),
+            self.without_flag(PrivateFlag::PlanKeepsCluster)
+                .without_flag(PrivateFlag::ClusterNotPlannedYet),
         )
     }
 }
@@ -259,39 +265,42 @@ pub struct ClusterPrivateState {
     version: u32,
     /// The servers that were unreachable when their peer addresses changed, and so still have the old ones.
     #[serde(rename = "unwritten")]
-    pub unwritten_servers: BTreeSet<String>,
-    /// Whether the plan of the cluster's delete had `allow_unreachable`, as [`PrivateFlag::AllowsUnreachable`].
+    pub servers_with_unwritten_peer_addresses: BTreeSet<String>,
+    /// Whether the plan of the cluster's delete had `allow_unreachable`, as
+    /// [`PrivateFlag::DeletePlanAllowedUnreachable`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub allows_unreachable: bool,
+    #[serde(rename = "allows_unreachable")]
+    pub delete_plan_allowed_unreachable: bool,
     /// The revision to which a restore, a recovery or a rollback has raised the cluster. A later rollback needs it if
     /// no member is left to query.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub raised_revision: Option<i64>,
+    #[serde(rename = "raised_revision")]
+    pub revision_after_last_bump: Option<i64>,
     /// The servers that updates have removed from the cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "removed")]
-    pub removed_servers: BTreeSet<String>,
+    pub servers_removed_by_updates: BTreeSet<String>,
     /// The servers of an adopted cluster that no longer await adoption, even if a new machine from the old image has
     /// the old service.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "adopted")]
-    pub adopted_servers: BTreeSet<String>,
+    pub servers_done_with_adoption: BTreeSet<String>,
 }
 
 impl ClusterPrivateState {
-    pub fn with_unwritten_servers(unwritten_servers: BTreeSet<String>) -> Self {
+    pub fn with_unwritten_peer_addresses(servers_with_unwritten_peer_addresses: BTreeSet<String>) -> Self {
         Self {
             version: FORMAT_VERSION,
-            unwritten_servers,
+            servers_with_unwritten_peer_addresses,
             ..Self::default()
         }
     }
 
     /// The private state that a plan returns: `private` with `allows_unreachable` updated. A delete gets it from its
     /// own plan, or from that of the create that replaces it.
-    pub fn encode_for_plan(private: &[u8], allows_unreachable: bool) -> Vec<u8> {
+    pub fn reencode_with_allow_unreachable(private: &[u8], delete_plan_allowed_unreachable: bool) -> Vec<u8> {
         Self {
-            allows_unreachable,
+            delete_plan_allowed_unreachable,
             ..Self::decode(private)
         }
         .encode()
@@ -302,7 +311,7 @@ impl ClusterPrivateState {
     pub fn decode(private: &[u8]) -> Self {
         parse_if_json(private).unwrap_or_else(|| {
             let names = String::from_utf8_lossy(private);
-            Self::with_unwritten_servers(names.split_ascii_whitespace().map(str::to_owned).collect())
+            Self::with_unwritten_peer_addresses(names.split_ascii_whitespace().map(str::to_owned).collect())
         })
     }
 
@@ -312,7 +321,7 @@ impl ClusterPrivateState {
             version: FORMAT_VERSION,
             ..self.clone()
         };
-        if versioned == Self::with_unwritten_servers(BTreeSet::new()) {
+        if versioned == Self::with_unwritten_peer_addresses(BTreeSet::new()) {
             return Vec::new();
         }
         serde_json::to_vec(&versioned).unwrap_or_default()
@@ -339,17 +348,17 @@ mod tests {
 
     #[test]
     fn private_state_is_written_and_read_again() {
-        let private_state = PrivateState::for_object(object_id("0a"))
-            .with_flag(PrivateFlag::PlannedCreate)
-            .with_flag(PrivateFlag::ClusterStays);
+        let private_state = PrivateState::with_only_object_id(object_id("0a"))
+            .with_flag(PrivateFlag::PlanCreatesResource)
+            .with_flag(PrivateFlag::PlanKeepsCluster);
         let bytes = private_state.encode();
         assert_eq!(
             String::from_utf8_lossy(&bytes),
             r#"{"version":1,"object":"0a","notes":["created","cluster-stays"]}"#
         );
         assert_eq!(PrivateState::decode(&bytes), private_state);
-        let less = private_state.without_flag(PrivateFlag::PlannedCreate);
-        assert!(!less.has_flag(PrivateFlag::PlannedCreate) && less.has_flag(PrivateFlag::ClusterStays));
+        let less = private_state.without_flag(PrivateFlag::PlanCreatesResource);
+        assert!(!less.has_flag(PrivateFlag::PlanCreatesResource) && less.has_flag(PrivateFlag::PlanKeepsCluster));
         assert_eq!(PrivateState::default().encode(), b"", "nothing to keep");
         for note in PrivateFlag::ALL {
             let one = PrivateState::default().with_flag(note);
@@ -358,11 +367,15 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_of_the_cluster_holds_for_one_run() {
-        for plan in [ClusterPlan::Stays, ClusterPlan::MayBeDestroyed, ClusterPlan::Unknown] {
-            let private_state = PrivateState::for_object(object_id("0a"));
-            let noted = PrivateState::decode(&private_state.clone().with_cluster_plan(plan).encode());
-            assert_eq!(noted.take_cluster_plan(), (plan, private_state));
+    fn cluster_plan_flags_last_for_one_run() {
+        for plan in [
+            PlannedClusterOutcome::Stays,
+            PlannedClusterOutcome::MayBeDestroyed,
+            PlannedClusterOutcome::Unknown,
+        ] {
+            let private_state = PrivateState::with_only_object_id(object_id("0a"));
+            let noted = PrivateState::decode(&private_state.clone().with_cluster_plan_flags(plan).encode());
+            assert_eq!(noted.take_cluster_plan_flags(), (plan, private_state));
         }
     }
 
@@ -371,44 +384,45 @@ mod tests {
     fn legacy_format_is_decoded() {
         for (private, private_state) in [
             ("", PrivateState::default()),
-            ("object=0a", PrivateState::for_object(object_id("0a"))),
+            ("object=0a", PrivateState::with_only_object_id(object_id("0a"))),
             (
                 "unreached",
-                PrivateState::default().with_flag(PrivateFlag::ViewNotWritten),
+                PrivateState::default().with_flag(PrivateFlag::PeerAddressesNotWritten),
             ),
             ("imported", PrivateState::default().with_flag(PrivateFlag::JustImported)),
             (
                 "object=5f1c cluster-stays lost",
-                PrivateState::for_object(object_id("5f1c"))
-                    .with_flag(PrivateFlag::ClusterStays)
-                    .with_flag(PrivateFlag::ServerLostInRecovery),
+                PrivateState::with_only_object_id(object_id("5f1c"))
+                    .with_flag(PrivateFlag::PlanKeepsCluster)
+                    .with_flag(PrivateFlag::PlannedRecoveryDropsServer),
             ),
             (
                 "created object=0a unverified",
-                PrivateState::for_object(object_id("0a"))
-                    .with_flag(PrivateFlag::PlannedCreate)
-                    .with_flag(PrivateFlag::CreateNotVerified),
+                PrivateState::with_only_object_id(object_id("0a"))
+                    .with_flag(PrivateFlag::PlanCreatesResource)
+                    .with_flag(PrivateFlag::CreateStoppedBeforeVerification),
             ),
             (
                 "object=0a other-object",
-                PrivateState::for_object(object_id("0a")).with_flag(PrivateFlag::OwnedByOtherObject),
+                PrivateState::with_only_object_id(object_id("0a")).with_flag(PrivateFlag::OwnedByOtherTerraformObject),
             ),
             // A refresh of a role that no object had yet.
             (
                 " other-object",
-                PrivateState::default().with_flag(PrivateFlag::OwnedByOtherObject),
+                PrivateState::default().with_flag(PrivateFlag::OwnedByOtherTerraformObject),
             ),
         ] {
             assert_eq!(PrivateState::decode(private.as_bytes()), private_state, "{private:?}");
         }
-        let unwritten = |private: &str| ClusterPrivateState::decode(private.as_bytes()).unwritten_servers;
+        let unwritten =
+            |private: &str| ClusterPrivateState::decode(private.as_bytes()).servers_with_unwritten_peer_addresses;
         assert_eq!(unwritten("a1 lost"), ["a1", "lost"].map(str::to_owned).into());
         assert!(unwritten("").is_empty());
     }
 
     #[test]
     fn unwritten_servers_survive_a_round_trip() {
-        let private_state = ClusterPrivateState::with_unwritten_servers(BTreeSet::from(["b1".to_owned()]));
+        let private_state = ClusterPrivateState::with_unwritten_peer_addresses(BTreeSet::from(["b1".to_owned()]));
         let bytes = private_state.encode();
         assert_eq!(String::from_utf8_lossy(&bytes), r#"{"version":1,"unwritten":["b1"]}"#);
         assert_eq!(ClusterPrivateState::decode(&bytes), private_state);
@@ -421,7 +435,7 @@ mod tests {
         let newer = br#"{"version":2,"object":"0a","notes":["created","of-tomorrow"],"more":{}}"#;
         assert_eq!(
             PrivateState::decode(newer),
-            PrivateState::for_object(object_id("0a")).with_flag(PrivateFlag::PlannedCreate)
+            PrivateState::with_only_object_id(object_id("0a")).with_flag(PrivateFlag::PlanCreatesResource)
         );
         assert_eq!(PrivateState::decode(b"{broken"), PrivateState::default());
     }

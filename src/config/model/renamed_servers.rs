@@ -1,25 +1,25 @@
 //! Detects plans that give an existing machine a different server name.
 
-use super::server::{ServerModel, has_same_location};
+use super::server::{ServerModel, share_ssh_route_or_private_address};
 use crate::config::schema::cluster::CLUSTER;
 use crate::plugin::value::{Value, from_value};
 use std::collections::BTreeMap;
 
 /// Maps each server name that the plan moves onto the machine of another name to that previous name, as far as
 /// addresses are known. A plain rename, to a new name from one that leaves the cluster, is not included.
-pub fn shifted_server_names(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
+pub fn names_moved_to_other_servers_machines(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
     let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
         return BTreeMap::new();
     };
     let mut shifted = BTreeMap::new();
     for (name, server) in after {
         let own = before.get(name);
-        if own.is_some_and(|own| has_same_location(own, server)) {
+        if own.is_some_and(|own| share_ssh_route_or_private_address(own, server)) {
             continue;
         }
         let there = before
             .iter()
-            .find(|(other, there)| *other != name && has_same_location(there, server));
+            .find(|(other, there)| *other != name && share_ssh_route_or_private_address(there, server));
         if let Some((other, _)) = there
             && (own.is_some() || after.contains_key(other))
         {
@@ -35,7 +35,11 @@ pub fn renames_a_machine(prior: &Value, planned: &Value) -> bool {
         return false;
     };
     let mut new = after.iter().filter(|(name, _)| !before.contains_key(*name));
-    new.any(|(_, server)| before.values().any(|there| has_same_location(there, server)))
+    new.any(|(_, server)| {
+        before
+            .values()
+            .any(|there| share_ssh_route_or_private_address(there, server))
+    })
 }
 
 /// Decodes the servers of a plan, by name. Servers whose required values are unknown are left out.
@@ -64,8 +68,8 @@ mod tests {
         Value::object([("servers", Value::Map(servers.iter().map(server).collect()))])
     }
 
-    fn shifted_pairs(before: &[(&str, u8)], after: &[(&str, u8)]) -> Vec<(String, String)> {
-        shifted_server_names(&cluster_with_servers(before), &cluster_with_servers(after))
+    fn moved_name_pairs(before: &[(&str, u8)], after: &[(&str, u8)]) -> Vec<(String, String)> {
+        names_moved_to_other_servers_machines(&cluster_with_servers(before), &cluster_with_servers(after))
             .into_iter()
             .collect()
     }
@@ -75,16 +79,16 @@ mod tests {
         let pair = |one: &str, other: &str| (one.to_owned(), other.to_owned());
         let before = [("s0", 10), ("s1", 11), ("s2", 12)];
         assert_eq!(
-            shifted_pairs(&before, &[("s0", 11), ("s1", 12)]),
+            moved_name_pairs(&before, &[("s0", 11), ("s1", 12)]),
             [pair("s0", "s1"), pair("s1", "s2")]
         );
         assert_eq!(
-            shifted_pairs(&before, &[("s0", 11), ("s1", 10), ("s2", 12)]),
+            moved_name_pairs(&before, &[("s0", 11), ("s1", 10), ("s2", 12)]),
             [pair("s0", "s1"), pair("s1", "s0")]
         );
         // A second name for a machine that keeps its first one.
         assert_eq!(
-            shifted_pairs(&before, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
+            moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
             [pair("t", "s1")]
         );
     }
@@ -92,14 +96,14 @@ mod tests {
     #[test]
     fn plain_renames_and_new_machines_shift_no_name() {
         let before = [("s0", 10), ("s1", 11), ("s2", 12)];
-        assert_eq!(shifted_pairs(&before, &[("s1", 11), ("s2", 12)]), []);
-        assert_eq!(shifted_pairs(&before, &[("s0", 10), ("s1", 11), ("t", 12)]), []);
+        assert_eq!(moved_name_pairs(&before, &[("s1", 11), ("s2", 12)]), []);
+        assert_eq!(moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("t", 12)]), []);
         assert!(renames_a_machine(
             &cluster_with_servers(&before),
             &cluster_with_servers(&[("s0", 10), ("s1", 11), ("t", 12)])
         ));
         assert_eq!(
-            shifted_pairs(&before, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
+            moved_name_pairs(&before, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
             []
         );
         assert!(!renames_a_machine(

@@ -6,27 +6,27 @@ use std::net::IpAddr;
 use crate::config::field::Field;
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
-use crate::core::topology::{Address, AddressField, NetworkName, Server, ServerField, ServerName};
+use crate::core::topology::{AddressField, IpOrDnsName, NetworkName, Server, ServerField, ServerName};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
 impl ServerModel {
     /// The address to connect to by SSH, unless `ssh.host` overrides it.
-    pub fn ssh_address(&self) -> &str {
+    pub fn default_ssh_address(&self) -> &str {
         self.public_address.as_deref().unwrap_or(&self.private_address)
     }
 }
 
 /// The servers in both maps whose SSH host, port or bastion differs. Their old machines can be distinguished from the
 /// new ones.
-pub fn servers_with_new_ssh_route(
+pub fn servers_with_changed_ssh_route(
     before: &BTreeMap<String, ServerModel>,
     after: &BTreeMap<String, ServerModel>,
 ) -> BTreeSet<String> {
     let way = |server: &ServerModel| {
         let ssh = server.ssh.clone().unwrap_or_default();
-        let host = ssh.host.unwrap_or_else(|| server.ssh_address().to_owned());
+        let host = ssh.host.unwrap_or_else(|| server.default_ssh_address().to_owned());
         (host, ssh.port, ssh.bastion.map(|bastion| bastion.host))
     };
     let moved = after
@@ -36,7 +36,7 @@ pub fn servers_with_new_ssh_route(
 }
 
 /// The attribute of a server that a topology error refers to.
-pub fn attribute_for_field(field: ServerField) -> Field {
+pub fn attribute_for_topology_field(field: ServerField) -> Field {
     match field {
         ServerField::Name => SERVER.name().untyped(),
         ServerField::Address(AddressField::Private) => SERVER.private_address().untyped(),
@@ -49,7 +49,7 @@ pub fn attribute_for_field(field: ServerField) -> Field {
 }
 
 /// The attributes that determine where a server is and which host key it presents.
-pub fn location_attributes() -> [Field; 6] {
+pub fn address_and_host_key_attributes() -> [Field; 6] {
     [
         SERVER.private_address().untyped(),
         SERVER.public_address().untyped(),
@@ -64,7 +64,7 @@ pub fn location_attributes() -> [Field; 6] {
 /// `instance_id` or `machine_revision` change.
 pub fn may_be_another_machine(prior: &Value, planned: &Value) -> bool {
     let differs = |name: &Field| prior.get(name) != planned.get(name);
-    let moved = location_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
+    let moved = address_and_host_key_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
     !prior.is_null() && (moved || has_another_instance_id(prior, planned))
 }
 
@@ -77,7 +77,7 @@ pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
 
 /// Whether `outbound_only` or `ssh_link` changes, so that other networks start or stop reaching the server through an
 /// SSH link.
-pub fn has_link_settings_changed(prior: &Value, planned: &Value) -> bool {
+pub fn ssh_link_settings_change(prior: &Value, planned: &Value) -> bool {
     let is = |server: &Value, name: &Field<bool>| server.known(name) == Some(true);
     let ways = [SERVER.outbound_only(), SERVER.ssh_link()];
     !prior.is_null() && ways.iter().any(|name| is(prior, name) != is(planned, name))
@@ -85,7 +85,7 @@ pub fn has_link_settings_changed(prior: &Value, planned: &Value) -> bool {
 
 /// Whether two servers are known to be at the same location: the same SSH route, or the same private address in one
 /// network.
-pub fn has_same_location(one: &Value, other: &Value) -> bool {
+pub fn share_ssh_route_or_private_address(one: &Value, other: &Value) -> bool {
     let known = |value: &Value| value.as_str().map(str::to_owned);
     let way = |server: &Value| {
         let (host, public) = (server.get(SERVER.ssh().host()), server.get(SERVER.public_address()));
@@ -129,7 +129,7 @@ pub fn describe_addresses(server: &ServerModel) -> String {
 
 /// The planned `bastion_host_key` of a server that does not move: unknown if its bastion changes, and else the prior
 /// value, even null, so that unrelated changes make nothing unknown.
-pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
+pub fn planned_bastion_host_key(prior: &Value, planned: &Value) -> Value {
     let bastion = SERVER.ssh().bastion();
     if prior.get(bastion) == planned.get(bastion) {
         prior.get(SERVER.bastion_host_key()).clone()
@@ -139,10 +139,10 @@ pub fn planned_bastion_key(prior: &Value, planned: &Value) -> Value {
 }
 
 /// Converts a server's value, which may have unknowns, to the topology's [`Server`]. `None` if a needed value is
-/// unknown or invalid; errors are reported on the attributes below `at`.
-pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
+/// unknown or invalid; errors are reported on the attributes below `path`.
+pub fn to_topology_server(server_value: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
     let mut fields = ServerFieldParser {
-        value,
+        server_value,
         path,
         diagnostics,
         all_known_and_valid: true,
@@ -157,7 +157,7 @@ pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) ->
     let public_address = fields.parse(SERVER.public_address(), str::parse);
     let egress_addresses = fields.parse_addresses(SERVER.egress_addresses());
     let outbound_only = fields.parse_bool(SERVER.outbound_only());
-    let link_forwards_ssh = fields.parse_bool(SERVER.ssh_link());
+    let ssh_link_forwards_own_sshd = fields.parse_bool(SERVER.ssh_link());
     let peer_port = fields.parse_port(SERVER.peer_port(), DEFAULT_PEER_PORT);
     let client_port = fields.parse_port(SERVER.client_port(), DEFAULT_CLIENT_PORT);
     if !fields.all_known_and_valid {
@@ -170,7 +170,7 @@ pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) ->
         public_address,
         egress_addresses,
         outbound_only,
-        link_forwards_ssh,
+        ssh_link_forwards_own_sshd,
         peer_port: peer_port?,
         client_port: client_port?,
     })
@@ -178,12 +178,12 @@ pub fn to_topology(value: &Value, path: &Path, diagnostics: &mut Diagnostics) ->
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
     text.parse().map_err(|_| {
-        Address::suggest_correction(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address"))
+        IpOrDnsName::suggest_correction(text).unwrap_or_else(|| format!("{text:?} is not an IPv4 or IPv6 address"))
     })
 }
 
 struct ServerFieldParser<'a> {
-    value: &'a Value,
+    server_value: &'a Value,
     path: &'a Path,
     diagnostics: &'a mut Diagnostics,
     all_known_and_valid: bool,
@@ -191,7 +191,7 @@ struct ServerFieldParser<'a> {
 
 impl ServerFieldParser<'_> {
     fn parse<T>(&mut self, name: Field<String>, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        let value = self.value.get(name);
+        let value = self.server_value.get(name);
         self.all_known_and_valid &= !value.is_unknown();
         match parse(value.as_str()?) {
             Ok(parsed) => Some(parsed),
@@ -203,7 +203,7 @@ impl ServerFieldParser<'_> {
     }
 
     fn parse_addresses(&mut self, name: Field<Vec<Value>>) -> Vec<IpAddr> {
-        let value = self.value.get(name);
+        let value = self.server_value.get(name);
         self.all_known_and_valid &= value.is_wholly_known();
         let mut addresses = Vec::new();
         for (position, item) in (0i64..).zip(value.as_list().unwrap_or_default()) {
@@ -217,13 +217,13 @@ impl ServerFieldParser<'_> {
     }
 
     fn parse_bool(&mut self, name: Field<bool>) -> bool {
-        let value = self.value.get(name);
+        let value = self.server_value.get(name);
         self.all_known_and_valid &= !value.is_unknown();
         value.as_bool() == Some(true)
     }
 
     fn parse_port(&mut self, name: Field<i64>, default: i64) -> Option<u16> {
-        let value = self.value.get(name);
+        let value = self.server_value.get(name);
         self.all_known_and_valid &= !value.is_unknown();
         let number = match value {
             Value::Null => Some(default),
@@ -281,12 +281,12 @@ mod tests {
         let door = |key: &str| Value::object([("host", "door".into()), ("host_key", key.into())]);
         let before = server(door("one"), "door one".into(), 2379);
         let same = server(door("one"), Value::Unknown, 2378);
-        assert_eq!(planned_bastion_key(&before, &same), "door one".into());
+        assert_eq!(planned_bastion_host_key(&before, &same), "door one".into());
         let other = server(door("two"), Value::Unknown, 2379);
-        assert_eq!(planned_bastion_key(&before, &other), Value::Unknown);
+        assert_eq!(planned_bastion_host_key(&before, &other), Value::Unknown);
         let none = server(Value::Null, Value::Null, 2379);
         assert_eq!(
-            planned_bastion_key(&none, &server(Value::Null, Value::Unknown, 1)),
+            planned_bastion_host_key(&none, &server(Value::Null, Value::Unknown, 1)),
             Value::Null
         );
     }

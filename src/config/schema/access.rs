@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::cluster::{ClusterModel, inputs_for_client_blocks};
+use super::cluster::{ClusterModel, cluster_argument_for_api_access};
 use crate::config::declare::attributes;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -15,7 +15,7 @@ attributes! {
     pub struct AuthModel as AUTH {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
         /// block.
-        cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
+        cluster: ClusterModel [required, nested(cluster_argument_for_api_access())],
         /// The cluster's name.
         id: String [computed, use_state_for_unknown],
     }
@@ -108,7 +108,7 @@ fn check_base64(value: &Value) -> Option<Diagnostic> {
 }
 
 /// The name of a user or role, or the key of an `etcd_key`.
-pub fn name_or_key(block: &Value) -> &Value {
+pub fn user_role_or_key_name(block: &Value) -> &Value {
     match block.get(KEY.key()) {
         Value::Null => block.get(USER.name()),
         key => key,

@@ -1,6 +1,6 @@
 //! The attributes of `etcd_client_certificate`.
 
-use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel, common_inputs};
+use super::cluster::{CA, CLUSTER, CLUSTER_CAS, ClusterModel, cluster_argument_with};
 use crate::config::declare::attributes;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
 use crate::plugin::schema::Attribute;
@@ -10,7 +10,7 @@ attributes! {
     /// them.
     pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested(cluster_inputs(true))],
+        cluster: ClusterModel [required, nested(cluster_argument_attributes(true))],
         /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
         /// client's user. Leave it out for a client of etcd's HTTP gateway, such as Patroni: with authentication
         /// enabled, the gateway refuses certificates that have a common name, and such a client logs in with a
@@ -47,7 +47,10 @@ pub fn resource_attributes() -> Vec<Attribute> {
 pub fn ephemeral_attributes() -> Vec<Attribute> {
     let lifetime = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![
-        CERTIFICATE.cluster().attribute().nested(cluster_inputs(false)),
+        CERTIFICATE
+            .cluster()
+            .attribute()
+            .nested(cluster_argument_attributes(false)),
         CERTIFICATE.common_name().attribute(),
         CERTIFICATE.lifetime().attribute().describe(lifetime),
         CERTIFICATE.client_ca_private_key().attribute(),
@@ -58,22 +61,21 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
     ]
 }
 
-fn cluster_inputs(write_only: bool) -> Vec<Attribute> {
+fn cluster_argument_attributes(write_only: bool) -> Vec<Attribute> {
     let key = |key: Attribute| Attribute { write_only, ..key }.sensitive();
-    let client = AUTHORITIES.client().as_optional_input().nested(vec![
-        AUTHORITY.certificate().as_optional_input(),
-        key(AUTHORITY
+    let client = CLUSTER_CAS.client().optional_input_schema().nested(vec![
+        CA.certificate().optional_input_schema(),
+        key(CA
             .private_key()
-            .as_described_input("The private key of the CA, in PEM. It is not stored in the state of this block.")),
-        AUTHORITY
-            .trusted()
-            .as_described_input("The CA certificates that clients must trust, in PEM."),
-        AUTHORITY.next_certificate().as_optional_input(),
-        key(AUTHORITY.next_private_key().as_optional_input()),
+            .described_input_schema("The private key of the CA, in PEM. It is not stored in the state of this block.")),
+        CA.trusted()
+            .described_input_schema("The CA certificates that clients must trust, in PEM."),
+        CA.next_certificate().optional_input_schema(),
+        key(CA.next_private_key().optional_input_schema()),
     ]);
     let text = "The client CA of the cluster.";
-    common_inputs([CLUSTER
+    cluster_argument_with([CLUSTER
         .certificate_authorities()
-        .as_described_input(text)
+        .described_input_schema(text)
         .nested(vec![client])])
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeBounds;
 
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
-use crate::etcd::snapshot::encryption::is_recipient;
+use crate::etcd::snapshot::encryption::is_valid_age_public_key;
 use crate::input;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -30,7 +30,7 @@ pub(super) fn check_max_age(value: &Value) -> Option<Diagnostic> {
 
 pub(super) fn check_age_recipients(value: &Value) -> Option<Diagnostic> {
     let all = value.as_list()?;
-    let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_recipient);
+    let good = |one: &Value| one.is_unknown() || one.as_str().is_some_and(is_valid_age_public_key);
     // The value is not repeated: it may be the private key.
     let text = "`age_recipients` needs one or more public keys that begin with age1. `age-keygen -y KEY_FILE` prints the public key.";
     (all.is_empty() || !all.iter().all(good)).then(|| Diagnostic::error("Invalid age_recipients", text))
@@ -52,7 +52,8 @@ pub(crate) fn check_path(value: &Value) -> Option<Diagnostic> {
 /// Refuses the text of a key or certificate that is visibly damaged. An empty text passes, since to its reader it may
 /// mean that nothing is set.
 pub(crate) fn check_key_or_certificate(value: &Value) -> Option<Diagnostic> {
-    let flaw = input::diagnose_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
+    let flaw =
+        input::find_common_mistake_in_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
     Some(Diagnostic::error(
         "Invalid key or certificate",
         format!("This value can't be read: {flaw}."),

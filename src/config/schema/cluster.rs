@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::server::ServerModel;
-use crate::config::declare::{DeclaredType, attributes};
+use crate::config::declare::{AttributeRustType, attributes};
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::core::membership::preflight::CHECKS;
-use crate::core::topology::{Address, AdvertisedUrlKind, Domain};
+use crate::core::topology::{AdvertisedClientUrlKind, Domain, IpOrDnsName};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::{Value, from_value};
@@ -37,7 +37,7 @@ attributes! {
         /// `etcdctl --cluster`: `names`, `private_addresses` or `public_addresses`. Public addresses need TLS, and a
         /// server without one advertises its private address. A change causes a rolling restart. Default: `names`,
         /// which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
-        pub advertise_to_clients: Option<AdvertisedUrlKind> [optional_computed, check(check_advertise_to_clients)],
+        pub advertise_to_clients: Option<AdvertisedClientUrlKind> [optional_computed, check(check_advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight
         /// measured, but at least 100.
         pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
@@ -74,13 +74,13 @@ attributes! {
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by the server's name.
-        members: BTreeMap<String, MemberViewModel> [computed, use_state_for_unknown],
+        members: BTreeMap<String, MemberAddressesModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
         /// The lists of `endpoints` without the members outside `leader_networks`. A list stays complete unless every
         /// quorum includes one of its remaining members. A shortened list is faster, but less available: in a partial
         /// partition, a client may reach the quorum only through an omitted member.
-        near_endpoints: NearEndpoints [computed, use_state_for_unknown, verbatim],
+        near_endpoints: LeaderNetworkEndpoints [computed, use_state_for_unknown, verbatim],
         /// The losses of servers and networks that the cluster tolerates when all its members run.
         failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
         /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
@@ -107,7 +107,7 @@ attributes! {
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them,
         /// as `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
-        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long to wait for servers. Default: `1m`."),
             (TIMEOUTS.update(), "How long to wait for servers. Default: `1m`."),
             (TIMEOUTS.delete(), "How long to wait for servers. Default: `20s`."),
@@ -141,7 +141,7 @@ attributes! {
 
     /// The cluster's attribute `certificate_authorities`: the peer CA and the client CA.
     #[derive(Clone, Debug, Deserialize)]
-    pub struct ClusterCas as AUTHORITIES {
+    pub struct ClusterCas as CLUSTER_CAS {
         /// The peer CA, for connections between members. It signs nothing else.
         pub peer: CaModel [computed],
         /// The client CA, for connections of clients.
@@ -152,7 +152,7 @@ attributes! {
     /// rotation.
     #[derive(Clone, Default, Serialize, Deserialize)]
     #[serde(default)]
-    pub struct CaModel as AUTHORITY {
+    pub struct CaModel as CA {
         /// The certificate of the CA, in PEM.
         pub certificate: String [computed],
         /// The private key of the CA, in PEM.
@@ -237,7 +237,7 @@ attributes! {
     }
 
     /// The cluster's attribute `near_endpoints`: the client URLs of the members in `leader_networks`.
-    pub struct NearEndpoints as NEAR_ENDPOINTS {
+    pub struct LeaderNetworkEndpoints as NEAR_ENDPOINTS {
         /// The URLs for a client outside the cluster's networks.
         public: Vec<String> [computed],
         /// The URLs for a client inside each network, by network.
@@ -245,7 +245,7 @@ attributes! {
     }
 
     /// An element of the cluster's `members`: a member's URLs, and the addresses that its server uses for its peers.
-    pub struct MemberViewModel as VIEW {
+    pub struct MemberAddressesModel as MEMBER_ADDRESSES {
         /// The peer URL of the server's member, which is the same on every server.
         peer_url: String [computed],
         /// The client URL of the server's member.
@@ -282,11 +282,11 @@ attributes! {
         /// long while its member leads.
         pub majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, one entry for each direction.
-        links: Vec<MeasuredPair> [computed],
+        links: Vec<ServerPairMeasurement> [computed],
     }
 
     /// An element of `measured.links`: the measurements of the connection from one server to another.
-    pub struct MeasuredPair as MEASURED_PAIR {
+    pub struct ServerPairMeasurement as MEASURED_PAIR {
         /// The server that opened the connection.
         from: String [computed],
         /// The server that was connected to.
@@ -310,7 +310,7 @@ fn preflight_attributes() -> Vec<Attribute> {
     switches.chain(PREFLIGHT.attributes()).collect()
 }
 
-impl DeclaredType for AdvertisedUrlKind {
+impl AttributeRustType for AdvertisedClientUrlKind {
     type Holds = String;
     fn kind() -> AttributeKind {
         String::kind()
@@ -319,7 +319,7 @@ impl DeclaredType for AdvertisedUrlKind {
 
 fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     let text = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
-    from_value::<AdvertisedUrlKind>(value)
+    from_value::<AdvertisedClientUrlKind>(value)
         .err()
         .map(|_| Diagnostic::error("Invalid advertise_to_clients", text))
 }
@@ -327,7 +327,7 @@ fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
 fn check_extra_names(value: &Value) -> Option<Diagnostic> {
     let wrong = |name: &str| {
         let name = name.to_ascii_lowercase();
-        let error = name.strip_prefix("*.").unwrap_or(&name).parse::<Address>().err();
+        let error = name.strip_prefix("*.").unwrap_or(&name).parse::<IpOrDnsName>().err();
         // Installers issue names without a domain, such as `etcd-1`.
         error.filter(|_| Domain::parse(&name).is_err())
     };
@@ -342,8 +342,8 @@ fn check_bump_revision(value: &Value) -> Option<Diagnostic> {
 }
 
 /// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by `further`.
-pub fn common_inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
-    let name = CLUSTER.name().as_optional_input().required();
+pub fn cluster_argument_with(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
+    let name = CLUSTER.name().optional_input_schema().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]
         .into_iter()
         .chain(further)
@@ -352,68 +352,68 @@ pub fn common_inputs(further: impl IntoIterator<Item = Attribute>) -> Vec<Attrib
 
 /// The cluster attributes that a block needs to choose a leader. They omit `measured.links`, which grows with the
 /// square of the number of servers.
-pub fn leader_choice_inputs() -> Vec<Attribute> {
+pub fn leader_choice_attributes() -> Vec<Attribute> {
     let networks = CLUSTER
         .leader_networks()
-        .as_described_input("The networks in which the leader should be.");
+        .described_input_schema("The networks in which the leader should be.");
     let measured = CLUSTER
         .measured()
-        .as_described_input("The network measurements of the cluster.");
+        .described_input_schema("The network measurements of the cluster.");
     vec![
         networks,
-        measured.nested(vec![MEASURED.majority_round_trip_ms().as_optional_input()]),
+        measured.nested(vec![MEASURED.majority_round_trip_ms().optional_input_schema()]),
     ]
 }
 
 /// The nested attributes of the `cluster` argument of a block that only reads the cluster, with the given attributes
 /// for each CA.
-pub fn inputs_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
-    let peer = AUTHORITIES
+pub fn cluster_argument_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
+    let peer = CLUSTER_CAS
         .peer()
-        .as_described_input("The peer CA, for connections between members.");
-    let both = [peer, AUTHORITIES.client().as_optional_input()].map(|one| one.nested(authority.clone()));
-    common_inputs([
-        CLUSTER.token().as_described_input("The token of the cluster."),
+        .described_input_schema("The peer CA, for connections between members.");
+    let both = [peer, CLUSTER_CAS.client().optional_input_schema()].map(|one| one.nested(authority.clone()));
+    cluster_argument_with([
+        CLUSTER.token().described_input_schema("The token of the cluster."),
         CLUSTER
             .domain()
-            .as_described_input("The domain of the members' host names."),
+            .described_input_schema("The domain of the members' host names."),
         CLUSTER
             .founded_empty_at()
-            .as_described_input("When the cluster was bootstrapped empty."),
+            .described_input_schema("When the cluster was bootstrapped empty."),
         CLUSTER
             .certificate_authorities()
-            .as_described_input("The CAs of the cluster, without their private keys.")
+            .described_input_schema("The CAs of the cluster, without their private keys.")
             .nested(both.into()),
     ])
 }
 
 /// The nested attributes of a `cluster` argument with the CAs' certificates but not their keys, which would get into
 /// the block's state.
-pub fn inputs_without_ca_keys() -> Vec<Attribute> {
+pub fn cluster_argument_without_ca_keys() -> Vec<Attribute> {
     let trusted = "The CA certificates that members and clients must trust, in PEM.";
-    inputs_with_ca_attributes(vec![
-        AUTHORITY.certificate().as_optional_input(),
-        AUTHORITY.trusted().as_described_input(trusted),
+    cluster_argument_with_ca_attributes(vec![
+        CA.certificate().optional_input_schema(),
+        CA.trusted().described_input_schema(trusted),
     ])
 }
 
-/// [`inputs_without_ca_keys`] plus `adopted_from` and `restored`, for a block that also reaches members before they are
-/// adopted.
-pub fn inputs_for_client_blocks() -> Vec<Attribute> {
-    let mut all = inputs_without_ca_keys();
+/// [`cluster_argument_without_ca_keys`] plus `adopted_from` and `restored`, for a block that also reaches members
+/// before they are adopted.
+pub fn cluster_argument_for_api_access() -> Vec<Attribute> {
+    let mut all = cluster_argument_without_ca_keys();
     all.push(
         CLUSTER
             .adopted_from()
-            .as_described_input("The service that ran the members before this provider adopted them."),
+            .described_input_schema("The service that ran the members before this provider adopted them."),
     );
     let snapshot = [
-        RESTORED.sha256().as_optional_input(),
-        RESTORED.revision().as_optional_input(),
+        RESTORED.sha256().optional_input_schema(),
+        RESTORED.revision().optional_input_schema(),
     ];
     all.push(
         CLUSTER
             .restored()
-            .as_described_input("The snapshot that the cluster was restored from.")
+            .described_input_schema("The snapshot that the cluster was restored from.")
             .nested(snapshot.into()),
     );
     all

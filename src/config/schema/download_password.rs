@@ -10,7 +10,7 @@ use crate::plugin::value::Value;
 
 attributes! {
     /// The download attributes that a member's `binary` and a k3s server's `install` have in common.
-    pub struct DownloadModel as DOWNLOAD {
+    pub struct DownloadUrlModel as DOWNLOAD {
         url: String,
         // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each
         // member.
@@ -23,7 +23,7 @@ const URL_PASSWORD_FIELD: Field<String> = DOWNLOAD.url_password_wo();
 
 /// Refuses a `url` that contains a password, and a `url_password_wo` whose `url` has no user name. `source` has both
 /// attributes.
-pub fn validate(source: &Value, at: &Path) -> Diagnostics {
+pub fn validate_url_and_password(source: &Value, at: &Path) -> Diagnostics {
     let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(URL_PASSWORD_FIELD)) else {
         return Diagnostics::new();
     };
@@ -44,7 +44,7 @@ pub fn validate(source: &Value, at: &Path) -> Diagnostics {
 }
 
 /// Inserts the `url_password_wo` of `source`, percent-encoded, into the URL that the server downloads from.
-pub fn insert_into_url(url: &mut Option<String>, source: &Value) {
+pub fn insert_password_into_url(url: &mut Option<String>, source: &Value) {
     if let (Some(address), Some(password)) = (url.as_mut(), source.known(URL_PASSWORD_FIELD))
         && let Some((name, rest)) = split_url_user(address)
     {
@@ -75,11 +75,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_password_is_in_what_is_fetched_and_in_no_plan() {
+    fn the_password_is_in_the_download_url_but_in_no_plan() {
         let source = |url: &str, password: Value| Value::object([("url", url.into()), ("url_password_wo", password)]);
         let fetched = |url: &str| {
             let mut address = Some(url.to_owned());
-            insert_into_url(&mut address, &source(url, "p@ss/1:ü".into()));
+            insert_password_into_url(&mut address, &source(url, "p@ss/1:ü".into()));
             address.unwrap_or_default()
         };
         assert_eq!(
@@ -88,8 +88,9 @@ mod tests {
         );
         assert_eq!(fetched("https://m.example/a@b"), "https://m.example/a@b");
         assert!(fetched("https://me@corp@m.example/a").starts_with("https://me%40corp:p%40ss"));
-        let refused =
-            |url: &str, password: Value| validate(&source(url, password), &Path::from_attribute("binary")).has_errors();
+        let refused = |url: &str, password: Value| {
+            validate_url_and_password(&source(url, password), &Path::from_attribute("binary")).has_errors()
+        };
         assert!(refused("https://ci:secret@m.example/a", Value::Null));
         assert!(refused("https://m.example/a", "secret".into()));
         assert!(!refused("https://ci@m.example/a", "secret".into()));

@@ -11,9 +11,9 @@ use crate::plugin::value::Value;
 /// The allowed range of a duration attribute. Each bound is given as text for messages and in seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct DurationRange {
-    min: (&'static str, u64),
-    max: (&'static str, u64),
-    example: &'static str,
+    min_text_and_seconds: (&'static str, u64),
+    max_text_and_seconds: (&'static str, u64),
+    example_for_messages: &'static str,
 }
 
 const SECONDS_PER_HOUR: u64 = 3600;
@@ -21,54 +21,54 @@ const SECONDS_PER_DAY: u64 = 24 * SECONDS_PER_HOUR;
 
 /// The allowed range of the timeout of an operation or a response.
 pub const TIMEOUT_RANGE: DurationRange = DurationRange {
-    min: ("1s", 1),
-    max: ("7d", 7 * SECONDS_PER_DAY),
-    example: "90s",
+    min_text_and_seconds: ("1s", 1),
+    max_text_and_seconds: ("7d", 7 * SECONDS_PER_DAY),
+    example_for_messages: "90s",
 };
 /// The allowed range of the timeout of one SSH connection attempt.
 pub const CONNECT_TIMEOUT_RANGE: DurationRange = DurationRange {
-    min: ("1s", 1),
-    max: ("1h", SECONDS_PER_HOUR),
-    example: "15s",
+    min_text_and_seconds: ("1s", 1),
+    max_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    example_for_messages: "15s",
 };
 /// The allowed range of the SSH keep-alive interval. SSH counts it in seconds, and gives up a connection after three
 /// intervals. libssh2 raises one second to two.
 pub const KEEP_ALIVE_RANGE: DurationRange = DurationRange {
-    min: ("2s", 2),
-    max: ("1h", SECONDS_PER_HOUR),
-    example: "15s",
+    min_text_and_seconds: ("2s", 2),
+    max_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    example_for_messages: "15s",
 };
 /// The allowed range of a client certificate's lifetime: at most that of the CAs that the provider creates.
 pub const CLIENT_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
-    min: ("1m", 60),
-    max: ("3650d", 3650 * SECONDS_PER_DAY),
-    example: "720h",
+    min_text_and_seconds: ("1m", 60),
+    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    example_for_messages: "720h",
 };
 /// The allowed range of how long before its expiry a client certificate is renewed.
 pub const CLIENT_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
-    min: ("0s", 0),
-    max: ("3650d", 3650 * SECONDS_PER_DAY),
-    example: "240h",
+    min_text_and_seconds: ("0s", 0),
+    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    example_for_messages: "240h",
 };
 /// The allowed range of `tls.certificate_lifetime`. Without that attribute, a member's certificates last as long as
 /// their CA.
 pub const MEMBER_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
-    min: ("1h", SECONDS_PER_HOUR),
-    max: ("3650d", 3650 * SECONDS_PER_DAY),
-    example: "365d",
+    min_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    example_for_messages: "365d",
 };
 
 /// The allowed range of how long before its expiry a member's certificate is renewed.
 pub const MEMBER_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
-    min: ("0s", 0),
-    max: ("182d", 182 * SECONDS_PER_DAY),
-    example: "720h",
+    min_text_and_seconds: ("0s", 0),
+    max_text_and_seconds: ("182d", 182 * SECONDS_PER_DAY),
+    example_for_messages: "720h",
 };
 /// The allowed range of a snapshot's `max_age`. "1m" is a minute and not a month, so it is refused.
 pub const SNAPSHOT_MAX_AGE_RANGE: DurationRange = DurationRange {
-    min: ("1h", SECONDS_PER_HOUR),
-    max: ("3650d", 3650 * SECONDS_PER_DAY),
-    example: "30d",
+    min_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    example_for_messages: "30d",
 };
 
 impl DurationRange {
@@ -79,10 +79,13 @@ impl DurationRange {
     /// A message for the user if the text is not a duration, or is too short or too long.
     pub fn parse(&self, text: &str) -> Result<Duration, String> {
         let parsed = humantime::parse_duration(text).map_err(|error| {
-            let example = self.example;
+            let example = self.example_for_messages;
             format!("{text:?} is not a duration ({error}). Write a number with a unit, such as \"{example}\": {self}.")
         })?;
-        let (shortest, longest) = (Duration::from_secs(self.min.1), Duration::from_secs(self.max.1));
+        let (shortest, longest) = (
+            Duration::from_secs(self.min_text_and_seconds.1),
+            Duration::from_secs(self.max_text_and_seconds.1),
+        );
         if (shortest..=longest).contains(&parsed) {
             Ok(parsed)
         } else if parsed < shortest {
@@ -109,7 +112,11 @@ impl DurationRange {
 
 impl fmt::Display for DurationRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it has to be from {} to {}", self.min.0, self.max.0)
+        write!(
+            f,
+            "it has to be from {} to {}",
+            self.min_text_and_seconds.0, self.max_text_and_seconds.0
+        )
     }
 }
 
@@ -131,12 +138,12 @@ mod tests {
     #[test]
     fn text_of_each_bound_matches_its_seconds() {
         for range in ALL_RANGES {
-            for (text, seconds) in [range.min, range.max] {
+            for (text, seconds) in [range.min_text_and_seconds, range.max_text_and_seconds] {
                 assert_eq!(range.parse(text), Ok(Duration::from_secs(seconds)));
             }
-            let over = format!("{} 1ms", range.max.0);
+            let over = format!("{} 1ms", range.max_text_and_seconds.0);
             assert!(range.parse(&over).unwrap_err().contains("too long: it has to be from"));
-            assert!(range.parse(range.example).is_ok());
+            assert!(range.parse(range.example_for_messages).is_ok());
         }
         assert_eq!(
             KEEP_ALIVE_RANGE.parse("500ms").unwrap_err(),

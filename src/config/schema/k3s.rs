@@ -16,7 +16,7 @@ use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
 /// The default of `pool`, the range of the members' virtual addresses.
-pub const DEFAULT_ADDRESS_POOL: &str = "100.64.77.0/24";
+pub const DEFAULT_VIRTUAL_ADDRESS_POOL: &str = "100.64.77.0/24";
 
 attributes! {
     /// The attributes of `etcd_k3s_cluster`, or the `cluster` argument of another block.
@@ -31,10 +31,10 @@ attributes! {
         /// An external etcd for k3s, such as a cluster of `etcd_member`s. With it, k3s runs no embedded etcd, no member
         /// address is translated, and all servers are equal. The ports, files and members of that etcd can change
         /// later, but a switch to a different etcd is refused.
-        pub datastore: Option<Datastore>,
+        pub datastore: Option<ExternalDatastoreModel>,
         /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks
         /// may use this range. Default: `100.64.77.0/24`.
-        pool: String [default(DEFAULT_ADDRESS_POOL)],
+        pool: String [default(DEFAULT_VIRTUAL_ADDRESS_POOL)],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
         /// first.
         token: String [optional_computed, use_state_for_unknown, sensitive],
@@ -45,8 +45,8 @@ attributes! {
         /// `agent_join_token` of an `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes
         /// a rolling restart.
         agent_token: String [sensitive, check(check_agent_token)],
-        /// A random ID of the current `check_agent_token`, by which plans show a change of that secret. Null without an
-        /// `check_agent_token`.
+        /// A random ID of the current `agent_token`, by which plans show a change of that secret. Null without an
+        /// `agent_token`.
         pub agent_token_id: Option<String> [computed],
         /// Whether agents are in different networks than the servers, now or later. If `true`, the servers advertise
         /// their public addresses and pods use WireGuard, as if the servers were in several networks. A change restarts
@@ -91,7 +91,7 @@ attributes! {
 
     /// The k3s cluster's attribute `datastore`: an external etcd that k3s uses instead of its embedded one.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-    pub struct Datastore as DATASTORE {
+    pub struct ExternalDatastoreModel as DATASTORE {
         /// The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.
         pub endpoint: String [required],
         /// The path, on every server, of the CA certificate that signed the datastore's certificate.
@@ -106,12 +106,12 @@ attributes! {
     #[derive(Clone, Debug, Deserialize)]
     pub struct K3sServerModel as K3S_SERVER {
         /// The k3s cluster: `etcd_k3s_cluster.<name>`.
-        pub cluster: K3sClusterModel [required, nested(cluster_inputs())],
+        pub cluster: K3sClusterModel [required, nested(cluster_argument_attributes())],
         /// The server that k3s runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
         /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with
         /// `sha256`. A different binary causes a rolling restart, with the leader last.
-        pub install: Option<InstallModel>,
+        pub install: Option<K3sBinarySourceModel>,
         /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that
         /// release. With `install`, a binary of a different version is refused.
         pub version: Option<String>,
@@ -157,10 +157,10 @@ attributes! {
         /// the CA keys and all secrets, and so control the whole cluster. Give agents `agent_join_token` instead. Null
         /// with `token_wo`.
         join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
-        /// The cluster's `check_agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent
-        /// only. Null without an `check_agent_token`.
+        /// The cluster's `agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent
+        /// only. Null without an `agent_token`.
         agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
-        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m`."),
             (TIMEOUTS.update(), "How long a restart may take, including the wait for its turn in the rolling restart. Default: `10m`."),
             (TIMEOUTS.delete(), "How long the server may take to leave the cluster. Default: `2m`."),
@@ -169,7 +169,7 @@ attributes! {
 
     /// A k3s server's attribute `install`: where its k3s binary comes from.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-    pub struct InstallModel as INSTALL {
+    pub struct K3sBinarySourceModel as INSTALL {
         /// The path of a `k3s` binary that is already on the server. The binary must be writable only by root.
         pub host_path: Option<String> [check(checks::check_path)],
         /// The path of a `k3s` binary on the machine that runs Terraform, which is copied to the server.
@@ -183,37 +183,41 @@ attributes! {
     }
 }
 
-fn cluster_inputs() -> Vec<Attribute> {
+fn cluster_argument_attributes() -> Vec<Attribute> {
     let token = "The token of the cluster. Write-only: it is stored only in the state of the `etcd_k3s_cluster`.";
     vec![
-        K3S_CLUSTER.name().as_optional_input().required(),
+        K3S_CLUSTER.name().optional_input_schema().required(),
         K3S_CLUSTER.servers().attribute(),
         K3S_CLUSTER.datastore().attribute(),
         K3S_CLUSTER
             .pool()
-            .as_described_input("The cluster's address range for members."),
-        K3S_CLUSTER.id().as_described_input("The ID of the cluster."),
-        K3S_CLUSTER.token().as_described_input(token).write_only().sensitive(),
+            .described_input_schema("The cluster's address range for members."),
+        K3S_CLUSTER.id().described_input_schema("The ID of the cluster."),
+        K3S_CLUSTER
+            .token()
+            .described_input_schema(token)
+            .write_only()
+            .sensitive(),
         K3S_CLUSTER
             .agent_token()
-            .as_described_input("The agent token of the cluster. Write-only.")
+            .described_input_schema("The agent token of the cluster. Write-only.")
             .write_only()
             .sensitive(),
         K3S_CLUSTER
             .agent_token_id()
-            .as_described_input("The ID of the cluster's agent token."),
+            .described_input_schema("The ID of the cluster's agent token."),
         K3S_CLUSTER
             .remote_agents()
-            .as_described_input("Whether the cluster has agents in other networks."),
+            .described_input_schema("Whether the cluster has agents in other networks."),
         K3S_CLUSTER
             .private_flannel()
-            .as_described_input("Whether the provider sets `flannel-iface`."),
+            .described_input_schema("Whether the provider sets `flannel-iface`."),
         K3S_CLUSTER
             .addresses()
-            .as_described_input("The addresses of the cluster's etcd members."),
+            .described_input_schema("The addresses of the cluster's etcd members."),
         K3S_CLUSTER
             .service()
-            .as_described_input("The service that starts after the address translation is set up."),
+            .described_input_schema("The service that starts after the address translation is set up."),
     ]
 }
 

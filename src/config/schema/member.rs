@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::cluster::{AUTHORITIES, AUTHORITY, CLUSTER, ClusterModel};
+use super::cluster::{CA, CLUSTER, CLUSTER_CAS, ClusterModel};
 use super::{checks, cluster};
-use crate::config::declare::{DeclaredType, attributes};
+use crate::config::declare::{AttributeRustType, attributes};
 use crate::config::schema::download_password::DOWNLOAD;
 use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
-use crate::etcd::scheduled_snapshots::bucket::BucketSetting;
-use crate::host::{Secret, calendar};
+use crate::etcd::scheduled_snapshots::bucket::BucketSettingKind;
+use crate::host::{Secret, calendar_expression};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::{Attribute, AttributeKind};
 use crate::plugin::value::{Value, from_value};
@@ -29,7 +29,7 @@ attributes! {
     #[derive(Clone, Debug, Deserialize)]
     pub struct MemberModel as MEMBER {
         /// The cluster of the member: `etcd_cluster.<name>`.
-        pub cluster: ClusterModel [required, nested(cluster_inputs())],
+        pub cluster: ClusterModel [required, nested(cluster_argument_attributes())],
         /// The server that the member runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
         /// The version of etcd, such as `3.6.5`.
@@ -39,7 +39,7 @@ attributes! {
         pub allow_downgrade: Option<bool>,
         /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads
         /// itself. The provider contains the checksums of known releases.
-        pub binary: Option<BinaryModel>,
+        pub binary: Option<BinarySourceModel>,
         /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted,
         /// the default is usually `/var/lib/etcd-members/<cluster>`, outside of the old installation.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_path)],
@@ -108,7 +108,7 @@ attributes! {
         /// `restarts:` with the reasons, `starts` or `joins again`. The value begins with a count of the changes. If it
         /// is unknown in a plan, the member may restart. Null until the first change.
         last_change: String [computed, use_state_for_unknown],
-        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m`."),
             (TIMEOUTS.update(), "How long a change may take. Default: `5m`."),
             (TIMEOUTS.delete(), "How long the member may take to leave the cluster. Default: `2m`."),
@@ -129,7 +129,7 @@ attributes! {
 
     /// A member's attribute `binary`: where its etcd binaries come from.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-    pub struct BinaryModel as BINARY {
+    pub struct BinarySourceModel as BINARY {
         /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be
         /// writable only by root.
         pub host_path: Option<String> [check(checks::check_path)],
@@ -176,24 +176,24 @@ attributes! {
         /// `/var/lib/etcd-snapshots/<cluster>`.
         pub directory: Option<String> [optional_computed, check(checks::check_path)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
-        pub s3: Option<BucketModel>,
+        pub s3: Option<SnapshotBucketModel>,
     }
 
     /// A member's attribute `snapshots.s3`: the bucket that its server copies scheduled snapshots to.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-    pub struct BucketModel as BUCKET {
+    pub struct SnapshotBucketModel as BUCKET {
         /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Without the bucket's
         /// name.
-        pub endpoint: String [required, check(|value| check_bucket_setting(value, BucketSetting::Endpoint))],
+        pub endpoint: String [required, check(|value| check_bucket_setting(value, BucketSettingKind::Endpoint))],
         /// The name of the bucket, which must exist.
-        pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSetting::BucketName))],
+        pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSettingKind::BucketName))],
         /// The region of the S3 store. Default: `us-east-1`.
-        pub region: Option<String> [default(DEFAULT_S3_REGION), check(|value| check_bucket_setting(value, BucketSetting::Region))],
+        pub region: Option<String> [default(DEFAULT_S3_REGION), check(|value| check_bucket_setting(value, BucketSettingKind::Region))],
         /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default:
         /// `etcd`.
-        pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSetting::Directory))],
+        pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSettingKind::Directory))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
-        pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSetting::AccessKey))],
+        pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSettingKind::AccessKey))],
         /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers
         /// only root can read it.
         secret_key_wo: String [sensitive, write_only],
@@ -230,7 +230,7 @@ pub enum MetricsListenAddress {
     Private,
 }
 
-impl DeclaredType for MetricsListenAddress {
+impl AttributeRustType for MetricsListenAddress {
     type Holds = String;
     fn kind() -> AttributeKind {
         String::kind()
@@ -239,41 +239,42 @@ impl DeclaredType for MetricsListenAddress {
 
 /// The nested attributes of a member's `cluster` argument. The CA keys are write-only, so that only the cluster's state
 /// has them.
-fn cluster_inputs() -> Vec<Attribute> {
+fn cluster_argument_attributes() -> Vec<Attribute> {
     let authority = vec![
-        AUTHORITY.certificate().as_optional_input(),
-        AUTHORITY.private_key().as_optional_input().sensitive().write_only(),
-        AUTHORITY.trusted().as_optional_input(),
+        CA.certificate().optional_input_schema(),
+        CA.private_key().optional_input_schema().sensitive().write_only(),
+        CA.trusted().optional_input_schema(),
     ];
-    let both = [AUTHORITIES.peer(), AUTHORITIES.client()].map(|one| one.as_optional_input().nested(authority.clone()));
-    cluster::common_inputs([
-        CLUSTER.token().as_described_input("The token of the cluster."),
-        CLUSTER.domain().as_described_input("The domain of the members' host names."),
+    let both =
+        [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].map(|one| one.optional_input_schema().nested(authority.clone()));
+    cluster::cluster_argument_with([
+        CLUSTER.token().described_input_schema("The token of the cluster."),
+        CLUSTER.domain().described_input_schema("The domain of the members' host names."),
         CLUSTER
             .advertise_to_clients()
-            .as_described_input("What the members advertise to clients."),
-        CLUSTER.heartbeat_interval().as_described_input("etcd's heartbeat interval in ms."),
-        CLUSTER.election_timeout().as_described_input("etcd's election timeout in ms."),
+            .described_input_schema("What the members advertise to clients."),
+        CLUSTER.heartbeat_interval().described_input_schema("etcd's heartbeat interval in ms."),
+        CLUSTER.election_timeout().described_input_schema("etcd's election timeout in ms."),
         CLUSTER
             .close_silent_connections()
-            .as_described_input("Whether a service closes the members' silent connections."),
+            .described_input_schema("Whether a service closes the members' silent connections."),
         CLUSTER
             .founded_empty_at()
-            .as_described_input("When the cluster was bootstrapped empty."),
+            .described_input_schema("When the cluster was bootstrapped empty."),
         CLUSTER
             .founders()
-            .as_described_input("The servers of the initial members, which bootstrap the cluster."),
-        CLUSTER.source_addresses().as_described_input(
+            .described_input_schema("The servers of the initial members, which bootstrap the cluster."),
+        CLUSTER.source_addresses().described_input_schema(
             "The source addresses of the servers' outgoing connections, if they are not the servers' own addresses.",
         ),
         CLUSTER
             .adopted_from()
-            .as_described_input("The service that ran the members before this provider adopted them."),
+            .described_input_schema("The service that ran the members before this provider adopted them."),
         CLUSTER
             .certificate_authorities()
-            .as_described_input("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
+            .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(both.into()),
-    ].into_iter().chain(cluster::leader_choice_inputs()))
+    ].into_iter().chain(cluster::leader_choice_attributes()))
 }
 
 fn check_tcp_retries2(value: &Value) -> Option<Diagnostic> {
@@ -294,7 +295,7 @@ fn check_metrics_port(value: &Value) -> Option<Diagnostic> {
 
 fn check_schedule(value: &Value) -> Option<Diagnostic> {
     let schedule = value.as_str()?;
-    let why = calendar::check(schedule).err()?;
+    let why = calendar_expression::check(schedule).err()?;
     let text = format!(
         "{schedule:?} is not a systemd calendar expression: {why}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
          \"Sun 04:00\", \"*:0/15\" (every quarter of an hour)."
@@ -315,7 +316,7 @@ fn check_keep_in_bucket(value: &Value) -> Option<Diagnostic> {
     checks::check_whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
 }
 
-fn check_bucket_setting(value: &Value, part: BucketSetting) -> Option<Diagnostic> {
+fn check_bucket_setting(value: &Value, part: BucketSettingKind) -> Option<Diagnostic> {
     let text = value.as_str()?;
     let detail = format!("{text:?} can't be used: {}.", part.check(text).err()?);
     Some(Diagnostic::error("Invalid bucket for snapshots", detail))

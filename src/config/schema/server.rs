@@ -89,7 +89,7 @@ attributes! {
 
 /// The arguments of `etcd_server`: a server's attributes without the host keys and `machine_revision`, which that
 /// resource computes.
-pub fn arguments() -> Vec<Attribute> {
+pub fn configurable_attributes() -> Vec<Attribute> {
     let computed = [SERVER.host_key(), SERVER.bastion_host_key(), SERVER.machine_revision()];
     SERVER.attributes_without(&computed.map(|name| name.untyped()))
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::checks;
-use super::cluster::{ClusterModel, inputs_without_ca_keys};
+use super::cluster::{ClusterModel, cluster_argument_without_ca_keys};
 use crate::config::declare::attributes;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use crate::store::stores::Stores;
+use crate::store::store_selection::Stores;
 
 attributes! {
     /// The attributes of the resource `etcd_snapshot`. The action of that name has those that this model decodes, and
@@ -19,7 +19,7 @@ attributes! {
     pub struct SnapshotModel as SNAPSHOT {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
         /// block.
-        pub cluster: ClusterModel [required, nested(inputs_without_ca_keys())],
+        pub cluster: ClusterModel [required, nested(cluster_argument_without_ca_keys())],
         /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new
         /// snapshot replaces the whole file.
         pub path: Option<String> [check(|value| check_snapshot_path(value, "Invalid path"))],
@@ -63,7 +63,7 @@ attributes! {
         etcd_version: String [computed, use_state_for_unknown],
         /// When the snapshot was taken, in RFC 3339.
         taken_at: String [computed, use_state_for_unknown],
-        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long a snapshot may take. Default: `1h`."),
             (TIMEOUTS.update(), "How long a new snapshot may take in an update. Default: `1h`."),
         ]))],
@@ -81,7 +81,7 @@ fn check_snapshot_path(value: &Value, summary: &str) -> Option<Diagnostic> {
         path if path.trim().contains('\n') => {
             "The value has several lines. Give the path of a file, not its contents.".to_owned()
         }
-        path => Stores::default().for_path(path).path_error(path)?,
+        path => Stores::default().store_for_path(path).reason_path_is_invalid(path)?,
     };
     Some(Diagnostic::error(summary, text))
 }

@@ -21,12 +21,12 @@ attributes! {
 }
 
 /// The schema of `timeouts` with these operations and their descriptions, for `with_schema_of`.
-pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
+pub fn schema_for_operations(operations: &[(Field<String>, &'static str)]) -> Attribute {
     let described = operations
         .iter()
         .map(|(operation, text)| operation.attribute().describe(text));
     TIMEOUTS
-        .as_described_input("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
+        .described_input_schema("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
         .nested(described.collect())
 }
 
@@ -35,7 +35,11 @@ pub fn attribute(operations: &[(Field<String>, &'static str)]) -> Attribute {
 /// # Errors
 ///
 /// If it is not a duration within bounds.
-pub fn parse_or_default(block: &Value, field: Field<String>, default: Duration) -> Result<Duration, Diagnostic> {
+pub fn parse_timeout_or_default(
+    block: &Value,
+    field: Field<String>,
+    default: Duration,
+) -> Result<Duration, Diagnostic> {
     block.known(field).map_or(Ok(default), |text| {
         TIMEOUT_RANGE.parse_attribute(text, INVALID_TIMEOUT_SUMMARY, field.to_path())
     })
@@ -47,8 +51,8 @@ pub fn check_timeout(value: &Value) -> Option<Diagnostic> {
 }
 
 /// The timeout of an operation, or `default` if it is not set or not valid.
-pub fn get_or_default(block: &Value, operation: Field<String>, default: Duration) -> Duration {
-    parse_or_default(block, operation, default).unwrap_or(default)
+pub fn valid_timeout_or_default(block: &Value, operation: Field<String>, default: Duration) -> Duration {
+    parse_timeout_or_default(block, operation, default).unwrap_or(default)
 }
 
 #[cfg(test)]
@@ -65,11 +69,11 @@ mod tests {
     fn timeouts_are_parsed_and_invalid_ones_reported() {
         let block = |text: &str| Value::object([("timeouts", Value::object([("create", text.into())]))]);
         assert_eq!(
-            get_or_default(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
+            valid_timeout_or_default(&block("90s"), CLUSTER.timeouts().create(), Duration::ZERO),
             Duration::from_secs(90)
         );
         assert_eq!(
-            get_or_default(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
+            valid_timeout_or_default(&block("90s"), CLUSTER.timeouts().delete(), Duration::from_secs(5)),
             Duration::from_secs(5)
         );
         let wrong = validate(&block("soon"));
@@ -86,7 +90,7 @@ mod tests {
         assert!(long.iter().next().unwrap().detail.contains("from 1s to 7d"));
         // One of a state that was written before there were bounds.
         assert_eq!(
-            get_or_default(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
+            valid_timeout_or_default(&block("584554530872y"), CLUSTER.timeouts().create(), Duration::ZERO),
             Duration::ZERO
         );
     }

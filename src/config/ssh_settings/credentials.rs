@@ -3,53 +3,54 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::openssh::{HostSettings, IdentityAgent};
+use super::openssh_config::{IdentityAgent, OpenSshHostSettings};
 use super::openssh_paths::path_with_suffix;
 use super::{SshConfig, SshConfigError};
 use crate::host::platform::{has_agent, with_home};
-use crate::host::{Credential, Identity, Secret};
+use crate::host::{Credential, LoginIdentity, Secret};
 use crate::input;
 
 /// Key files that ssh tries, among others, if its configuration names no key.
 const DEFAULT_KEY_FILE_NAMES: [&str; 3] = ["id_rsa", "id_ecdsa", "id_ed25519"];
 
-struct ConfiguredKey {
-    text: String,
+struct ConfiguredLoginKey {
+    key_file_text: String,
     /// The public key in the file that has the key file's name plus `.pub`.
-    public_key_from_pub_file: Option<Identity>,
+    public_key_from_pub_file: Option<LoginIdentity>,
     certificates: Vec<String>,
 }
 
 /// Whether an SSH certificate was issued for `key`, or `key` is unknown. Only the key's algorithm and wire form are
 /// compared, since the text ends in a comment.
-fn certificate_matches_key(certificate: &str, key: Option<&Identity>) -> bool {
-    key.is_none_or(|key| key.is_certified_by(certificate))
+fn certificate_matches_key(certificate: &str, key: Option<&LoginIdentity>) -> bool {
+    key.is_none_or(|key| key.is_key_of_certificate(certificate))
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
     input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
 }
 
-impl ConfiguredKey {
+impl ConfiguredLoginKey {
     fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
-        let text = read_text(path)?;
+        let key_file_text = read_text(path)?;
         let public = read_text(&path_with_suffix(path, ".pub")).ok();
-        let public_key_from_pub_file = public.as_deref().and_then(Identity::from_public_key);
-        let identity = Identity::from_private_key(&text).or_else(|| Identity::from_public_key(&text));
+        let public_key_from_pub_file = public.as_deref().and_then(LoginIdentity::from_public_key);
+        let identity =
+            LoginIdentity::from_private_key(&key_file_text).or_else(|| LoginIdentity::from_public_key(&key_file_text));
         let identity = identity.or_else(|| public_key_from_pub_file.clone());
         let certificates = certificates.filter_map(|file| read_text(&file).ok());
         Ok(Self {
             certificates: certificates
                 .filter(|certificate| certificate_matches_key(certificate, identity.as_ref()))
                 .collect(),
-            text,
+            key_file_text,
             public_key_from_pub_file,
         })
     }
 }
 
 /// Reads the `IdentityFile` keys of ssh's configuration. Also returns a message for each file that could not be read.
-fn read_identity_files(reported: &HostSettings) -> (Vec<ConfiguredKey>, Vec<String>) {
+fn read_identity_files(reported: &OpenSshHostSettings) -> (Vec<ConfiguredLoginKey>, Vec<String>) {
     let (mut keys, mut unread) = (Vec::new(), Vec::new());
     let names = |name: &&str| reported.identity_files.iter().any(|path| path.ends_with(name));
     let are_usual = DEFAULT_KEY_FILE_NAMES.iter().all(names);
@@ -67,7 +68,7 @@ fn read_identity_files(reported: &HostSettings) -> (Vec<ConfiguredKey>, Vec<Stri
             .iter()
             .filter(|file| **file != path_with_suffix(path, "-cert.pub"));
         let read = |file: &Path| {
-            ConfiguredKey::read(
+            ConfiguredLoginKey::read(
                 file,
                 reported.certificate_paths_for(path).chain(others.clone().cloned()),
             )
@@ -80,7 +81,7 @@ fn read_identity_files(reported: &HostSettings) -> (Vec<ConfiguredKey>, Vec<Stri
         }
     }
     let paired: Vec<String> = keys.iter().flat_map(|key| key.certificates.clone()).collect();
-    keys.retain(|key| !paired.contains(&key.text));
+    keys.retain(|key| !paired.contains(&key.key_file_text));
     if !missing.is_empty() && (keys.is_empty() || !are_usual) {
         unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
     }
@@ -90,9 +91,12 @@ fn read_identity_files(reported: &HostSettings) -> (Vec<ConfiguredKey>, Vec<Stri
 }
 
 impl SshConfig {
-    /// The credentials to offer a host, in order. The argument has the host's settings from the configuration of
+    /// The credentials to offer a host, in order. `reported` has the host's settings from the configuration of
     /// OpenSSH's client.
-    pub(super) fn credentials(&self, reported: Option<&HostSettings>) -> Result<Vec<Credential>, SshConfigError> {
+    pub(super) fn credentials(
+        &self,
+        reported: Option<&OpenSshHostSettings>,
+    ) -> Result<Vec<Credential>, SshConfigError> {
         let mut credentials = Vec::new();
         let mut named = Vec::new();
         let mut agents = false;
@@ -104,28 +108,29 @@ impl SshConfig {
             certificates.extend(
                 key.certificates
                     .iter()
-                    .filter_map(|text| Identity::from_public_key(text)),
+                    .filter_map(|text| LoginIdentity::from_public_key(text)),
             );
-            if let Some(public) = Identity::from_public_key(&key.text) {
+            if let Some(public) = LoginIdentity::from_public_key(&key.key_file_text) {
                 named.push(public);
                 agents = true;
                 continue;
             }
-            let identity = Identity::from_private_key(&key.text).or(key.public_key_from_pub_file);
-            if identity.as_ref().is_some_and(Identity::is_security_key)
-                || (self.private_key_passphrase.is_none() && Identity::is_encrypted(&key.text))
+            let identity = LoginIdentity::from_private_key(&key.key_file_text).or(key.public_key_from_pub_file);
+            if identity.as_ref().is_some_and(LoginIdentity::is_fido_key)
+                || (self.private_key_passphrase.is_none()
+                    && LoginIdentity::private_key_needs_passphrase(&key.key_file_text))
             {
                 (locked, all_named) = (true, all_named && identity.is_some());
             }
             named.extend(identity);
             credentials.push(Credential::PrivateKey {
-                key: Secret::new(key.text),
+                key: Secret::new(key.key_file_text),
                 passphrase: self.private_key_passphrase.clone().map(Secret::new),
                 certificates: key.certificates,
             });
         }
-        let wrong = |name, value: bool, problem| SshConfigError::InvalidValue {
-            name,
+        let wrong = |setting_name, value: bool, problem| SshConfigError::InvalidValue {
+            setting_name,
             value: value.to_string(),
             problem,
         };
@@ -176,16 +181,16 @@ impl SshConfig {
     }
 
     /// Reads the keys that `private_key` and `private_key_file` give.
-    fn read_configured_keys(&self) -> Result<Vec<ConfiguredKey>, SshConfigError> {
+    fn read_configured_keys(&self) -> Result<Vec<ConfiguredLoginKey>, SshConfigError> {
         let mut keys = Vec::new();
-        keys.extend(self.private_key.as_deref().map(|text| ConfiguredKey {
-            text: input::normalize_whitespace(text),
+        keys.extend(self.private_key.as_deref().map(|text| ConfiguredLoginKey {
+            key_file_text: input::normalize_whitespace(text),
             public_key_from_pub_file: None,
             certificates: Vec::new(),
         }));
         if let Some(file) = &self.private_key_file {
             let path = with_home(file);
-            let key = ConfiguredKey::read(&path, std::iter::once(path_with_suffix(&path, "-cert.pub")));
+            let key = ConfiguredLoginKey::read(&path, std::iter::once(path_with_suffix(&path, "-cert.pub")));
             keys.push(key.map_err(|source| SshConfigError::KeyFileUnreadable {
                 path: path.display().to_string(),
                 source,

@@ -38,7 +38,7 @@ pub(super) fn path_expansion_option(paths: &[&str]) -> String {
 }
 
 /// Extracts the expanded paths from what `ssh -G` prints for [`path_expansion_option`].
-pub(super) fn parse_expanded_paths(response: &str) -> Vec<PathBuf> {
+pub(super) fn parse_paths_expanded_by_ssh(response: &str) -> Vec<PathBuf> {
     let line = response
         .lines()
         .find_map(|line| line.strip_prefix("userknownhostsfile "));

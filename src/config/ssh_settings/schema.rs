@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use super::openssh::HostSettingsCache;
+use super::openssh_config::HostSettingsCache;
 use crate::config::declare::attributes;
 use crate::config::schema::checks;
 use crate::plugin::schema::Attribute;
@@ -72,7 +72,7 @@ attributes! {
 }
 
 /// The attributes of the provider's `ssh`. Only the bastion has a host, and it lacks the general settings.
-pub fn provider_attributes() -> Vec<Attribute> {
+pub fn provider_ssh_attributes() -> Vec<Attribute> {
     let bastion = SSH.attributes_without(&[
         SSH.config_file().untyped(),
         SSH.host_key_checking().untyped(),

@@ -1,10 +1,10 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::host::{Credential, Identity};
+use crate::host::{Credential, LoginIdentity};
 use crate::plugin::value::{Value, from_value};
 
-fn config(entries: &[(&str, &str)]) -> SshConfig {
+fn ssh_config_from(entries: &[(&str, &str)]) -> SshConfig {
     let entries = entries
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).into()))
@@ -13,16 +13,18 @@ fn config(entries: &[(&str, &str)]) -> SshConfig {
 }
 
 #[test]
-fn the_environment_fills_in_what_is_left_out() {
+fn environment_variables_fill_in_unset_attributes() {
     let environment = |name: &str| match name {
         "ETCD_SSH_USER" => Some("admin".to_owned()),
         "ETCD_SSH_PORT" => Some("2222".to_owned()),
         "ETCD_SSH_PASSWORD" => Some("secret".to_owned()),
         _ => None,
     };
-    let ssh = config(&[("user", "root")]).with_environment(environment).unwrap();
+    let ssh = ssh_config_from(&[("user", "root")])
+        .complete_from_env_and_validate(environment)
+        .unwrap();
     let target = ssh
-        .resolve_target(&SshOverrides::default(), "192.0.2.1", PinnedHostKeys::default())
+        .resolve_target(&SshOverrides::default(), "192.0.2.1", HostKeysPinnedInState::default())
         .unwrap();
     assert_eq!((target.user.as_str(), target.port), ("root", 2222));
     assert_eq!(target.credentials, [Credential::Password(Secret::new("secret"))]);
@@ -30,8 +32,8 @@ fn the_environment_fills_in_what_is_left_out() {
 
 #[test]
 fn an_invalid_value_is_reported_by_name() {
-    let error = config(&[("host_key_checking", "maybe")])
-        .with_environment(|_| None)
+    let error = ssh_config_from(&[("host_key_checking", "maybe")])
+        .complete_from_env_and_validate(|_| None)
         .err()
         .unwrap();
     assert_eq!(
@@ -40,8 +42,8 @@ fn an_invalid_value_is_reported_by_name() {
     );
     let port = |name: &str| (name == "ETCD_SSH_PORT").then(|| "ssh".to_owned());
     assert!(
-        config(&[])
-            .with_environment(port)
+        ssh_config_from(&[])
+            .complete_from_env_and_validate(port)
             .err()
             .unwrap()
             .to_string()
@@ -52,21 +54,21 @@ fn an_invalid_value_is_reported_by_name() {
 const HOST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
 const OTHER_HOST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBJTmMXnHmZJ4TxRjFmUpGmCbQn0zH6UqOTUvu1yTZ4V";
 
-fn pinned_host_keys(server: &'static str, bastion: &'static str) -> PinnedHostKeys<'static> {
-    PinnedHostKeys {
-        server: Some(server).filter(|line| !line.is_empty()),
-        bastion: Some(bastion).filter(|line| !line.is_empty()),
+fn pinned_host_keys(server: &'static str, bastion: &'static str) -> HostKeysPinnedInState<'static> {
+    HostKeysPinnedInState {
+        server_key: Some(server).filter(|line| !line.is_empty()),
+        bastion_key: Some(bastion).filter(|line| !line.is_empty()),
     }
 }
 
 fn config_with_bastion(servers: &[(&str, &str)], bastion: &[(&str, &str)]) -> SshConfig {
-    let mut ssh = config(servers);
-    ssh.bastion = Some(Box::new(config(bastion)));
+    let mut ssh = ssh_config_from(servers);
+    ssh.bastion = Some(Box::new(ssh_config_from(bastion)));
     ssh
 }
 
 #[test]
-fn a_server_overrides_and_the_bastion_inherits() {
+fn a_server_overrides_settings_and_the_bastion_inherits_them() {
     let mut ssh = config_with_bastion(
         &[("user", "admin"), ("private_key", "a key")],
         &[("host", "198.51.100.1")],
@@ -80,7 +82,7 @@ fn a_server_overrides_and_the_bastion_inherits() {
         .resolve_target(&own, "10.0.0.11", pinned_host_keys(HOST_KEY, ""))
         .unwrap();
     assert_eq!((target.host.as_str(), target.port), ("10.0.0.11", 2200));
-    assert_eq!(target.host_key_policy.pinned(), Some(HOST_KEY));
+    assert_eq!(target.host_key_policy.pinned_key(), Some(HOST_KEY));
     let bastion = target.bastion.unwrap();
     assert_eq!(
         (bastion.host.as_str(), bastion.user.as_str(), bastion.port),
@@ -93,7 +95,7 @@ fn a_server_overrides_and_the_bastion_inherits() {
 /// A description of each credential that is offered to the bastion of a server.
 fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
     let target = ssh
-        .resolve_target(&SshOverrides::default(), "10.0.0.11", PinnedHostKeys::default())
+        .resolve_target(&SshOverrides::default(), "10.0.0.11", HostKeysPinnedInState::default())
         .unwrap();
     let bastion = target.bastion.unwrap();
     assert_eq!(bastion.sudo, Sudo::Disabled, "the provider does not become root there");
@@ -113,7 +115,7 @@ fn bastion_credentials(ssh: &SshConfig) -> Vec<String> {
 }
 
 #[test]
-fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
+fn a_bastion_inherits_no_password_and_no_key_if_it_has_its_own() {
     let servers = [
         ("private_key", "k"),
         ("private_key_passphrase", "pp"),
@@ -151,8 +153,8 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
         }),
         ..SshOverrides::default()
     };
-    let target = config(&servers)
-        .resolve_target(&own, "10.0.0.11", PinnedHostKeys::default())
+    let target = ssh_config_from(&servers)
+        .resolve_target(&own, "10.0.0.11", HostKeysPinnedInState::default())
         .unwrap();
     assert_eq!(target.credentials.len(), 2);
     let bastion = target.bastion.unwrap();
@@ -164,7 +166,7 @@ fn a_bastion_gets_no_password_but_its_own_and_no_key_beside_its_own() {
 }
 
 #[test]
-fn a_bastion_is_pinned_by_its_name() {
+fn a_pinned_bastion_key_applies_only_to_its_host_name() {
     let ssh = config_with_bastion(
         &[("host_key_checking", "accept_new")],
         &[("host", "bastion.example.com")],
@@ -172,7 +174,7 @@ fn a_bastion_is_pinned_by_its_name() {
     let pinned = |ssh: &SshConfig, own: &SshOverrides, line: &'static str| {
         let target = ssh.resolve_target(own, "10.0.0.11", pinned_host_keys("", line))?;
         let bastion = target.bastion.unwrap();
-        Ok::<_, SshConfigError>(bastion.host_key_policy.pinned().map(str::to_owned))
+        Ok::<_, SshConfigError>(bastion.host_key_policy.pinned_key().map(str::to_owned))
     };
     let none = SshOverrides::default();
     let line = "bastion.example.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
@@ -206,18 +208,18 @@ fn a_bastion_is_pinned_by_its_name() {
 }
 
 #[test]
-fn a_named_key_is_the_only_one_that_an_agent_offers() {
+fn an_agent_offers_only_the_configured_key() {
     let agent = |ssh: &SshConfig| {
-        let target = ssh.resolve_target(&SshOverrides::default(), "10.0.0.11", PinnedHostKeys::default())?;
+        let target = ssh.resolve_target(&SshOverrides::default(), "10.0.0.11", HostKeysPinnedInState::default())?;
         let found = target.credentials.into_iter().find_map(|one| match one {
             Credential::Agent { allowed_keys, .. } => Some(allowed_keys),
             _ => None,
         });
         Ok::<_, SshConfigError>(found)
     };
-    let named = Identity::from_public_key(HOST_KEY);
+    let named = LoginIdentity::from_public_key(HOST_KEY);
     // A public key is the agent's, and no other is offered unless that is asked for.
-    let mut public = config(&[("private_key", HOST_KEY)]);
+    let mut public = ssh_config_from(&[("private_key", HOST_KEY)]);
     assert_eq!(agent(&public).unwrap(), Some(named.clone().map(|one| vec![one])));
     public.identities_only = Some(false);
     assert_eq!(agent(&public).unwrap(), Some(None));
@@ -232,7 +234,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("key");
     std::fs::write(&file, "-----BEGIN RSA PRIVATE KEY-----").unwrap();
-    let mut private = config(&[("private_key_file", file.to_str().unwrap())]);
+    let mut private = ssh_config_from(&[("private_key_file", file.to_str().unwrap())]);
     assert_eq!(agent(&private).unwrap(), None, "a key is given, so no agent is asked");
     private.agent = Some(true);
     assert_eq!(agent(&private).unwrap(), Some(None));
@@ -246,7 +248,7 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
     std::fs::write(dir.path().join("key.pub"), format!("{HOST_KEY} me@here\n")).unwrap();
     assert_eq!(agent(&private).unwrap(), Some(named.map(|one| vec![one])));
     // Without a named key nothing could be offered.
-    let mut nothing = config(&[]);
+    let mut nothing = ssh_config_from(&[]);
     nothing.agent = Some(true);
     nothing.identities_only = Some(true);
     assert!(agent(&nothing).is_err());
@@ -257,7 +259,12 @@ fn a_named_key_is_the_only_one_that_an_agent_offers() {
         _ => None,
     };
     assert_eq!(
-        agent(&config(&[]).with_environment(environment).unwrap()).unwrap(),
+        agent(
+            &ssh_config_from(&[])
+                .complete_from_env_and_validate(environment)
+                .unwrap()
+        )
+        .unwrap(),
         Some(None)
     );
 }

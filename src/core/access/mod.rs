@@ -3,7 +3,7 @@
 //!
 //! Grants come before revocations, so a user never loses an access that is only expressed in a different way.
 
-pub mod key;
+pub mod key_ownership;
 mod range;
 #[cfg(test)]
 mod tests;
@@ -42,12 +42,12 @@ impl AccessLevel {
     }
 }
 
-/// A role's permissions. etcd stores one access level for each key range.
+/// A role's access level for each key range. etcd stores only one level for a range.
 pub type Permissions = BTreeMap<KeyRange, AccessLevel>;
 
 /// One call of etcd's authentication API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthCall {
+pub enum AuthApiRequest {
     /// Adds a role that allows nothing yet.
     AddRole(String),
     /// Deletes a role, which also revokes it from its users.
@@ -63,7 +63,9 @@ pub enum AuthCall {
     DeleteUser(String),
     /// Changes the named user's password. The caller supplies the new one.
     ChangePassword(String),
+    /// Grants a role to a user. The fields are the user and the role.
     GrantRole(String, String),
+    /// Revokes a role from a user. The fields are the user and the role.
     RevokeRole(String, String),
     EnableAuth,
 }
@@ -77,7 +79,7 @@ pub enum AccessRefusal {
          both replaces and changes the {0}, apply the change first, and replace the {0} in a second apply"
     )]
     #[strum(serialize = "already-exists")]
-    AlreadyExists(&'static str, String),
+    UserOrRoleAlreadyExists(&'static str, String),
     /// The change would remove the root user or role, so no user could administer the cluster. The text says what RBAC
     /// needs.
     #[error(
@@ -99,11 +101,11 @@ pub enum AccessRefusal {
          upgrade, and apply again. With `depends_on = [etcd_member.<name>]` one apply does both"
     )]
     #[strum(serialize = "mixed-versions")]
-    PasswordWithMixedVersions,
+    PasswordWithEtcd34And35Members,
     /// Another writer has created the key, or has just changed it. `advice` is a whole sentence.
     #[error("the key {key:?} exists, and this resource did not write it. Its value was not changed. {advice}")]
     #[strum(serialize = "key-exists")]
-    KeyExists { key: String, advice: String },
+    KeyWrittenByOtherWriter { key: String, advice: String },
     #[error(
         "two etcd_key blocks of this configuration have the key {0:?}. They would overwrite each other, and removing one would delete the key. The key \
          was not changed. Remove one of the blocks, or give it a different key"
@@ -112,18 +114,18 @@ pub enum AccessRefusal {
     DuplicateKey(String),
     #[error("other writers kept changing the key, so this resource did not change it. Apply again")]
     #[strum(serialize = "key-contended")]
-    KeyContended,
+    KeyChangedConcurrently,
     #[error(
         "{0} has more than 10,000 keys or 2 MiB, which is too large for Terraform's state. Choose a longer prefix, or read the keys with etcdctl"
     )]
     #[strum(serialize = "keys-too-large")]
-    KeysTooLarge(String),
+    KeysTooLargeForState(String),
     #[error(
         "the key and its value have {0} bytes. A refresh reads at most 2 MiB (2097152 bytes), whatever `max-request-bytes` allows, so the \
          provider does not manage a larger key. Split the value, or manage the key with etcdctl"
     )]
     #[strum(serialize = "value-too-large")]
-    ValueTooLarge(usize),
+    ValueTooLargeToRefresh(usize),
     #[error(
         "etcd refused the request, in which the key and its value have {0} bytes. Nothing was written. etcd's limit for a request is \
          `max-request-bytes`, by default 1.5 MiB (1572864 bytes). Split the value, or set `\"max-request-bytes\" = \"2200000\"` in the `config` of \
@@ -137,7 +139,7 @@ pub enum AccessRefusal {
         "the name \"{name}\" {reason}. That is the name of a key, user or role in etcd, and the provider can't pass the name to Terraform unchanged. {advice}"
     )]
     #[strum(serialize = "key-not-text")]
-    UnrepresentableName {
+    NameInvalidForTerraform {
         name: String,
         reason: String,
         advice: &'static str,
@@ -155,14 +157,15 @@ pub fn calls_to_reconcile_role(
     desired: &Permissions,
     observed: Option<&Permissions>,
     ours: bool,
-) -> Result<Vec<AuthCall>, AccessRefusal> {
+) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
     if name == ROOT && !desired.is_empty() {
         return Err(AccessRefusal::PermissionsOnRootRole);
     }
-    let grant =
-        |range: &KeyRange, access: &AccessLevel| AuthCall::GrantPermission(name.to_owned(), range.clone(), *access);
+    let grant = |range: &KeyRange, access: &AccessLevel| {
+        AuthApiRequest::GrantPermission(name.to_owned(), range.clone(), *access)
+    };
     let Some(observed) = observed else {
-        let add = AuthCall::AddRole(name.to_owned());
+        let add = AuthApiRequest::AddRole(name.to_owned());
         return Ok([add]
             .into_iter()
             .chain(desired.iter().map(|(range, access)| grant(range, access)))
@@ -174,14 +177,14 @@ pub fn calls_to_reconcile_role(
             .all(|(range, access)| desired.get(range) == Some(access))
     };
     if !ours && !begun() {
-        return Err(AccessRefusal::AlreadyExists("role", name.to_owned()));
+        return Err(AccessRefusal::UserOrRoleAlreadyExists("role", name.to_owned()));
     }
     let missing = desired
         .iter()
         .filter(|(range, access)| observed.get(range) != Some(access));
     let given = missing.map(|(range, access)| grant(range, access));
     let unwanted = observed.keys().filter(|range| !desired.contains_key(range));
-    let taken = unwanted.map(|range| AuthCall::RevokePermission(name.to_owned(), range.clone()));
+    let taken = unwanted.map(|range| AuthApiRequest::RevokePermission(name.to_owned(), range.clone()));
     Ok(given.chain(taken).collect())
 }
 
@@ -189,12 +192,12 @@ pub fn calls_to_reconcile_role(
 ///
 /// # Errors
 /// [`AccessRefusal::WouldLockOutRoot`].
-pub fn calls_to_delete_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthCall>, AccessRefusal> {
+pub fn calls_to_delete_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
     if name == ROOT && enabled {
         return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the role \"root\""));
     }
     Ok(observed
-        .then(|| AuthCall::DeleteRole(name.to_owned()))
+        .then(|| AuthApiRequest::DeleteRole(name.to_owned()))
         .into_iter()
         .collect())
 }
@@ -208,7 +211,7 @@ pub struct DesiredUser {
     pub password_changed: bool,
     /// Whether etcd may have a different password for the user, or none, because the cluster's data was restored from
     /// another time.
-    pub password_may_be_stale: bool,
+    pub password_may_differ_after_restore: bool,
 }
 
 /// The calls that create or update a user. `ours`: the user is known to belong to this configuration.
@@ -221,38 +224,43 @@ pub fn calls_to_reconcile_user(
     observed: Option<&BTreeSet<String>>,
     ours: bool,
     enabled: bool,
-) -> Result<Vec<AuthCall>, AccessRefusal> {
+) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
     let name = || desired.name.clone();
     if desired.name == ROOT && enabled && !desired.roles.contains(ROOT) {
         return Err(AccessRefusal::WouldLockOutRoot(
             "RBAC needs the user \"root\" to have the role \"root\"",
         ));
     }
-    let add = AuthCall::AddUser {
+    let add = AuthApiRequest::AddUser {
         user: name(),
         has_password: desired.has_password,
     };
     let grants = |roles: &BTreeSet<String>| {
         let missing = desired.roles.iter().filter(|role| !roles.contains(*role));
         missing
-            .map(|role| AuthCall::GrantRole(name(), role.clone()))
+            .map(|role| AuthApiRequest::GrantRole(name(), role.clone()))
             .collect::<Vec<_>>()
     };
     let Some(observed) = observed else {
         return Ok([vec![add], grants(&BTreeSet::new())].concat());
     };
     if !ours && !observed.is_subset(&desired.roles) {
-        return Err(AccessRefusal::AlreadyExists("user", name()));
+        return Err(AccessRefusal::UserOrRoleAlreadyExists("user", name()));
     }
     // etcd silently gives no password to a user that was created without one. Root can't be recreated while RBAC needs
     // it.
-    if (!ours || desired.password_may_be_stale) && desired.has_password && !(desired.name == ROOT && enabled) {
-        return Ok([vec![AuthCall::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
+    if (!ours || desired.password_may_differ_after_restore)
+        && desired.has_password
+        && !(desired.name == ROOT && enabled)
+    {
+        return Ok([vec![AuthApiRequest::DeleteUser(name()), add], grants(&BTreeSet::new())].concat());
     }
-    let password = ((desired.password_changed || desired.password_may_be_stale) && desired.has_password)
-        .then(|| AuthCall::ChangePassword(name()));
+    let password = ((desired.password_changed || desired.password_may_differ_after_restore) && desired.has_password)
+        .then(|| AuthApiRequest::ChangePassword(name()));
     let taken = observed.difference(&desired.roles);
-    let taken = taken.map(|role| AuthCall::RevokeRole(name(), role.clone())).collect();
+    let taken = taken
+        .map(|role| AuthApiRequest::RevokeRole(name(), role.clone()))
+        .collect();
     Ok([password.into_iter().collect(), grants(observed), taken].concat())
 }
 
@@ -261,10 +269,10 @@ pub fn calls_to_reconcile_user(
 ///
 /// # Errors
 ///
-/// [`AccessRefusal::AlreadyExists`] if that would overwrite the user's password.
-pub fn check_user_takeover(desired: &DesiredUser) -> Result<(), AccessRefusal> {
+/// [`AccessRefusal::UserOrRoleAlreadyExists`] if that would overwrite the user's password.
+pub fn check_takeover_keeps_password(desired: &DesiredUser) -> Result<(), AccessRefusal> {
     match desired.has_password && desired.name != ROOT {
-        true => Err(AccessRefusal::AlreadyExists("user", desired.name.clone())),
+        true => Err(AccessRefusal::UserOrRoleAlreadyExists("user", desired.name.clone())),
         false => Ok(()),
     }
 }
@@ -273,12 +281,12 @@ pub fn check_user_takeover(desired: &DesiredUser) -> Result<(), AccessRefusal> {
 ///
 /// # Errors
 /// [`AccessRefusal::WouldLockOutRoot`].
-pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthCall>, AccessRefusal> {
+pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
     if name == ROOT && enabled {
         return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the user \"root\""));
     }
     Ok(observed
-        .then(|| AuthCall::DeleteUser(name.to_owned()))
+        .then(|| AuthApiRequest::DeleteUser(name.to_owned()))
         .into_iter()
         .collect())
 }
@@ -286,23 +294,27 @@ pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result
 /// The calls that enable authentication, and first create the root user and role that etcd requires. An existing root
 /// keeps its password.
 #[must_use]
-pub fn calls_to_enable_auth(enabled: bool, root_role: bool, root_user: Option<&BTreeSet<String>>) -> Vec<AuthCall> {
+pub fn calls_to_enable_auth(
+    enabled: bool,
+    root_role: bool,
+    root_user: Option<&BTreeSet<String>>,
+) -> Vec<AuthApiRequest> {
     if enabled {
         return Vec::new();
     }
     let mut calls = Vec::new();
     if !root_role {
-        calls.push(AuthCall::AddRole(ROOT.to_owned()));
+        calls.push(AuthApiRequest::AddRole(ROOT.to_owned()));
     }
     if root_user.is_none() {
-        calls.push(AuthCall::AddUser {
+        calls.push(AuthApiRequest::AddUser {
             user: ROOT.to_owned(),
             has_password: false,
         });
     }
     if root_user.is_none_or(|roles| !roles.contains(ROOT)) {
-        calls.push(AuthCall::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
+        calls.push(AuthApiRequest::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
     }
-    calls.push(AuthCall::EnableAuth);
+    calls.push(AuthApiRequest::EnableAuth);
     calls
 }

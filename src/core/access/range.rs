@@ -72,7 +72,7 @@ impl KeyRange {
 
     /// The range as the values of the attributes `key`, `prefix` and `range_end`, in that order.
     #[must_use]
-    pub fn to_attributes(&self) -> [Option<&[u8]>; 3] {
+    pub fn to_key_prefix_and_range_end(&self) -> [Option<&[u8]>; 3] {
         let (key, end) = (Some(self.key.as_slice()), Some(self.end.as_slice()));
         if self.end.is_empty() {
             [key, None, None]

@@ -14,7 +14,7 @@ fn prefix_range(text: &str) -> KeyRange {
 fn a_prefix_has_the_same_range_end_as_in_etcd() {
     assert_eq!(prefix_range("/app/").end(), b"/app0");
     assert_eq!(
-        KeyRange::from_bytes(b"a\xff\xff", b"b").to_attributes(),
+        KeyRange::from_bytes(b"a\xff\xff", b"b").to_key_prefix_and_range_end(),
         [None, Some(&b"a\xff\xff"[..]), None]
     );
     assert_eq!(
@@ -28,7 +28,7 @@ fn a_range_converts_back_to_its_attributes() {
     let reports = |key, prefix, end| {
         KeyRange::new(key, prefix, end).map(|range| {
             range
-                .to_attributes()
+                .to_key_prefix_and_range_end()
                 .map(|part| part.map(|bytes| String::from_utf8_lossy(bytes).into_owned()))
         })
     };
@@ -51,7 +51,7 @@ fn a_range_converts_back_to_its_attributes() {
 fn users_and_roles_created_by_others_are_not_changed() {
     let desired = Permissions::from([(prefix_range("/app/"), AccessLevel::Read)]);
     let theirs = Permissions::from([(prefix_range("/"), AccessLevel::ReadWrite)]);
-    let refused = AccessRefusal::AlreadyExists("role", "app".into());
+    let refused = AccessRefusal::UserOrRoleAlreadyExists("role", "app".into());
     assert_eq!(
         calls_to_reconcile_role("app", &desired, Some(&theirs), false),
         Err(refused)
@@ -59,8 +59,8 @@ fn users_and_roles_created_by_others_are_not_changed() {
     assert_eq!(
         calls_to_reconcile_role("app", &desired, Some(&theirs), true),
         Ok(vec![
-            AuthCall::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
-            AuthCall::RevokePermission("app".into(), prefix_range("/")),
+            AuthApiRequest::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
+            AuthApiRequest::RevokePermission("app".into(), prefix_range("/")),
         ])
     );
     let desired = DesiredUser {
@@ -68,7 +68,7 @@ fn users_and_roles_created_by_others_are_not_changed() {
         roles: name_set(&["app"]),
         has_password: false,
         password_changed: false,
-        password_may_be_stale: false,
+        password_may_differ_after_restore: false,
     };
     assert!(calls_to_reconcile_user(&desired, Some(&name_set(&["other"])), false, true).is_err());
     assert_eq!(
@@ -84,29 +84,29 @@ fn a_user_is_recreated_to_get_its_first_password() {
         roles: name_set(&["app"]),
         has_password: true,
         password_changed: true,
-        password_may_be_stale: false,
+        password_may_differ_after_restore: false,
     };
     let calls = calls_to_reconcile_user(&desired, Some(&name_set(&[])), false, true).unwrap();
-    assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
+    assert_eq!(calls[0], AuthApiRequest::DeleteUser("app".into()));
     let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["app"])), true, true).unwrap();
-    assert_eq!(calls, [AuthCall::ChangePassword("app".into())]);
+    assert_eq!(calls, [AuthApiRequest::ChangePassword("app".into())]);
     // In data from another time, the user may have been created without a password.
     let desired = DesiredUser {
         password_changed: false,
-        password_may_be_stale: true,
+        password_may_differ_after_restore: true,
         ..desired
     };
     let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["old"])), true, true).unwrap();
-    assert_eq!(calls[0], AuthCall::DeleteUser("app".into()));
+    assert_eq!(calls[0], AuthApiRequest::DeleteUser("app".into()));
     let root = DesiredUser {
         name: ROOT.into(),
         roles: name_set(&[ROOT]),
         ..desired
     };
     let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).unwrap();
-    assert_eq!(calls, [AuthCall::ChangePassword(ROOT.into())]);
+    assert_eq!(calls, [AuthApiRequest::ChangePassword(ROOT.into())]);
     let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), false, true).unwrap();
-    assert_eq!(calls, [AuthCall::ChangePassword(ROOT.into())]);
+    assert_eq!(calls, [AuthApiRequest::ChangePassword(ROOT.into())]);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn root_is_not_locked_out() {
         roles: name_set(&["app"]),
         has_password: false,
         password_changed: false,
-        password_may_be_stale: false,
+        password_may_differ_after_restore: false,
     };
     assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).is_err());
     assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, false).is_ok());
@@ -133,28 +133,28 @@ struct FakeEtcd {
 }
 
 impl FakeEtcd {
-    fn apply_call(&mut self, call: &AuthCall) {
+    fn apply_call(&mut self, call: &AuthApiRequest) {
         match call.clone() {
-            AuthCall::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
-            AuthCall::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
-            AuthCall::GrantPermission(role, range, access) => {
+            AuthApiRequest::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
+            AuthApiRequest::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
+            AuthApiRequest::GrantPermission(role, range, access) => {
                 self.roles.get_mut(&role).unwrap().insert(range, access);
             }
-            AuthCall::RevokePermission(role, range) => {
+            AuthApiRequest::RevokePermission(role, range) => {
                 assert!(self.roles.get_mut(&role).unwrap().remove(&range).is_some())
             }
-            AuthCall::AddUser { user, .. } => assert!(self.users.insert(user, BTreeSet::new()).is_none()),
-            AuthCall::DeleteUser(user) => {
+            AuthApiRequest::AddUser { user, .. } => assert!(self.users.insert(user, BTreeSet::new()).is_none()),
+            AuthApiRequest::DeleteUser(user) => {
                 assert!(!(self.auth_enabled && user == ROOT));
                 assert!(self.users.remove(&user).is_some());
             }
-            AuthCall::ChangePassword(user) => assert!(self.users.contains_key(&user)),
-            AuthCall::GrantRole(user, role) => assert!(self.users.get_mut(&user).unwrap().insert(role)),
-            AuthCall::RevokeRole(user, role) => {
+            AuthApiRequest::ChangePassword(user) => assert!(self.users.contains_key(&user)),
+            AuthApiRequest::GrantRole(user, role) => assert!(self.users.get_mut(&user).unwrap().insert(role)),
+            AuthApiRequest::RevokeRole(user, role) => {
                 assert!(!(self.auth_enabled && user == ROOT && role == ROOT));
                 assert!(self.users.get_mut(&user).unwrap().remove(&role));
             }
-            AuthCall::EnableAuth => {
+            AuthApiRequest::EnableAuth => {
                 assert!(self.roles.contains_key(ROOT) && self.users[ROOT].contains(ROOT));
                 self.auth_enabled = true;
             }
@@ -211,7 +211,7 @@ proptest! {
         if let Some(before) = &before {
             etcd.users.insert("app".into(), before.clone());
         }
-        let desired = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_be_stale: false };
+        let desired = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_differ_after_restore: false };
         let ours = before.is_some();
         for call in calls_to_reconcile_user(&desired, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
             etcd.apply_call(call);

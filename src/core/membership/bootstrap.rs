@@ -16,13 +16,13 @@ use super::quorum;
 pub enum ObservedServer {
     /// The server could not be observed; the text is the reason.
     Unreachable(String),
-    Reachable(ServerContents),
+    Reachable(ClusterFilesOnServer),
 }
 
 impl ObservedServer {
     /// The server's contents; `None` if it is unreachable or its data disk is not mounted, so that it is unknown
     /// whether it has data.
-    fn known_contents(&self) -> Option<&ServerContents> {
+    fn contents_if_observable(&self) -> Option<&ClusterFilesOnServer> {
         match self {
             ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_none() => Some(contents),
             ObservedServer::Reachable(_) | ObservedServer::Unreachable(_) => None,
@@ -32,7 +32,7 @@ impl ObservedServer {
 
 /// What a reachable server has of a cluster with this name: token, permit, data and markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerContents {
+pub struct ClusterFilesOnServer {
     /// The cluster token that is stored on the server, by an earlier run or by another cluster of this name.
     pub cluster_token: Option<String>,
     /// Whether the token file exists, but is empty or truncated.
@@ -56,9 +56,9 @@ pub struct ServerContents {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapDecision {
     /// Every server was reached and none holds data: write a bootstrap permit on each of these servers.
-    IssuePermits(Vec<String>),
+    IssueBootstrapPermits(Vec<String>),
     /// Permits are in place or members hold data, so no permits are issued.
-    AlreadyStarted,
+    BootstrapAlreadyBegun,
     /// The bootstrap is refused, with the reasons for each server.
     Refused(BTreeMap<String, Vec<BootstrapRefusal>>),
 }
@@ -76,7 +76,7 @@ pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>)
         }
     }
     if refused.is_empty() {
-        BootstrapDecision::IssuePermits(servers.keys().cloned().collect())
+        BootstrapDecision::IssueBootstrapPermits(servers.keys().cloned().collect())
     } else {
         BootstrapDecision::Refused(refused)
     }
@@ -98,14 +98,14 @@ pub(crate) fn decide_resumed_bootstrap(
 ) -> BootstrapDecision {
     let mut all = servers.values().chain(removed.values());
     if all.any(|observation| has_bootstrapped_marker_for(observation, token)) {
-        return BootstrapDecision::AlreadyStarted;
+        return BootstrapDecision::BootstrapAlreadyBegun;
     }
     if other_ports || !servers.keys().eq(initial_members) {
-        return decide_changed_bootstrap(token, initial_members, servers, removed);
+        return decide_bootstrap_with_changed_peers(token, initial_members, servers, removed);
     }
-    let reached: BTreeMap<&String, &ServerContents> = servers
+    let reached: BTreeMap<&String, &ClusterFilesOnServer> = servers
         .iter()
-        .filter_map(|(name, observation)| Some((name, observation.known_contents()?)))
+        .filter_map(|(name, observation)| Some((name, observation.contents_if_observable()?)))
         .collect();
     let with_data = reached
         .values()
@@ -117,7 +117,7 @@ pub(crate) fn decide_resumed_bootstrap(
         .map(|(name, _)| *name)
         .collect();
     if stranded.is_empty() || with_data >= quorum(servers.len()) {
-        return BootstrapDecision::AlreadyStarted;
+        return BootstrapDecision::BootstrapAlreadyBegun;
     }
     if with_data == 0 {
         return decide_bootstrap(token, servers);
@@ -129,26 +129,26 @@ pub(crate) fn decide_resumed_bootstrap(
         .count();
     let unreachable = servers.len() - reached.len();
     if may_come + unreachable >= quorum(servers.len()) {
-        return BootstrapDecision::AlreadyStarted;
+        return BootstrapDecision::BootstrapAlreadyBegun;
     }
     BootstrapDecision::Refused(
         stranded
             .into_iter()
-            .map(|name| (name.clone(), vec![BootstrapRefusal::PermitLost]))
+            .map(|name| (name.clone(), vec![BootstrapRefusal::BootstrapPermitLost]))
             .collect(),
     )
 }
 
 /// Decides on a bootstrap whose desired servers or peer ports differ from those that the permits were issued for.
-fn decide_changed_bootstrap(
+fn decide_bootstrap_with_changed_peers(
     token: &str,
     initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
     removed: &BTreeMap<String, ObservedServer>,
 ) -> BootstrapDecision {
     let all = || servers.iter().chain(removed);
-    if initial_quorum_has_data(initial_members, all()) || is_bootstrapped_with_other_members(token, all()) {
-        return BootstrapDecision::AlreadyStarted;
+    if initial_quorum_has_data(initial_members, all()) || quorum_of_own_initial_list_has_data(token, all()) {
+        return BootstrapDecision::BootstrapAlreadyBegun;
     }
     let mut refused: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     let mut held = Vec::new();
@@ -162,7 +162,7 @@ fn decide_changed_bootstrap(
             {
                 held.push(name.clone())
             }
-            ObservedServer::Reachable(ServerContents {
+            ObservedServer::Reachable(ClusterFilesOnServer {
                 unmounted_mount_point: Some(point),
                 ..
             }) => {
@@ -192,7 +192,7 @@ pub(crate) fn initial_quorum_has_data<'a>(
     let with_data = observation.filter(|(name, observation)| {
         initial_members.contains(*name)
             && observation
-                .known_contents()
+                .contents_if_observable()
                 .is_some_and(|contents| contents.member_data_dir.is_some())
     });
     with_data.count() >= quorum(initial_members.len())
@@ -220,19 +220,19 @@ pub fn is_bootstrapped(
     }
     let unreachable = servers
         .values()
-        .any(|observation| observation.known_contents().is_none());
+        .any(|observation| observation.contents_if_observable().is_none());
     let without = initial_members.iter().any(|name| !servers.contains_key(name));
     (!unreachable && !without).then_some(false)
 }
 
 /// Whether the servers hold the data of a quorum of the initial members that their own files list. This detects a
 /// bootstrap by an earlier run, with initial members that the state does not know.
-fn is_bootstrapped_with_other_members<'a>(
+fn quorum_of_own_initial_list_has_data<'a>(
     token: &str,
     observation: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
     let ours = observation.filter_map(|(name, observation)| {
-        let contents = observation.known_contents()?;
+        let contents = observation.contents_if_observable()?;
         let ours = contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token);
         Some((name, contents.initial_members.as_ref().filter(|_| ours)?))
     });
@@ -245,7 +245,7 @@ fn is_bootstrapped_with_other_members<'a>(
     })
 }
 
-fn refusals_for_server(token: &str, contents: &ServerContents) -> Vec<BootstrapRefusal> {
+fn refusals_for_server(token: &str, contents: &ClusterFilesOnServer) -> Vec<BootstrapRefusal> {
     let mut reasons = Vec::from_iter(
         contents
             .unmounted_mount_point
@@ -254,7 +254,9 @@ fn refusals_for_server(token: &str, contents: &ServerContents) -> Vec<BootstrapR
     );
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
     match (&contents.cluster_token, &contents.member_data_dir) {
-        (Some(other), Some(_)) if other != token => reasons.push(BootstrapRefusal::OtherCluster(other.clone())),
+        (Some(other), Some(_)) if other != token => {
+            reasons.push(BootstrapRefusal::BelongsToOtherCluster(other.clone()))
+        }
         (Some(_), Some(directory)) => reasons.push(BootstrapRefusal::HasMemberData(directory.clone())),
         (None, Some(directory)) => reasons.push(BootstrapRefusal::HasUnknownClusterData(directory.clone())),
         _ => {}
@@ -276,8 +278,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn clean_server() -> ObservedServer {
-        ObservedServer::Reachable(ServerContents::default())
+    fn server_without_cluster_files() -> ObservedServer {
+        ObservedServer::Reachable(ClusterFilesOnServer::default())
     }
 
     fn numbered_servers(observation: Vec<ObservedServer>) -> BTreeMap<String, ObservedServer> {
@@ -292,11 +294,15 @@ mod tests {
     fn clean_servers_get_permits() {
         let decision = decide_bootstrap(
             "t",
-            &numbered_servers(vec![clean_server(), clean_server(), clean_server()]),
+            &numbered_servers(vec![
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+            ]),
         );
         assert_eq!(
             decision,
-            BootstrapDecision::IssuePermits(vec!["s0".into(), "s1".into(), "s2".into()])
+            BootstrapDecision::IssueBootstrapPermits(vec!["s0".into(), "s1".into(), "s2".into()])
         );
     }
 
@@ -305,9 +311,9 @@ mod tests {
         let decision = decide_bootstrap(
             "t",
             &numbered_servers(vec![
-                clean_server(),
+                server_without_cluster_files(),
                 ObservedServer::Unreachable("no route".into()),
-                clean_server(),
+                server_without_cluster_files(),
             ]),
         );
         let BootstrapDecision::Refused(reasons) = decision else {
@@ -321,18 +327,25 @@ mod tests {
 
     #[test]
     fn a_lost_permit_without_any_data_is_issued_again() {
-        let with_permit = ObservedServer::Reachable(ServerContents {
+        let with_permit = ObservedServer::Reachable(ClusterFilesOnServer {
             has_bootstrap_permit: true,
             cluster_token: Some("t".into()),
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         });
-        let decision = resumed_decision(3, vec![with_permit, clean_server(), clean_server()]);
-        assert!(matches!(decision, BootstrapDecision::IssuePermits(names) if names.len() == 3));
+        let decision = decide_resumed_with_servers(
+            3,
+            vec![
+                with_permit,
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+            ],
+        );
+        assert!(matches!(decision, BootstrapDecision::IssueBootstrapPermits(names) if names.len() == 3));
     }
 
     /// The decision for a resumed bootstrap with this number of initial members. Those without an observation count as
     /// removed.
-    fn resumed_decision(initial_members: usize, observation: Vec<ObservedServer>) -> BootstrapDecision {
+    fn decide_resumed_with_servers(initial_members: usize, observation: Vec<ObservedServer>) -> BootstrapDecision {
         let initial_members = (0..initial_members).map(|number| format!("s{number}")).collect();
         decide_resumed_bootstrap(
             "t",
@@ -357,24 +370,36 @@ mod tests {
             )
         };
         assert!(matches!(
-            at_other_ports(vec![clean_server(), clean_server(), clean_server()]),
-            BootstrapDecision::IssuePermits(_)
+            at_other_ports(vec![
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+                server_without_cluster_files()
+            ]),
+            BootstrapDecision::IssueBootstrapPermits(_)
         ));
         assert!(matches!(
-            at_other_ports(vec![server_with_data(), clean_server(), clean_server()]),
+            at_other_ports(vec![
+                server_with_data(),
+                server_without_cluster_files(),
+                server_without_cluster_files()
+            ]),
             BootstrapDecision::Refused(_)
         ));
         assert_eq!(
-            at_other_ports(vec![server_with_data(), server_with_data(), clean_server()]),
-            BootstrapDecision::AlreadyStarted
+            at_other_ports(vec![
+                server_with_data(),
+                server_with_data(),
+                server_without_cluster_files()
+            ]),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
     }
 
     fn server_with_data() -> ObservedServer {
-        ObservedServer::Reachable(ServerContents {
+        ObservedServer::Reachable(ClusterFilesOnServer {
             cluster_token: Some("t".into()),
             member_data_dir: Some("/var/lib/etcd/main".into()),
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         })
     }
 
@@ -384,22 +409,32 @@ mod tests {
             started_count: 1,
             initial_member_count: 3,
         };
-        let BootstrapDecision::Refused(reasons) = resumed_decision(
+        let BootstrapDecision::Refused(reasons) = decide_resumed_with_servers(
             3,
-            vec![server_with_data(), clean_server(), clean_server(), clean_server()],
+            vec![
+                server_with_data(),
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+            ],
         ) else {
             panic!("a fourth one while one of three has started")
         };
         assert_eq!(reasons["s0"], [half]);
-        let two = vec![server_with_data(), server_with_data(), clean_server(), clean_server()];
+        let two = vec![
+            server_with_data(),
+            server_with_data(),
+            server_without_cluster_files(),
+            server_without_cluster_files(),
+        ];
         assert_eq!(
-            resumed_decision(3, two),
-            BootstrapDecision::AlreadyStarted,
+            decide_resumed_with_servers(3, two),
+            BootstrapDecision::BootstrapAlreadyBegun,
             "a quorum of the three has started"
         );
-        let none = resumed_decision(3, vec![clean_server(), clean_server()]);
+        let none = decide_resumed_with_servers(3, vec![server_without_cluster_files(), server_without_cluster_files()]);
         assert!(
-            matches!(none, BootstrapDecision::IssuePermits(names) if names.len() == 2),
+            matches!(none, BootstrapDecision::IssueBootstrapPermits(names) if names.len() == 2),
             "no founder has started"
         );
         let initial_members = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
@@ -407,7 +442,7 @@ mod tests {
         let unknown = decide_resumed_bootstrap(
             "t",
             &initial_members,
-            &numbered_servers(vec![clean_server()]),
+            &numbered_servers(vec![server_without_cluster_files()]),
             &removed,
             false,
         );
@@ -417,33 +452,36 @@ mod tests {
     #[test]
     fn a_bootstrap_by_another_runs_permits_is_detected() {
         let bootstrapped_with = |token: &str, initial_members: &[&str]| {
-            ObservedServer::Reachable(ServerContents {
+            ObservedServer::Reachable(ClusterFilesOnServer {
                 cluster_token: Some(token.into()),
                 member_data_dir: Some("/var/lib/etcd/main".into()),
                 initial_members: Some(initial_members.iter().map(|name| (*name).to_owned()).collect()),
-                ..ServerContents::default()
+                ..ClusterFilesOnServer::default()
             })
         };
         // The state has five initial members. Two of them can be a cluster of two, or the first two of five.
         let of_two = || bootstrapped_with("t", &["s0", "s1"]);
         let of_five = || bootstrapped_with("t", &["s0", "s1", "s2", "s3", "s4"]);
         assert_eq!(
-            resumed_decision(5, vec![of_two(), of_two()]),
-            BootstrapDecision::AlreadyStarted
+            decide_resumed_with_servers(5, vec![of_two(), of_two()]),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
         assert_eq!(
-            resumed_decision(5, vec![of_two(), of_two(), clean_server()]),
-            BootstrapDecision::AlreadyStarted
+            decide_resumed_with_servers(5, vec![of_two(), of_two(), server_without_cluster_files()]),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
         for half in [
             vec![of_five(), of_five()],
             vec![of_two(), of_five()],
-            vec![of_two(), clean_server()],
+            vec![of_two(), server_without_cluster_files()],
             vec![server_with_data(), server_with_data()],
             vec![of_two(), bootstrapped_with("other", &["s0", "s1"])],
         ] {
             assert!(
-                matches!(resumed_decision(5, half.clone()), BootstrapDecision::Refused(_)),
+                matches!(
+                    decide_resumed_with_servers(5, half.clone()),
+                    BootstrapDecision::Refused(_)
+                ),
                 "{half:?}"
             );
         }
@@ -452,47 +490,68 @@ mod tests {
     #[test]
     fn a_cluster_is_never_bootstrapped_twice() {
         let marked = |token: &str| {
-            ObservedServer::Reachable(ServerContents {
+            ObservedServer::Reachable(ClusterFilesOnServer {
                 cluster_token: Some(token.into()),
                 has_bootstrapped_marker: true,
-                ..ServerContents::default()
+                ..ClusterFilesOnServer::default()
             })
         };
         // All data is gone, and one server has the marker.
         assert_eq!(
-            resumed_decision(3, vec![clean_server(), marked("t"), clean_server()]),
-            BootstrapDecision::AlreadyStarted
+            decide_resumed_with_servers(
+                3,
+                vec![
+                    server_without_cluster_files(),
+                    marked("t"),
+                    server_without_cluster_files()
+                ]
+            ),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
         assert_eq!(
-            resumed_decision(3, vec![clean_server(), marked("t")]),
-            BootstrapDecision::AlreadyStarted
+            decide_resumed_with_servers(3, vec![server_without_cluster_files(), marked("t")]),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
         assert!(matches!(
-            resumed_decision(3, vec![clean_server(), marked("other"), clean_server()]),
-            BootstrapDecision::IssuePermits(_)
+            decide_resumed_with_servers(
+                3,
+                vec![
+                    server_without_cluster_files(),
+                    marked("other"),
+                    server_without_cluster_files()
+                ]
+            ),
+            BootstrapDecision::IssueBootstrapPermits(_)
         ));
     }
 
     #[test]
     fn the_bootstrapped_marker_counts_despite_a_damaged_token() {
-        let damaged = ObservedServer::Reachable(ServerContents {
+        let damaged = ObservedServer::Reachable(ClusterFilesOnServer {
             token_file_is_damaged: true,
             has_bootstrapped_marker: true,
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         });
         assert_eq!(
-            resumed_decision(3, vec![clean_server(), damaged, clean_server()]),
-            BootstrapDecision::AlreadyStarted
+            decide_resumed_with_servers(
+                3,
+                vec![server_without_cluster_files(), damaged, server_without_cluster_files()]
+            ),
+            BootstrapDecision::BootstrapAlreadyBegun
         );
     }
 
     #[test]
     fn a_disk_that_is_not_mounted_may_have_data() {
-        let unmounted = ObservedServer::Reachable(ServerContents {
+        let unmounted = ObservedServer::Reachable(ClusterFilesOnServer {
             unmounted_mount_point: Some("/data".into()),
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         });
-        let all = numbered_servers(vec![clean_server(), unmounted, clean_server()]);
+        let all = numbered_servers(vec![
+            server_without_cluster_files(),
+            unmounted,
+            server_without_cluster_files(),
+        ]);
         assert_eq!(is_bootstrapped("t", &all.keys().cloned().collect(), &all), None);
         let reasons = BTreeMap::from([(
             "s1".to_owned(),
@@ -500,7 +559,7 @@ mod tests {
         )]);
         assert_eq!(decide_bootstrap("t", &all), BootstrapDecision::Refused(reasons.clone()));
         assert_eq!(
-            resumed_decision(3, all.into_values().collect()),
+            decide_resumed_with_servers(3, all.into_values().collect()),
             BootstrapDecision::Refused(reasons)
         );
     }
@@ -513,14 +572,31 @@ mod tests {
             is_bootstrapped("t", &initial_members, &numbered_servers(observation))
         };
         assert_eq!(of(vec![server_with_data(), server_with_data(), gone()]), Some(true));
-        assert_eq!(of(vec![server_with_data(), clean_server(), gone()]), None);
-        assert_eq!(of(vec![clean_server(), clean_server(), gone()]), None);
         assert_eq!(
-            of(vec![server_with_data(), clean_server(), clean_server()]),
+            of(vec![server_with_data(), server_without_cluster_files(), gone()]),
+            None
+        );
+        assert_eq!(
+            of(vec![
+                server_without_cluster_files(),
+                server_without_cluster_files(),
+                gone()
+            ]),
+            None
+        );
+        assert_eq!(
+            of(vec![
+                server_with_data(),
+                server_without_cluster_files(),
+                server_without_cluster_files()
+            ]),
             Some(false)
         );
         // An initial member was removed from `servers`.
-        assert_eq!(of(vec![clean_server(), clean_server()]), None);
+        assert_eq!(
+            of(vec![server_without_cluster_files(), server_without_cluster_files()]),
+            None
+        );
     }
 
     fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
@@ -528,7 +604,7 @@ mod tests {
         let any = any::<bool>;
         let contents =
             (token, any(), any(), any(), any()).prop_map(|(token, has_bootstrap_permit, data, bootstrapped, port)| {
-                ObservedServer::Reachable(ServerContents {
+                ObservedServer::Reachable(ClusterFilesOnServer {
                     cluster_token: token,
                     has_bootstrap_permit,
                     member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
@@ -539,7 +615,7 @@ mod tests {
                     } else {
                         Vec::new()
                     },
-                    ..ServerContents::default()
+                    ..ClusterFilesOnServer::default()
                 })
             });
         prop_oneof![1 => Just(ObservedServer::Unreachable("gone".to_owned())), 6 => contents]
@@ -562,12 +638,12 @@ mod tests {
             let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
             let clean = looked_at.all(|observation| matches!(observation, ObservedServer::Reachable(contents) if contents.member_data_dir.is_none()));
             match decision {
-                BootstrapDecision::IssuePermits(names) => {
+                BootstrapDecision::IssueBootstrapPermits(names) => {
                     prop_assert!(clean);
                     prop_assert_eq!(names.len(), servers.len());
                 }
                 BootstrapDecision::Refused(reasons) => prop_assert!(!reasons.is_empty()),
-                BootstrapDecision::AlreadyStarted => prop_assert!(again),
+                BootstrapDecision::BootstrapAlreadyBegun => prop_assert!(again),
             }
         }
     }

@@ -1,8 +1,8 @@
 //! What the state remembers of a cluster's bootstrap. The markers on the servers disappear with their machines, so the
 //! state has to outlive them: a cluster that had a quorum is never bootstrapped again.
 //!
-//! The create of a cluster ends before its members start. So `PermitsIssued` does not mean that there never was a
-//! quorum. That phase is kept only while enough servers prove it.
+//! The create of a cluster ends before its members start. So `BootstrapPermitsIssued` does not mean that there never
+//! was a quorum. That phase is kept only while enough servers prove it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use super::{k3s, quorum};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapPhase {
     /// The bootstrap permits were issued. Members may have used them since.
-    PermitsIssued,
+    BootstrapPermitsIssued,
     /// There never was a quorum, and new permits are needed.
-    NeedsNewPermits,
+    NeedsNewBootstrapPermits,
     /// The cluster had a quorum, or nothing can show that it never had one.
     Bootstrapped,
 }
@@ -33,28 +33,33 @@ pub struct RefreshedBootstrapState {
 impl BootstrapPhase {
     /// Updates the bootstrap phase of an etcd cluster from its observed servers.
     #[must_use]
-    pub fn refresh_etcd(
+    pub fn refresh_from_etcd_servers(
         self,
         token: &str,
         initial_members: &BTreeSet<String>,
         servers: &BTreeMap<String, bootstrap::ObservedServer>,
     ) -> RefreshedBootstrapState {
-        let forgotten = self == Self::PermitsIssued && may_have_had_quorum(token, initial_members, servers.iter());
+        let forgotten =
+            self == Self::BootstrapPermitsIssued && may_have_had_quorum(token, initial_members, servers.iter());
         let bootstrapped = forgotten
             .then_some(true)
             .or_else(|| bootstrap::is_bootstrapped(token, initial_members, servers));
         let again = bootstrap::decide_resumed_bootstrap(token, initial_members, servers, &BTreeMap::new(), false);
         let empty = |observation: &bootstrap::ObservedServer| matches!(observation, bootstrap::ObservedServer::Reachable(one) if one.member_data_dir.is_none() && one.unmounted_mount_point.is_none());
-        self.advance(
+        self.apply_refresh_findings(
             bootstrapped,
-            matches!(again, BootstrapDecision::IssuePermits(_)),
+            matches!(again, BootstrapDecision::IssueBootstrapPermits(_)),
             servers.values().all(empty),
         )
     }
 
     /// Updates the bootstrap phase of a k3s cluster from its observed servers. Any one server may have bootstrapped it.
     #[must_use]
-    pub fn refresh_k3s(self, id: &str, servers: &BTreeMap<String, k3s::ObservedServer>) -> RefreshedBootstrapState {
+    pub fn refresh_from_k3s_servers(
+        self,
+        id: &str,
+        servers: &BTreeMap<String, k3s::ObservedServer>,
+    ) -> RefreshedBootstrapState {
         let stranded = k3s::bootstrap_permit_is_lost(servers);
         let blank = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.cluster_id.as_deref() != Some(id));
         // The next update gives a new machine the ID. So this can't wait until all servers are reached.
@@ -62,18 +67,23 @@ impl BootstrapPhase {
         let is_unreachable =
             |observation: &k3s::ObservedServer| !matches!(observation, k3s::ObservedServer::Reachable(_));
         let may_be_used = stranded || (servers.values().any(is_unreachable) && !servers.values().any(has_permit));
-        let forgotten = self == Self::PermitsIssued && may_be_used && servers.values().any(blank);
+        let forgotten = self == Self::BootstrapPermitsIssued && may_be_used && servers.values().any(blank);
         let bootstrapped = forgotten.then_some(true).or_else(|| k3s::is_bootstrapped(servers));
-        let empty = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.data == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
-        self.advance(bootstrapped, stranded, servers.values().all(empty))
+        let empty = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.datastore_state == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
+        self.apply_refresh_findings(bootstrapped, stranded, servers.values().all(empty))
     }
 
-    fn advance(self, bootstrapped: Option<bool>, needs_permits: bool, no_data: bool) -> RefreshedBootstrapState {
+    fn apply_refresh_findings(
+        self,
+        bootstrapped: Option<bool>,
+        needs_permits: bool,
+        no_data: bool,
+    ) -> RefreshedBootstrapState {
         let phase = match (self, bootstrapped) {
             (Self::Bootstrapped, _) | (_, Some(true)) => Self::Bootstrapped,
-            _ if needs_permits => Self::NeedsNewPermits,
+            _ if needs_permits => Self::NeedsNewBootstrapPermits,
             (phase, None) => phase,
-            (_, Some(false)) => Self::PermitsIssued,
+            (_, Some(false)) => Self::BootstrapPermitsIssued,
         };
         let is_bootstrapped = phase == Self::Bootstrapped;
         RefreshedBootstrapState {
@@ -105,18 +115,18 @@ pub(crate) fn may_have_had_quorum<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bootstrap::{ObservedServer, ServerContents};
+    use bootstrap::{ClusterFilesOnServer, ObservedServer};
 
     fn reachable_server(token: bool, has_bootstrap_permit: bool, data: bool) -> ObservedServer {
-        ObservedServer::Reachable(ServerContents {
+        ObservedServer::Reachable(ClusterFilesOnServer {
             cluster_token: token.then(|| "t".to_owned()),
             has_bootstrap_permit,
             member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         })
     }
 
-    fn phase_and_loss_after_refresh(
+    fn phase_and_data_loss_after_refresh(
         phase: BootstrapPhase,
         observation: [&ObservedServer; 3],
     ) -> (BootstrapPhase, bool) {
@@ -125,7 +135,7 @@ mod tests {
             .into_iter()
             .zip(observation.map(ObservedServer::clone))
             .collect();
-        let refreshed = phase.refresh_etcd("t", &servers.keys().cloned().collect(), &servers);
+        let refreshed = phase.refresh_from_etcd_servers("t", &servers.keys().cloned().collect(), &servers);
         (refreshed.phase, refreshed.all_data_is_lost)
     }
 
@@ -137,15 +147,15 @@ mod tests {
         );
         let gone = &ObservedServer::Unreachable("gone".to_owned());
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [member, member, gone]),
+            phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [member, member, gone]),
             (BootstrapPhase::Bootstrapped, false)
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank, blank, gone]),
+            phase_and_data_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank, blank, gone]),
             (BootstrapPhase::Bootstrapped, false)
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank; 3]),
+            phase_and_data_loss_after_refresh(BootstrapPhase::Bootstrapped, [blank; 3]),
             (BootstrapPhase::Bootstrapped, true)
         );
     }
@@ -157,40 +167,42 @@ mod tests {
             &reachable_server(true, true, false),
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank; 3]),
+            phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [blank; 3]),
             (BootstrapPhase::Bootstrapped, true)
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank, blank, waiting]),
+            phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [blank, blank, waiting]),
             (BootstrapPhase::Bootstrapped, true)
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [blank, waiting, waiting]),
-            (BootstrapPhase::NeedsNewPermits, false)
+            phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [blank, waiting, waiting]),
+            (BootstrapPhase::NeedsNewBootstrapPermits, false)
         );
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::NeedsNewPermits, [blank; 3]),
-            (BootstrapPhase::NeedsNewPermits, false)
+            phase_and_data_loss_after_refresh(BootstrapPhase::NeedsNewBootstrapPermits, [blank; 3]),
+            (BootstrapPhase::NeedsNewBootstrapPermits, false)
         );
         let without_permit = &reachable_server(true, false, false);
         assert_eq!(
-            phase_and_loss_after_refresh(BootstrapPhase::PermitsIssued, [without_permit; 3]),
-            (BootstrapPhase::NeedsNewPermits, false)
+            phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [without_permit; 3]),
+            (BootstrapPhase::NeedsNewBootstrapPermits, false)
         );
     }
 
     #[test]
     fn one_new_machine_may_have_been_a_whole_k3s_cluster() {
         let server = |id: Option<&str>, has_bootstrap_permit| {
-            k3s::ObservedServer::Reachable(k3s::ServerContents {
+            k3s::ObservedServer::Reachable(k3s::K3sStateOnServer {
                 cluster_id: id.map(str::to_owned),
                 has_bootstrap_permit,
-                ..k3s::ServerContents::default()
+                ..k3s::K3sStateOnServer::default()
             })
         };
         let refresh = |one, other| {
             let servers = BTreeMap::from([("a".to_owned(), one), ("b".to_owned(), other)]);
-            BootstrapPhase::PermitsIssued.refresh_k3s("t", &servers).phase
+            BootstrapPhase::BootstrapPermitsIssued
+                .refresh_from_k3s_servers("t", &servers)
+                .phase
         };
         assert_eq!(
             refresh(server(None, false), server(Some("t"), false)),
@@ -198,11 +210,11 @@ mod tests {
         );
         assert_eq!(
             refresh(server(None, false), server(Some("t"), true)),
-            BootstrapPhase::PermitsIssued
+            BootstrapPhase::BootstrapPermitsIssued
         );
         assert_eq!(
             refresh(server(Some("t"), false), server(Some("t"), false)),
-            BootstrapPhase::NeedsNewPermits
+            BootstrapPhase::NeedsNewBootstrapPermits
         );
     }
 }

@@ -1,20 +1,20 @@
 //! Evaluates a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
 mod messages;
-mod stall;
+mod write_stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::preflight::{FSYNC_ERROR_MS, packet_loss_percent};
-use super::{ObservedVoters, quorum};
+use super::{ObservedVoterCounts, quorum};
 
-pub use stall::WriteStall;
+pub use write_stall::WriteStall;
 
 /// The clock difference above which a problem is reported. etcd warns at the same value (`rafthttp/probing_status.go`):
 /// leases and certificates depend on clocks.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 /// The share of its quota from which a database is reported as nearly full. At the quota etcd refuses writes.
-const NEARLY_FULL_PERCENT: u64 = 80;
+const DB_NEARLY_FULL_QUOTA_PERCENT: u64 = 80;
 /// A certificate that expires in fewer days than this is reported. An apply would have renewed it much earlier.
 const CERTIFICATE_EXPIRY_WARNING_DAYS: i64 = 14;
 
@@ -22,12 +22,12 @@ const CERTIFICATE_EXPIRY_WARNING_DAYS: i64 = 14;
 const MIN_FSYNC_SAMPLES: u64 = 3;
 /// The fewest round trips that an election timeout has to span. This value was stable for half an hour, even with
 /// packet loss (docs/guides/latency.md). Below it, one late packet starts an election.
-const MIN_ROUND_TRIPS_PER_ELECTION: f64 = 6.0;
+const MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT: f64 = 6.0;
 /// The packet loss from which a path is reported as a problem. The preflight warns at a lower value.
 const PACKET_LOSS_PROBLEM_PERCENT: f64 = 1.0;
 /// The fewest sent packets from which a loss rate is computed. With fewer, one packet that was retransmitted many times
 /// in a short outage would distort it.
-const MIN_PACKET_SAMPLES: u64 = 500;
+const MIN_PACKETS_FOR_LOSS_RATE: u64 = 500;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedMemberHealth {
@@ -37,11 +37,11 @@ pub struct ObservedMemberHealth {
     /// Why the server could not be reached; `None` if it was.
     pub unreachable_reason: Option<String>,
     /// The state of the member's service, such as `failed`; `None` if the service runs.
-    pub inactive_service_state: Option<String>,
+    pub service_state_if_not_running: Option<String>,
     /// The command that prints the log of the member's service.
     pub log_command: String,
     /// The command that stops the member's service.
-    pub stop_command: String,
+    pub stop_service_command: String,
     /// Why etcd does not respond, or takes part in no quorum; `None` if it is healthy.
     pub unhealthy_reason: Option<String>,
     /// Whether reads through this member succeed while writes do not.
@@ -62,7 +62,7 @@ pub struct ObservedMemberHealth {
     pub db_size_and_quota: Option<(u64, u64)>,
     /// The server's clock minus that of the machine that runs Terraform, and the uncertainty of this offset, both in
     /// ms.
-    pub clock_offset_ms: Option<(i64, i64)>,
+    pub clock_offset_and_uncertainty_ms: Option<(i64, i64)>,
     /// The days until each certificate expires, by kind; negative once it has expired.
     pub days_to_certificate_expiry: BTreeMap<String, i64>,
     /// Why the server's scheduled snapshots fail, if it has a schedule and they do.
@@ -101,12 +101,12 @@ pub enum MemberRole {
     /// The member receives the log, and does not vote yet.
     Learner,
     /// The member is not in the member list.
-    NotListed,
+    NotInMemberList,
 }
 
 /// The observed state of the connection from one member to another.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ObservedPair {
+pub struct ObservedPeerConnection {
     pub from: String,
     /// The server that `from` connects to.
     pub to: String,
@@ -121,25 +121,25 @@ pub struct ObservedPair {
     /// Why a test connection failed; `None` if it succeeded or was not tried.
     pub dial_error: Option<String>,
     /// The connections from `from` that `to` rejected: how many, their source address, and etcd's reason.
-    pub rejected_connections: Option<(u64, String, String)>,
+    pub rejections_with_source_and_reason: Option<(u64, String, String)>,
     pub round_trip_ms: Option<f64>,
     /// How many packets were sent on the current connections, and how many of them were lost.
     pub packets_sent_and_lost: Option<(u64, u64)>,
 }
 
-impl ObservedPair {
+impl ObservedPeerConnection {
     /// The percentage of lost packets; `None` if too few were sent to compute it.
     pub fn loss_percent(&self) -> Option<f64> {
         let (sent, lost) = self
             .packets_sent_and_lost
-            .filter(|(sent, _)| *sent >= MIN_PACKET_SAMPLES)?;
+            .filter(|(sent, _)| *sent >= MIN_PACKETS_FOR_LOSS_RATE)?;
         packet_loss_percent(lost, sent)
     }
 }
 
 /// The members that are on none of the configured servers, and their alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MembersWithoutServer {
+pub struct MembersOutsideConfiguration {
     /// The listed members that are on no configured server, each with its addresses.
     pub members: Vec<String>,
     /// The alarms of such members, as (member, alarm). This includes removed members, since an alarm stays when its
@@ -152,14 +152,14 @@ pub struct ClusterHealth {
     /// The number of voting members, or the number of servers if the member list is not known.
     pub voters: usize,
     /// How many voters form a quorum.
-    pub quorum: usize,
+    pub quorum_size: usize,
     pub healthy_voters: usize,
     /// How many more healthy voters may fail.
     pub failures_tolerated: usize,
     /// The networks that may be lost, one at a time, with a quorum left.
-    pub expendable_networks: Vec<String>,
+    pub networks_whose_loss_keeps_quorum: Vec<String>,
     /// A lower bound of the largest difference between two servers' clocks, in milliseconds.
-    pub clock_difference_ms: i64,
+    pub max_clock_skew_ms: i64,
     /// How many voters are on unreachable servers.
     pub unreachable_voters: usize,
     pub problems: Vec<HealthProblem>,
@@ -168,7 +168,7 @@ pub struct ClusterHealth {
 impl ClusterHealth {
     /// Whether there is a quorum; `None` if the unreachable servers may hold one, or complete it.
     pub fn has_quorum(&self) -> Option<bool> {
-        let voters = ObservedVoters {
+        let voters = ObservedVoterCounts {
             total: self.voters,
             healthy: self.healthy_voters,
             unreachable: self.unreachable_voters,
@@ -186,7 +186,7 @@ pub enum HealthProblem {
     NoQuorum {
         /// The number of healthy voters.
         healthy: usize,
-        quorum: usize,
+        quorum_size: usize,
         voters: usize,
     },
     /// Too few voters are known to be healthy, but together with the unreachable ones there may be a quorum.
@@ -194,14 +194,15 @@ pub enum HealthProblem {
         /// The number of voters that are known to be healthy.
         healthy: usize,
         unreachable: usize,
-        quorum: usize,
+        quorum_size: usize,
         voters: usize,
     },
     /// The cluster serves quorum reads, but commits no writes.
     WritesStalled(WriteStall),
     /// The members do not all follow the same leader.
     #[strum(serialize = "leaders-differ")]
-    DifferentLeaders,
+    MembersDisagreeOnLeader,
+    /// The named server could not be reached, for the given reason.
     #[strum(serialize = "unreachable")]
     ServerUnreachable(String, String),
     /// A member's service does not run. The fields are the server, the service's state, and the command that prints its
@@ -216,27 +217,30 @@ pub enum HealthProblem {
     /// The longest round trip is too long for the election timeout. The fields are the pair, its round trip, and the
     /// timeout, both in ms.
     #[strum(serialize = "election-timeout-short")]
-    ElectionTimeoutTooShort(ObservedPair, f64, u32),
+    ElectionTimeoutTooShort(ObservedPeerConnection, f64, u32),
     /// The pair that loses the most packets, with its loss in percent.
     #[strum(serialize = "packet-loss")]
-    PacketLoss(ObservedPair, f64),
+    PacketLoss(ObservedPeerConnection, f64),
     /// The named server's member does not respond or takes part in no quorum, for the given reason.
     Unhealthy(String, String),
     /// The named server's member is not in the member list.
-    NotListed(String),
+    #[strum(serialize = "not-listed")]
+    NotInMemberList(String),
     /// The member list has a member that is on none of the configured servers.
     #[strum(serialize = "foreign-member")]
-    MemberWithoutServer(String),
+    MemberOutsideConfiguration(String),
+    /// A member has raised an alarm. The fields are its server and the alarm.
     Alarm(String, String),
     /// An alarm was raised by a member that is on none of the configured servers. The fields are the member and the
     /// alarm.
     #[strum(serialize = "alarm-elsewhere")]
-    AlarmOfMemberWithoutServer(String, String),
+    AlarmOfMemberOutsideConfiguration(String, String),
     /// The named server's database has reached this percentage of its quota.
     #[strum(serialize = "nearly-full")]
     DatabaseNearlyFull(String, u64),
     /// The members hold different data. The text names the groups that differ.
-    DataDiffers(String),
+    #[strum(serialize = "data-differs")]
+    MemberDataDiffers(String),
     /// A certificate expires soon, or has expired. The fields are the server, the kind of certificate, and the days
     /// left.
     #[strum(serialize = "certificate-expiry")]
@@ -249,8 +253,9 @@ pub enum HealthProblem {
     ClockSkew(String, String, i64),
     /// A server's hosts file has the wrong address for a peer.
     #[strum(serialize = "wrong-address")]
-    WrongPeerAddress(ObservedPair),
-    Disconnected(ObservedPair),
+    WrongPeerAddressInHostsFile(ObservedPeerConnection),
+    #[strum(serialize = "disconnected")]
+    PeersDisconnected(ObservedPeerConnection),
 }
 
 /// The size of the largest group of members that still reach each other, if only those that satisfy `stays` remain.
@@ -269,14 +274,14 @@ fn largest_connected_group(members: &[&ObservedMemberHealth], stays: impl Fn(&Ob
 
 pub fn evaluate_health(
     members: &BTreeMap<String, ObservedMemberHealth>,
-    pairs: &[ObservedPair],
-    elsewhere: &MembersWithoutServer,
+    pairs: &[ObservedPeerConnection],
+    elsewhere: &MembersOutsideConfiguration,
 ) -> ClusterHealth {
     let listed = members.values().any(|member| member.role.is_some());
     let votes = |member: &ObservedMemberHealth| !listed || member.role == Some(MemberRole::Voter);
     let healthy = |member: &ObservedMemberHealth| {
         member.unreachable_reason.is_none()
-            && member.inactive_service_state.is_none()
+            && member.service_state_if_not_running.is_none()
             && member.unhealthy_reason.is_none()
     };
     let voters = members.values().filter(|member| votes(member)).count() + elsewhere.members.len();
@@ -297,11 +302,11 @@ pub fn evaluate_health(
         .max(relays.saturating_sub(1));
     let mut health = ClusterHealth {
         voters,
-        quorum: needed,
+        quorum_size: needed,
         healthy_voters,
         failures_tolerated: healthy_voters.saturating_sub(needed).min(by_links),
-        expendable_networks: expendable.cloned().collect(),
-        clock_difference_ms: 0,
+        networks_whose_loss_keeps_quorum: expendable.cloned().collect(),
+        max_clock_skew_ms: 0,
         unreachable_voters: members
             .values()
             .filter(|member| votes(member) && member.unreachable_reason.is_some())
@@ -312,13 +317,13 @@ pub fn evaluate_health(
         Some(true) => {}
         Some(false) => health.problems.push(HealthProblem::NoQuorum {
             healthy: healthy_voters,
-            quorum: needed,
+            quorum_size: needed,
             voters,
         }),
         None => health.problems.push(HealthProblem::QuorumUnknown {
             healthy: healthy_voters,
             unreachable: health.unreachable_voters,
-            quorum: needed,
+            quorum_size: needed,
             voters,
         }),
     }
@@ -331,7 +336,7 @@ pub fn evaluate_health(
         .filter(|id| *id != 0)
         .collect();
     if leaders.len() > 1 {
-        health.problems.push(HealthProblem::DifferentLeaders);
+        health.problems.push(HealthProblem::MembersDisagreeOnLeader);
     }
     for (name, member) in members {
         health.problems.extend(member_problems(name, member));
@@ -341,14 +346,14 @@ pub fn evaluate_health(
             .members
             .iter()
             .cloned()
-            .map(HealthProblem::MemberWithoutServer),
+            .map(HealthProblem::MemberOutsideConfiguration),
     );
     let alarms = elsewhere.alarms.iter().cloned();
     health
         .problems
-        .extend(alarms.map(|(who, alarm)| HealthProblem::AlarmOfMemberWithoutServer(who, alarm)));
+        .extend(alarms.map(|(who, alarm)| HealthProblem::AlarmOfMemberOutsideConfiguration(who, alarm)));
     if let Some((one, other, apart)) = largest_clock_skew(members) {
-        health.clock_difference_ms = apart;
+        health.max_clock_skew_ms = apart;
         if apart > MAX_CLOCK_SKEW_MS {
             health.problems.push(HealthProblem::ClockSkew(one, other, apart));
         }
@@ -358,15 +363,17 @@ pub fn evaluate_health(
             && pair.expected_address.is_some()
             && pair.hosts_file_address != pair.expected_address
         {
-            health.problems.push(HealthProblem::WrongPeerAddress(pair.clone()));
+            health
+                .problems
+                .push(HealthProblem::WrongPeerAddressInHostsFile(pair.clone()));
         }
         // A peer that is down is already reported as such.
         let down = |member: &ObservedMemberHealth| {
-            member.unreachable_reason.is_some() || member.inactive_service_state.is_some()
+            member.unreachable_reason.is_some() || member.service_state_if_not_running.is_some()
         };
         let disconnected = pair.is_connected == Some(false) || pair.dial_error.is_some();
         if disconnected && !members.get(&pair.to).is_some_and(down) {
-            health.problems.push(HealthProblem::Disconnected(pair.clone()));
+            health.problems.push(HealthProblem::PeersDisconnected(pair.clone()));
         }
     }
     health.problems.extend(election_timeout_problem(members, pairs));
@@ -388,8 +395,8 @@ fn write_stall_problem(
     let leader = members.iter().find(|(_, member)| member.member_id == Some(id));
     Some(HealthProblem::WritesStalled(WriteStall {
         leader_server: leader.map(|(name, _)| name.clone()),
-        stop_command: leader
-            .map(|(_, member)| member.stop_command.clone())
+        stop_leader_command: leader
+            .map(|(_, member)| member.stop_service_command.clone())
             .unwrap_or_default(),
         voters,
         healthy_followers: healthy_members
@@ -402,11 +409,11 @@ fn write_stall_problem(
 /// The problem to report if the longest round trip between two servers is too long for the shortest election timeout.
 fn election_timeout_problem(
     members: &BTreeMap<String, ObservedMemberHealth>,
-    pairs: &[ObservedPair],
+    pairs: &[ObservedPeerConnection],
 ) -> Option<HealthProblem> {
     let election = members.values().filter_map(|member| member.election_timeout_ms).min()?;
     // Each direction has its own connections, so the shorter round trip excludes a delay of only one of them.
-    let shorter = |pair: &ObservedPair| {
+    let shorter = |pair: &ObservedPeerConnection| {
         let back = pairs.iter().find(|back| back.from == pair.to && back.to == pair.from);
         Some(pair.round_trip_ms?.min(back?.round_trip_ms?))
     };
@@ -414,12 +421,12 @@ fn election_timeout_problem(
         .iter()
         .filter_map(|pair| Some((pair, shorter(pair)?)))
         .max_by(|one, other| one.1.total_cmp(&other.1))?;
-    is_round_trip_too_long(longest, election)
+    is_round_trip_too_long_for_election(longest, election)
         .then(|| HealthProblem::ElectionTimeoutTooShort(pair.clone(), longest, election))
 }
 
 /// The problem to report if the pair that loses the most packets reaches the threshold.
-fn packet_loss_problem(pairs: &[ObservedPair]) -> Option<HealthProblem> {
+fn packet_loss_problem(pairs: &[ObservedPeerConnection]) -> Option<HealthProblem> {
     let losses = pairs.iter().filter_map(|pair| Some((pair, pair.loss_percent()?)));
     let (pair, most) = losses.max_by(|one, other| one.1.total_cmp(&other.1))?;
     (most >= PACKET_LOSS_PROBLEM_PERCENT).then(|| HealthProblem::PacketLoss(pair.clone(), most))
@@ -430,7 +437,7 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
     let mut problems = Vec::new();
     match (
         &member.unreachable_reason,
-        &member.inactive_service_state,
+        &member.service_state_if_not_running,
         &member.unhealthy_reason,
     ) {
         (Some(why), ..) => problems.push(HealthProblem::ServerUnreachable(name(), why.clone())),
@@ -448,9 +455,9 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
             .iter()
             .map(|(port, process)| HealthProblem::PortInUse(name(), *port, process.clone())),
     );
-    problems.extend(slow_fsync_ms(member.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
-    if member.role == Some(MemberRole::NotListed) {
-        problems.push(HealthProblem::NotListed(name()));
+    problems.extend(mean_fsync_ms_if_slow(member.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
+    if member.role == Some(MemberRole::NotInMemberList) {
+        problems.push(HealthProblem::NotInMemberList(name()));
     }
     problems.extend(
         member
@@ -460,7 +467,7 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
     );
     if let Some((size, quota)) = member.db_size_and_quota.filter(|(_, quota)| *quota > 0) {
         let percent = size.saturating_mul(100) / quota;
-        if percent >= NEARLY_FULL_PERCENT {
+        if percent >= DB_NEARLY_FULL_QUOTA_PERCENT {
             problems.push(HealthProblem::DatabaseNearlyFull(name(), percent));
         }
     }
@@ -479,8 +486,8 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
 }
 
 /// Whether a round trip is too long for an election timeout, both in ms.
-fn is_round_trip_too_long(round_trip: f64, election: u32) -> bool {
-    round_trip * MIN_ROUND_TRIPS_PER_ELECTION > f64::from(election)
+fn is_round_trip_too_long_for_election(round_trip: f64, election: u32) -> bool {
+    round_trip * MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT > f64::from(election)
 }
 
 /// A warning about a member that passed verification.
@@ -495,18 +502,21 @@ pub enum HealthWarning {
     /// The round trip to a peer is too long for the election timeout. The fields are the peer, the round trip and the
     /// timeout, both in ms.
     #[strum(serialize = "peer-too-far")]
-    PeerTooFar(String, f64, u32),
+    RoundTripToPeerTooLong(String, f64, u32),
 }
 
-/// Warnings about the disk (see [`slow_fsync_ms`]), the clock and the round trips to peers. `clock` is the offset and
-/// its uncertainty. Times are in ms.
+/// Warnings about the disk (see [`mean_fsync_ms_if_slow`]), the clock and the round trips to peers. `clock` is the
+/// offset and its uncertainty. Times are in ms.
 pub fn health_warnings(
     fsyncs: Option<FsyncStats>,
     clock: Option<(i64, i64)>,
     round_trips: &BTreeMap<String, f64>,
     election: u32,
 ) -> Vec<HealthWarning> {
-    let mut warnings: Vec<HealthWarning> = slow_fsync_ms(fsyncs).map(HealthWarning::SlowDisk).into_iter().collect();
+    let mut warnings: Vec<HealthWarning> = mean_fsync_ms_if_slow(fsyncs)
+        .map(HealthWarning::SlowDisk)
+        .into_iter()
+        .collect();
     let apart = clock.map(|(ms, uncertainty)| (ms, ms.saturating_abs().saturating_sub(uncertainty)));
     warnings.extend(
         apart
@@ -514,13 +524,13 @@ pub fn health_warnings(
             .map(|(ms, _)| HealthWarning::ClockSkew(ms)),
     );
     let farthest = round_trips.iter().max_by(|one, other| one.1.total_cmp(other.1));
-    let far = farthest.filter(|(_, ms)| is_round_trip_too_long(**ms, election));
-    warnings.extend(far.map(|(peer, ms)| HealthWarning::PeerTooFar(peer.clone(), *ms, election)));
+    let far = farthest.filter(|(_, ms)| is_round_trip_too_long_for_election(**ms, election));
+    warnings.extend(far.map(|(peer, ms)| HealthWarning::RoundTripToPeerTooLong(peer.clone(), *ms, election)));
     warnings
 }
 
 /// The mean time of a synchronous write in ms, if the disk is slow. A single stall does not count.
-pub fn slow_fsync_ms(fsyncs: Option<FsyncStats>) -> Option<f64> {
+pub fn mean_fsync_ms_if_slow(fsyncs: Option<FsyncStats>) -> Option<f64> {
     let slow = fsyncs
         .filter(|all| all.has_enough_samples() && all.mean_ms > FSYNC_ERROR_MS && all.slow_count * 2 > all.count)?;
     Some(slow.mean_ms)
@@ -530,7 +540,11 @@ pub fn slow_fsync_ms(fsyncs: Option<FsyncStats>) -> Option<f64> {
 fn largest_clock_skew(members: &BTreeMap<String, ObservedMemberHealth>) -> Option<(String, String, i64)> {
     let clocks: Vec<(&String, i64, i64)> = members
         .iter()
-        .filter_map(|(name, member)| member.clock_offset_ms.map(|(ms, uncertainty)| (name, ms, uncertainty)))
+        .filter_map(|(name, member)| {
+            member
+                .clock_offset_and_uncertainty_ms
+                .map(|(ms, uncertainty)| (name, ms, uncertainty))
+        })
         .collect();
     let pairs = clocks
         .iter()

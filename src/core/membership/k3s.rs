@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::lost_cluster::K3S_DATA_LOST_ADVICE;
+use super::data_loss_advice::K3S_DATA_LOST_ADVICE;
 use super::{quorum, unmounted_disk};
 
-pub mod addresses;
 pub mod certificate_renewal;
+pub mod cluster_wide_options;
 pub mod data_ownership;
 pub mod flannel;
-pub mod requirements;
-pub mod shared_options;
+pub mod member_addresses;
+pub mod start_requirements;
 pub mod step;
 pub mod tokens;
 pub mod versions;
@@ -28,12 +28,12 @@ pub enum DatastoreState {
     /// The server has the data of a member that was removed from its cluster. k3s moves it aside at its next start.
     RemovedMemberData,
     /// The server has data at this path from a k3s that ran with a datastore other than etcd.
-    OtherDatastore(String),
+    NonEtcdDatastore(String),
 }
 
 /// What a reachable server has of k3s: cluster ID, permit, data and process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerContents {
+pub struct K3sStateOnServer {
     /// The ID of the k3s cluster that the server belongs to, whatever its name.
     pub cluster_id: Option<String>,
     /// The name of the k3s cluster that the server belongs to.
@@ -42,11 +42,11 @@ pub struct ServerContents {
     pub has_bootstrap_permit: bool,
     /// Whether the server has the marker that its k3s was once ready in this cluster. The marker outlives the data.
     pub has_bootstrapped_marker: bool,
-    pub data: DatastoreState,
+    pub datastore_state: DatastoreState,
     /// Whether k3s runs on the server, or is being started.
     pub is_running: bool,
     /// Describes a k3s on the server that this provider did not install, if there is one.
-    pub foreign_installation: Option<String>,
+    pub foreign_k3s_description: Option<String>,
     /// What the server lacks for translating addresses, as a message.
     pub missing_nat_requirement: Option<String>,
     /// A mount point for k3s' data at which nothing is mounted.
@@ -56,20 +56,18 @@ pub struct ServerContents {
 /// The observed state of a k3s server, or the reason why it is unreachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
-    Reachable(ServerContents),
+    Reachable(K3sStateOnServer),
     Unreachable(String),
 }
 
 /// Why a server prevents a k3s cluster from being bootstrapped, or k3s from being started.
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
-pub enum K3sRefusal {
+pub enum K3sStartRefusal {
     #[strum(serialize = "unreached")]
     Unreachable(String),
-    OtherCluster {
-        name: String,
-        id: String,
-    },
+    #[strum(serialize = "other-cluster")]
+    BelongsToOtherCluster { name: String, id: String },
     /// The server holds etcd data that belongs to no cluster of this provider.
     #[strum(serialize = "unmanaged-data")]
     HasUnknownEtcdData,
@@ -78,29 +76,29 @@ pub enum K3sRefusal {
     DataDiskUnmounted(String),
     /// The server holds the data of a datastore other than etcd, at this path.
     #[strum(serialize = "other-datastore")]
-    HasOtherDatastore(String),
+    HasNonEtcdDatastore(String),
     /// The server has a k3s that was installed by other means.
     #[strum(serialize = "foreign-installation")]
-    ForeignInstallation(String),
+    K3sInstalledByOtherMeans(String),
     /// The server lacks something that address translation needs. The text is the message.
     #[strum(serialize = "no-address-translation")]
     MissingNatRequirement(String),
     /// The server's member was removed from the cluster, and no other server holds data.
     #[strum(serialize = "member-removed")]
-    MemberRemoved,
+    MemberRemovedAndNoOtherData,
     /// No server has data or the bootstrap permit.
     #[strum(serialize = "no-permit")]
     NoBootstrapPermit,
     /// The cluster resource has not written its ID and its address translation to the server.
     #[strum(serialize = "unprepared")]
-    ServerNotPrepared,
+    NotPreparedByClusterResource,
 }
 
-impl fmt::Display for K3sRefusal {
+impl fmt::Display for K3sStartRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
-            Self::OtherCluster { name, id } => write!(
+            Self::BelongsToOtherCluster { name, id } => write!(
                 f,
                 "belongs to the k3s cluster {name} with the ID {id}. First check that Terraform uses the right backend and workspace. If that is \
                  a different cluster, use a different server"
@@ -112,24 +110,24 @@ impl fmt::Display for K3sRefusal {
                  mkdir -p $aside; cd /var/lib/rancher/k3s/server && for own in tls cred token db; do [ ! -e $own ] || mv $own $aside; done\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"k3s operations\". If you don't need it, apply again",
             ),
-            Self::DataDiskUnmounted(point) => write!(f, "can't run k3s: {}", unmounted_disk::advice(point)),
-            Self::HasOtherDatastore(path) => write!(
+            Self::DataDiskUnmounted(point) => write!(f, "can't run k3s: {}", unmounted_disk::unmounted_disk_advice(point)),
+            Self::HasNonEtcdDatastore(path) => write!(
                 f,
                 "holds the data of a different k3s installation in {path}, which would become part of the new cluster. If you don't need that data, move \
                  it out of that directory, and apply again"
             ),
-            Self::ForeignInstallation(what) => write!(
+            Self::K3sInstalledByOtherMeans(what) => write!(
                 f,
                 "has a k3s that was installed by other means ({what}), and the provider does not adopt such an installation. Use a different server. If \
                  that k3s and its data are not needed anymore, delete both on the server with k3s-uninstall.sh, and apply again"
             ),
             Self::MissingNatRequirement(what) => f.write_str(what),
-            Self::MemberRemoved => f.write_str(
+            Self::MemberRemovedAndNoOtherData => f.write_str(
                 "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
                  so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \
                  gone, restore a snapshot with k3s: see \"Recover from quorum loss\" in the guide \"k3s operations\"",
             ),
-            Self::ServerNotPrepared => f.write_str(
+            Self::NotPreparedByClusterResource => f.write_str(
                 "does not have the addresses of its cluster yet, so k3s was not started. Apply again, without `-target`: etcd_k3s_cluster \
                  writes them first",
             ),
@@ -152,15 +150,19 @@ impl fmt::Display for K3sRefusal {
 pub fn choose_bootstrap_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
-) -> Result<String, BTreeMap<String, K3sRefusal>> {
+) -> Result<String, BTreeMap<String, K3sStartRefusal>> {
     let mut refused = BTreeMap::new();
     for (name, observation) in servers {
         let refusal = match observation {
-            ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
-            ObservedServer::Reachable(contents) => refusal_for_server(id, contents).or(match &contents.data {
-                DatastoreState::EtcdData | DatastoreState::RemovedMemberData => Some(K3sRefusal::HasUnknownEtcdData),
-                _ => None,
-            }),
+            ObservedServer::Unreachable(why) => Some(K3sStartRefusal::Unreachable(why.clone())),
+            ObservedServer::Reachable(contents) => {
+                refusal_for_server(id, contents).or(match &contents.datastore_state {
+                    DatastoreState::EtcdData | DatastoreState::RemovedMemberData => {
+                        Some(K3sStartRefusal::HasUnknownEtcdData)
+                    }
+                    _ => None,
+                })
+            }
         };
         refused.extend(refusal.map(|refusal| (name.clone(), refusal)));
     }
@@ -176,13 +178,12 @@ pub(crate) fn refusals_by_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
     is_new: bool,
-) -> BTreeMap<String, K3sRefusal> {
+) -> BTreeMap<String, K3sStartRefusal> {
     let refusal = |observation: &ObservedServer| match observation {
         // A missing disk keeps only its own server from starting, unless the cluster is to be bootstrapped.
-        ObservedServer::Reachable(contents) => {
-            refusal_for_server(id, contents).filter(|why| is_new || !matches!(why, K3sRefusal::DataDiskUnmounted(_)))
-        }
-        ObservedServer::Unreachable(why) => is_new.then(|| K3sRefusal::Unreachable(why.clone())),
+        ObservedServer::Reachable(contents) => refusal_for_server(id, contents)
+            .filter(|why| is_new || !matches!(why, K3sStartRefusal::DataDiskUnmounted(_))),
+        ObservedServer::Unreachable(why) => is_new.then(|| K3sStartRefusal::Unreachable(why.clone())),
     };
     servers
         .iter()
@@ -196,7 +197,7 @@ pub(crate) fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer
     servers.values().all(|observation| match observation {
         ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_some() => false,
         ObservedServer::Reachable(contents) => {
-            contents.data == DatastoreState::Empty
+            contents.datastore_state == DatastoreState::Empty
                 && !contents.has_bootstrap_permit
                 && !contents.is_running
                 && !contents.has_bootstrapped_marker
@@ -209,7 +210,7 @@ pub(crate) fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer
 pub(crate) fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers
         .values()
-        .any(|observation| matches!(observation, ObservedServer::Reachable(contents) if matches!(contents.data, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
+        .any(|observation| matches!(observation, ObservedServer::Reachable(contents) if matches!(contents.datastore_state, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
 }
 
 /// Whether the servers show that the cluster was bootstrapped; `None` if that depends on a server that could not be
@@ -225,35 +226,35 @@ pub fn is_bootstrapped(servers: &BTreeMap<String, ObservedServer>) -> Option<boo
 
 /// The reason, if any, why a server can't be part of the cluster with this ID. It applies to new and existing servers
 /// alike.
-fn refusal_for_server(id: &str, contents: &ServerContents) -> Option<K3sRefusal> {
+fn refusal_for_server(id: &str, contents: &K3sStateOnServer) -> Option<K3sStartRefusal> {
     if let Some(other) = contents.cluster_id.as_ref().filter(|other| *other != id) {
-        return Some(K3sRefusal::OtherCluster {
+        return Some(K3sStartRefusal::BelongsToOtherCluster {
             name: contents.cluster_name.clone(),
             id: other.clone(),
         });
     }
-    if let Some(foreign) = &contents.foreign_installation {
-        return Some(K3sRefusal::ForeignInstallation(foreign.clone()));
+    if let Some(foreign) = &contents.foreign_k3s_description {
+        return Some(K3sStartRefusal::K3sInstalledByOtherMeans(foreign.clone()));
     }
-    if let DatastoreState::OtherDatastore(path) = &contents.data {
-        return Some(K3sRefusal::HasOtherDatastore(path.clone()));
+    if let DatastoreState::NonEtcdDatastore(path) = &contents.datastore_state {
+        return Some(K3sStartRefusal::HasNonEtcdDatastore(path.clone()));
     }
     if contents.cluster_id.is_none()
         && matches!(
-            contents.data,
+            contents.datastore_state,
             DatastoreState::EtcdData | DatastoreState::RemovedMemberData
         )
     {
-        return Some(K3sRefusal::HasUnknownEtcdData);
+        return Some(K3sStartRefusal::HasUnknownEtcdData);
     }
     let unmounted = contents
         .unmounted_mount_point
         .clone()
-        .map(K3sRefusal::DataDiskUnmounted);
+        .map(K3sStartRefusal::DataDiskUnmounted);
     contents
         .missing_nat_requirement
         .clone()
-        .map(K3sRefusal::MissingNatRequirement)
+        .map(K3sStartRefusal::MissingNatRequirement)
         .or(unmounted)
 }
 
@@ -263,14 +264,15 @@ pub(crate) enum StartDecision {
     /// Start with the existing data, if the server's member is still in the member list.
     ResumeWithData,
     /// Move the server's data aside before the start, because its member was removed.
-    MoveDataAside,
+    MoveRemovedMemberDataAside,
     /// Start as the cluster's first server, with the bootstrap permit that the named server holds.
-    Bootstrap(String),
+    BootstrapWithPermitFrom(String),
     /// Join through one of these servers, which hold the cluster's data.
     JoinThrough(Vec<String>),
     /// Wait, because the named server is bootstrapping the cluster.
-    WaitForBootstrap(String),
-    Refuse(String, K3sRefusal),
+    WaitForBootstrapBy(String),
+    /// Refuse the start, because of the named server.
+    Refuse(String, K3sStartRefusal),
 }
 
 /// Decides how k3s is started on the server `name`. It bootstraps the cluster only if all servers responded and none
@@ -279,17 +281,17 @@ pub(crate) fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, Obse
     let own = match servers.get(name) {
         Some(ObservedServer::Reachable(own)) => own,
         Some(ObservedServer::Unreachable(why)) => {
-            return StartDecision::Refuse(name.to_owned(), K3sRefusal::Unreachable(why.clone()));
+            return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::Unreachable(why.clone()));
         }
-        None => return StartDecision::Refuse(name.to_owned(), K3sRefusal::NoBootstrapPermit),
+        None => return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NoBootstrapPermit),
     };
     if let Some(refusal) = refusal_for_server(id, own) {
         return StartDecision::Refuse(name.to_owned(), refusal);
     }
     if own.cluster_id.is_none() {
-        return StartDecision::Refuse(name.to_owned(), K3sRefusal::ServerNotPrepared);
+        return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NotPreparedByClusterResource);
     }
-    if own.data == DatastoreState::EtcdData {
+    if own.datastore_state == DatastoreState::EtcdData {
         return StartDecision::ResumeWithData;
     }
     let reached = || {
@@ -298,20 +300,20 @@ pub(crate) fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, Obse
             _ => None,
         })
     };
-    let ours = |contents: &ServerContents| contents.cluster_id.as_deref() == Some(id);
+    let ours = |contents: &K3sStateOnServer| contents.cluster_id.as_deref() == Some(id);
     let with_data: Vec<String> = reached()
-        .filter(|(_, contents)| ours(contents) && contents.data == DatastoreState::EtcdData)
+        .filter(|(_, contents)| ours(contents) && contents.datastore_state == DatastoreState::EtcdData)
         .map(|(other, _)| other.clone())
         .collect();
     if !with_data.is_empty() {
-        return match own.data {
-            DatastoreState::RemovedMemberData => StartDecision::MoveDataAside,
+        return match own.datastore_state {
+            DatastoreState::RemovedMemberData => StartDecision::MoveRemovedMemberDataAside,
             _ => StartDecision::JoinThrough(with_data),
         };
     }
     for (other, observation) in servers {
         let refusal = match observation {
-            ObservedServer::Unreachable(why) => Some(K3sRefusal::Unreachable(why.clone())),
+            ObservedServer::Unreachable(why) => Some(K3sStartRefusal::Unreachable(why.clone())),
             ObservedServer::Reachable(contents) => refusal_for_server(id, contents),
         };
         if let Some(refusal) = refusal {
@@ -319,20 +321,20 @@ pub(crate) fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, Obse
         }
     }
     // Where a member was removed there was a cluster, whatever became of the others.
-    let removed = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.data == DatastoreState::RemovedMemberData);
+    let removed = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.datastore_state == DatastoreState::RemovedMemberData);
     if let Some((other, _)) = servers.iter().find(|(_, observation)| removed(observation)) {
-        return StartDecision::Refuse(other.clone(), K3sRefusal::MemberRemoved);
+        return StartDecision::Refuse(other.clone(), K3sStartRefusal::MemberRemovedAndNoOtherData);
     }
     if own.has_bootstrap_permit {
-        return StartDecision::Bootstrap(name.to_owned());
+        return StartDecision::BootstrapWithPermitFrom(name.to_owned());
     }
     if let Some((other, _)) = reached().find(|(_, contents)| ours(contents) && contents.has_bootstrap_permit) {
-        return StartDecision::Bootstrap(other.clone());
+        return StartDecision::BootstrapWithPermitFrom(other.clone());
     }
     // In a cluster that was bootstrapped, a k3s without data only tries to join.
     match reached().find(|(_, contents)| contents.is_running && is_bootstrapped(servers) != Some(true)) {
-        Some((other, _)) => StartDecision::WaitForBootstrap(other.clone()),
-        None => StartDecision::Refuse(name.to_owned(), K3sRefusal::NoBootstrapPermit),
+        Some((other, _)) => StartDecision::WaitForBootstrapBy(other.clone()),
+        None => StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NoBootstrapPermit),
     }
 }
 
@@ -379,7 +381,7 @@ pub enum K3sChangeRefusal {
         "the cluster has a quorum, but a majority of its members did not report the same member list in time. Usually a member is slow, or another run is \
          changing the list. Check that Terraform reaches all servers, and apply again"
     )]
-    MemberListUnconfirmed,
+    MemberListUnconfirmedByMajority,
     /// The named server is bootstrapping the cluster, and is not ready yet.
     #[error(
         "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"
@@ -387,9 +389,9 @@ pub enum K3sChangeRefusal {
     BootstrapInProgress(String),
     /// The named server runs with different values for options that all servers must share.
     #[error("server {0} has different k3s options")]
-    SharedOptionsDiffer(String, Vec<shared_options::OptionDifference>),
+    ClusterWideOptionsDiffer(String, Vec<cluster_wide_options::OptionDifference>),
     #[error("server {0} {1}")]
-    BlockedByServer(String, K3sRefusal),
+    StartRefusedBecauseOfServer(String, K3sStartRefusal),
 }
 
 #[cfg(test)]

@@ -9,15 +9,15 @@ use super::quorum;
 /// catches up. The members are not queried at the same moment, so a busy cluster always shows some lag.
 const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
 /// The smallest gain in latency that justifies moving the leader. A move fails the writes in flight.
-const MIN_LATENCY_GAIN_MS: u32 = 20;
+const MIN_LATENCY_GAIN_TO_MOVE_LEADER_MS: u32 = 20;
 
 /// The criteria for choosing a leader: preferred servers, and round trips to a majority. The default prefers no server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderPreference {
     /// The servers in `leader_networks`.
     pub preferred_servers: BTreeSet<String>,
-    /// Each server's round trip to a majority in ms, as far as it is known.
-    pub majority_round_trips_ms: BTreeMap<String, u32>,
+    /// The round trip to a majority in ms, by server name. A server without a measurement has no entry.
+    pub round_trip_to_majority_ms: BTreeMap<String, u32>,
 }
 
 /// A healthy voter that does not lead.
@@ -34,7 +34,7 @@ impl LeaderPreference {
     pub fn choose_successor(&self, mut candidates: Vec<LeaderCandidate<'_>>) -> Option<u64> {
         let most = candidates.iter().map(|one| one.applied_index).max()?;
         candidates.retain(|one| most - one.applied_index <= MAX_SUCCESSOR_LAG_ENTRIES);
-        let distance = |one: &LeaderCandidate<'_>| self.majority_round_trips_ms.get(one.server);
+        let distance = |one: &LeaderCandidate<'_>| self.round_trip_to_majority_ms.get(one.server);
         // A server that was not measured may be the nearest or the farthest.
         let are_measured = candidates.iter().all(|one| distance(one).is_some());
         let best = candidates.iter().max_by_key(|one| {
@@ -51,26 +51,28 @@ impl LeaderPreference {
 
     /// The round trips of `leader` and `other` to a majority in ms, if `other` would be a much faster leader and the
     /// user should be warned.
-    pub fn round_trips_if_much_faster(&self, leader: &str, other: &str) -> Option<(u32, u32)> {
+    pub fn round_trips_if_other_leads_faster(&self, leader: &str, other: &str) -> Option<(u32, u32)> {
         let (far, near) = (
-            *self.majority_round_trips_ms.get(leader)?,
-            *self.majority_round_trips_ms.get(other)?,
+            *self.round_trip_to_majority_ms.get(leader)?,
+            *self.round_trip_to_majority_ms.get(other)?,
         );
-        (!self.preferred_servers.contains(leader) && is_much_slower(far, near) && self.is_among_fastest_leaders(other))
-            .then_some((far, near))
+        (!self.preferred_servers.contains(leader)
+            && is_much_slower(far, near)
+            && self.is_allowed_and_fast_leader(other))
+        .then_some((far, near))
     }
 
     /// Whether `leader_networks` lets this server lead, and no other permitted server would be a much faster leader.
-    pub fn is_among_fastest_leaders(&self, server: &str) -> bool {
+    pub fn is_allowed_and_fast_leader(&self, server: &str) -> bool {
         let may_lead = |name: &str| self.preferred_servers.is_empty() || self.preferred_servers.contains(name);
-        let mut rivals = self.majority_round_trips_ms.iter().filter(|(name, _)| may_lead(name));
-        let own = self.majority_round_trips_ms.get(server).filter(|_| may_lead(server));
+        let mut rivals = self.round_trip_to_majority_ms.iter().filter(|(name, _)| may_lead(name));
+        let own = self.round_trip_to_majority_ms.get(server).filter(|_| may_lead(server));
         own.is_some_and(|own| !rivals.any(|(_, other)| is_much_slower(*own, *other)))
     }
 }
 
 fn is_much_slower(ms: u32, other: u32) -> bool {
-    ms / 2 >= other && ms - other >= MIN_LATENCY_GAIN_MS
+    ms / 2 >= other && ms - other >= MIN_LATENCY_GAIN_TO_MOVE_LEADER_MS
 }
 
 /// A voter's round trip to a majority, from its round trips to the other voters.
@@ -81,7 +83,7 @@ pub fn round_trip_to_majority(voters: usize, mut round_trips: Vec<u32>) -> Optio
 
 /// Whether every quorum includes at least one of a group of `some` voters. No failure of servers then leaves a quorum
 /// without one of them, but a partition can still keep a client from that one.
-pub fn is_in_every_quorum(some: usize, voters: usize) -> bool {
+pub fn group_overlaps_every_quorum(some: usize, voters: usize) -> bool {
     some + quorum(voters) > voters
 }
 
@@ -92,7 +94,7 @@ mod tests {
     fn leader_preference(servers: &[&str], to_majority: &[(&str, u32)]) -> LeaderPreference {
         LeaderPreference {
             preferred_servers: servers.iter().map(ToString::to_string).collect(),
-            majority_round_trips_ms: to_majority.iter().map(|(name, ms)| (name.to_string(), *ms)).collect(),
+            round_trip_to_majority_ms: to_majority.iter().map(|(name, ms)| (name.to_string(), *ms)).collect(),
         }
     }
 
@@ -121,8 +123,9 @@ mod tests {
 
     #[test]
     fn a_leader_is_too_far_if_twice_as_slow_and_20_ms_slower() {
-        let far =
-            |servers, a, c| leader_preference(servers, &[("a", a), ("c", c)]).round_trips_if_much_faster("c", "a");
+        let far = |servers, a, c| {
+            leader_preference(servers, &[("a", a), ("c", c)]).round_trips_if_other_leads_faster("c", "a")
+        };
         assert_eq!(far(&[], 20, 40), Some((40, 20)));
         assert_eq!(
             [
@@ -138,7 +141,7 @@ mod tests {
     #[test]
     fn a_move_is_advised_only_to_the_nearest_of_the_leader_networks() {
         let preference = leader_preference(&["b", "d"], &[("a", 10), ("b", 40), ("c", 300), ("d", 100)]);
-        let advised = ["a", "b", "d"].map(|other| preference.round_trips_if_much_faster("c", other));
+        let advised = ["a", "b", "d"].map(|other| preference.round_trips_if_other_leads_faster("c", other));
         assert_eq!(advised, [None, Some((300, 40)), None]);
     }
 
@@ -147,7 +150,13 @@ mod tests {
         assert_eq!(round_trip_to_majority(3, vec![150, 10]), Some(10));
         assert_eq!(round_trip_to_majority(5, vec![150, 11, 0, 10]), Some(10));
         assert_eq!(round_trip_to_majority(1, vec![]), None);
-        assert!(is_in_every_quorum(2, 3) && is_in_every_quorum(2, 4) && is_in_every_quorum(3, 5));
-        assert!(!is_in_every_quorum(1, 3) && !is_in_every_quorum(2, 5) && !is_in_every_quorum(0, 1));
+        assert!(
+            group_overlaps_every_quorum(2, 3) && group_overlaps_every_quorum(2, 4) && group_overlaps_every_quorum(3, 5)
+        );
+        assert!(
+            !group_overlaps_every_quorum(1, 3)
+                && !group_overlaps_every_quorum(2, 5)
+                && !group_overlaps_every_quorum(0, 1)
+        );
     }
 }

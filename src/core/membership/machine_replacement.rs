@@ -28,7 +28,7 @@ pub struct UnavailableServers {
 
 /// Describes a plan whose machine replacements may leave too few members for a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QuorumRisk {
+pub struct MachineReplacementQuorumRisk {
     /// The servers whose machines are, or may be, replaced.
     pub replaced_servers: Vec<String>,
     /// The servers that are not replaced, but can't be counted on for the quorum.
@@ -43,7 +43,10 @@ pub struct QuorumRisk {
 
 /// The risk to the quorum from a plan that replaces machines; `None` if enough members are left. `machines` has all
 /// servers of the state.
-pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &UnavailableServers) -> Option<QuorumRisk> {
+pub fn find_quorum_risk(
+    machines: &BTreeMap<String, MachinePlan>,
+    absent: &UnavailableServers,
+) -> Option<MachineReplacementQuorumRisk> {
     let (mut replaced_servers, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
     for (name, machine) in machines {
         let empty = absent.without_data.contains(name);
@@ -71,27 +74,29 @@ pub fn find_quorum_risk(machines: &BTreeMap<String, MachinePlan>, absent: &Unava
         .filter(|name| absent.with_member_down.contains(*name))
         .cloned()
         .collect();
-    (!replaced_servers.is_empty() && replaced_servers.len() + others.len() > spare).then_some(QuorumRisk {
-        replaced_servers,
-        unavailable_servers: others,
-        servers_with_member_down,
-        server_count: machines.len(),
-        quorum_loss_is_certain: named && certain > spare,
-    })
+    (!replaced_servers.is_empty() && replaced_servers.len() + others.len() > spare).then_some(
+        MachineReplacementQuorumRisk {
+            replaced_servers,
+            unavailable_servers: others,
+            servers_with_member_down,
+            server_count: machines.len(),
+            quorum_loss_is_certain: named && certain > spare,
+        },
+    )
 }
 
 /// The counts of a cluster's voters, for a change that gives servers the addresses of empty machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct VotersAfterRelocation {
+pub(crate) struct VoterCountsAtNewAddresses {
     pub total: usize,
     /// How many voters have their data at their planned addresses.
-    pub with_data: usize,
+    pub with_data_at_new_address: usize,
     pub unreachable: usize,
 }
 
-impl VotersAfterRelocation {
+impl VoterCountsAtNewAddresses {
     pub(crate) fn keeps_quorum(self) -> bool {
-        self.with_data >= quorum(self.total)
+        self.with_data_at_new_address >= quorum(self.total)
     }
 
     /// Whether the change would give up a quorum that the `old_machines` with data could still complete. If not, the
@@ -99,7 +104,7 @@ impl VotersAfterRelocation {
     pub(crate) fn abandons_quorum_on_old_machines(self, old_machines: usize) -> bool {
         !self.keeps_quorum()
             && old_machines > 0
-            && self.with_data + self.unreachable + old_machines >= quorum(self.total)
+            && self.with_data_at_new_address + self.unreachable + old_machines >= quorum(self.total)
     }
 }
 
@@ -108,7 +113,7 @@ mod tests {
     use super::MachinePlan::{LeavesCluster, MayBeReplaced, Replaced, Stays};
     use super::*;
 
-    fn quorum_loss_certainty(machines: [MachinePlan; 3], without_data: &[&str], unreachable: &[&str]) -> Option<bool> {
+    fn is_quorum_loss_certain(machines: [MachinePlan; 3], without_data: &[&str], unreachable: &[&str]) -> Option<bool> {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let absent = UnavailableServers {
             without_data: names(without_data),
@@ -121,16 +126,19 @@ mod tests {
 
     #[test]
     fn one_of_three_machines_may_be_replaced_if_the_others_are_up() {
-        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &[], &[]), None);
-        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &["a"], &[]), None);
-        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &[], &["a"]), None);
-        assert_eq!(quorum_loss_certainty([Replaced, Stays, Stays], &["b"], &[]), Some(true));
+        assert_eq!(is_quorum_loss_certain([Replaced, Stays, Stays], &[], &[]), None);
+        assert_eq!(is_quorum_loss_certain([Replaced, Stays, Stays], &["a"], &[]), None);
+        assert_eq!(is_quorum_loss_certain([Replaced, Stays, Stays], &[], &["a"]), None);
         assert_eq!(
-            quorum_loss_certainty([Replaced, Stays, Stays], &[], &["b"]),
+            is_quorum_loss_certain([Replaced, Stays, Stays], &["b"], &[]),
+            Some(true)
+        );
+        assert_eq!(
+            is_quorum_loss_certain([Replaced, Stays, Stays], &[], &["b"]),
             Some(false)
         );
         assert_eq!(
-            quorum_loss_certainty([Replaced, LeavesCluster, Stays], &[], &[]),
+            is_quorum_loss_certain([Replaced, LeavesCluster, Stays], &[], &[]),
             Some(false)
         );
     }
@@ -153,17 +161,20 @@ mod tests {
 
     #[test]
     fn only_changed_instance_ids_make_a_quorum_loss_certain() {
-        assert_eq!(quorum_loss_certainty([MayBeReplaced; 3], &[], &[]), Some(false));
+        assert_eq!(is_quorum_loss_certain([MayBeReplaced; 3], &[], &[]), Some(false));
         assert_eq!(
-            quorum_loss_certainty([Replaced, MayBeReplaced, Stays], &[], &[]),
+            is_quorum_loss_certain([Replaced, MayBeReplaced, Stays], &[], &[]),
             Some(false)
         );
-        assert_eq!(quorum_loss_certainty([Replaced, Replaced, Stays], &[], &[]), Some(true));
+        assert_eq!(
+            is_quorum_loss_certain([Replaced, Replaced, Stays], &[], &[]),
+            Some(true)
+        );
     }
 
     #[test]
     fn a_plan_that_takes_no_data_away_is_no_risk() {
-        assert_eq!(quorum_loss_certainty([Stays; 3], &["a", "b"], &[]), None);
-        assert_eq!(quorum_loss_certainty([Replaced; 3], &["a", "b", "c"], &[]), None);
+        assert_eq!(is_quorum_loss_certain([Stays; 3], &["a", "b"], &[]), None);
+        assert_eq!(is_quorum_loss_certain([Replaced; 3], &["a", "b", "c"], &[]), None);
     }
 }

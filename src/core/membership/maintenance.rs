@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::leadership::{LeaderCandidate, LeaderPreference};
-use super::{quorum, voter_may_pause};
+use super::{may_take_one_voter_offline, quorum};
 
 /// How many log entries a member may lag before it may be receiving a snapshot: as many entries as etcd keeps for slow
 /// followers (`SnapshotCatchUpEntries` in its `etcdserver/server.go`).
@@ -37,19 +37,19 @@ pub(crate) enum DefragmentStep {
     /// The leader, which has this ID, is next: move the leadership to another member first.
     MoveLeader(u64),
     Done,
-    Refuse(MaintenanceRefusal),
+    Refuse(DefragmentRefusal),
 }
 
 /// Why a maintenance action on a member is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MaintenanceRefusal {
+pub enum DefragmentRefusal {
     Unresponsive(String),
     /// The cluster would have no quorum while this member is defragmented.
     WouldLoseQuorum {
         server: String,
         voters: usize,
         /// How many of the other voters are healthy.
-        healthy: usize,
+        healthy_other_voters: usize,
         /// The voters that are not healthy.
         unhealthy_voters: Vec<String>,
     },
@@ -63,7 +63,7 @@ pub enum MaintenanceRefusal {
     },
 }
 
-impl fmt::Display for MaintenanceRefusal {
+impl fmt::Display for DefragmentRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unresponsive(name) => write!(
@@ -73,11 +73,11 @@ impl fmt::Display for MaintenanceRefusal {
             Self::WouldLoseQuorum {
                 server,
                 voters,
-                healthy,
+                healthy_other_voters,
                 unhealthy_voters,
             } => write!(
                 f,
-                "defragmenting the member on {server} would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. \
+                "defragmenting the member on {server} would leave {healthy_other_voters} of {voters} voting members healthy, and {} are needed for a quorum. \
                  Bring back the members that are down ({}), and run this action again",
                 quorum(*voters),
                 unhealthy_voters.join(", ")
@@ -123,15 +123,15 @@ pub(crate) fn next_defragment_step(
         return DefragmentStep::Done;
     };
     let Some(report) = &next.status else {
-        return DefragmentStep::Refuse(MaintenanceRefusal::Unresponsive(next.name.clone()));
+        return DefragmentStep::Refuse(DefragmentRefusal::Unresponsive(next.name.clone()));
     };
     let others = || members.iter().filter(|one| one.is_voter && one.id != next.id);
-    let healthy = others().filter(|one| one.status.is_some()).count();
-    if next.is_voter && !voter_may_pause(others().count() + 1, healthy) {
-        return DefragmentStep::Refuse(MaintenanceRefusal::WouldLoseQuorum {
+    let healthy_other_voters = others().filter(|one| one.status.is_some()).count();
+    if next.is_voter && !may_take_one_voter_offline(others().count() + 1, healthy_other_voters) {
+        return DefragmentStep::Refuse(DefragmentRefusal::WouldLoseQuorum {
             server: next.name.clone(),
             voters: others().count() + 1,
-            healthy,
+            healthy_other_voters,
             unhealthy_voters: others()
                 .filter(|one| one.status.is_none())
                 .map(|one| one.name.clone())
@@ -144,13 +144,13 @@ pub(crate) fn next_defragment_step(
         .max();
     let behind = committed.unwrap_or_default().saturating_sub(report.applied_index);
     if behind > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(report.version) {
-        return DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot {
+        return DefragmentStep::Refuse(DefragmentRefusal::MayBeReceivingSnapshot {
             server: next.name.clone(),
             lag_entries: behind,
             version: report.version,
         });
     }
-    if next.id == leader && healthy > 0 && !moved {
+    if next.id == leader && healthy_other_voters > 0 && !moved {
         return DefragmentStep::MoveLeader(leader);
     }
     DefragmentStep::Defragment(next.id)
@@ -188,7 +188,7 @@ pub fn choose_next_leader(
             one if !one.is_voter => Err(format!(
                 "the member on {name} is a learner: it has no vote, so it cannot become the leader. Name a server that has a voting member"
             )),
-            one if one.status.is_none() => Err(MaintenanceRefusal::Unresponsive(name.to_owned()).to_string()),
+            one if one.status.is_none() => Err(DefragmentRefusal::Unresponsive(name.to_owned()).to_string()),
             one => Ok(Some(one.id)),
         };
     }
@@ -250,15 +250,15 @@ pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), 
 
 /// The member ID in a CORRUPT alarm when no majority agrees, so that etcd can't determine whose data is right
 /// (`etcdserver/corrupt.go`, etcd 3.5 and later).
-pub const UNKNOWN_CORRUPT_MEMBER_ID: u64 = 0;
+pub const CORRUPT_ALARM_UNKNOWN_MEMBER_ID: u64 = 0;
 
 /// The listed members with a CORRUPT alarm that keep `own` from being restarted, removed or added. The result is empty
 /// if `own` is corrupt itself, since its replacement fetches the data of the others. If it is
-/// [`UNKNOWN_CORRUPT_MEMBER_ID`], no member may be disturbed: any of them may have the only correct data.
+/// [`CORRUPT_ALARM_UNKNOWN_MEMBER_ID`], no member may be disturbed: any of them may have the only correct data.
 #[must_use]
-pub fn blocking_corrupt_members(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
-    if corrupt.contains(&UNKNOWN_CORRUPT_MEMBER_ID) {
-        return vec![UNKNOWN_CORRUPT_MEMBER_ID];
+pub fn corrupt_members_blocking_change(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
+    if corrupt.contains(&CORRUPT_ALARM_UNKNOWN_MEMBER_ID) {
+        return vec![CORRUPT_ALARM_UNKNOWN_MEMBER_ID];
     }
     if own.is_some_and(|own| corrupt.contains(&own)) {
         return Vec::new();
@@ -280,14 +280,17 @@ mod tests {
 
     #[test]
     fn with_a_corrupt_alarm_only_corrupt_members_may_be_changed() {
-        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(2)), [1]);
-        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], Some(1)), Vec::<u64>::new());
-        assert_eq!(blocking_corrupt_members(&[1], &[1, 2, 3], None), [1]);
-        // The member was removed, and another one is to join.
-        assert_eq!(blocking_corrupt_members(&[1], &[2, 3], None), Vec::<u64>::new());
+        assert_eq!(corrupt_members_blocking_change(&[1], &[1, 2, 3], Some(2)), [1]);
         assert_eq!(
-            blocking_corrupt_members(&[0, 1], &[1, 2, 3], Some(1)),
-            [UNKNOWN_CORRUPT_MEMBER_ID]
+            corrupt_members_blocking_change(&[1], &[1, 2, 3], Some(1)),
+            Vec::<u64>::new()
+        );
+        assert_eq!(corrupt_members_blocking_change(&[1], &[1, 2, 3], None), [1]);
+        // The member was removed, and another one is to join.
+        assert_eq!(corrupt_members_blocking_change(&[1], &[2, 3], None), Vec::<u64>::new());
+        assert_eq!(
+            corrupt_members_blocking_change(&[0, 1], &[1, 2, 3], Some(1)),
+            [CORRUPT_ALARM_UNKNOWN_MEMBER_ID]
         );
     }
 
@@ -366,7 +369,7 @@ mod tests {
             member(3, true, None),
         ];
         let refused = next_defragment_step(&members, 1, &member_names(&members), &BTreeSet::new(), false);
-        let DefragmentStep::Refuse(why @ MaintenanceRefusal::WouldLoseQuorum { .. }) = refused else {
+        let DefragmentStep::Refuse(why @ DefragmentRefusal::WouldLoseQuorum { .. }) = refused else {
             panic!("{refused:?}")
         };
         assert!(why.to_string().contains("(s3)"), "{why}");
@@ -387,7 +390,7 @@ mod tests {
         }
         assert!(matches!(
             next(&members),
-            DefragmentStep::Refuse(MaintenanceRefusal::MayBeReceivingSnapshot { lag_entries: 9900, .. })
+            DefragmentStep::Refuse(DefragmentRefusal::MayBeReceivingSnapshot { lag_entries: 9900, .. })
         ));
         if let Some(report) = &mut members[1].status {
             report.version = (3, 5, 23);

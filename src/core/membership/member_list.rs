@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::leaving::ListedMember;
-use super::member::{ClusterWithLeader, ListedPeerUrls, MemberListStatus, OtherLearner};
+use super::member::{ClusterWithLeader, ListedPeerUrls, MemberListStatus, OtherLearnerState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberListEntry {
@@ -12,9 +12,9 @@ pub struct MemberListEntry {
     /// The member's server: from the state, or else from its peer URL if that is in the cluster's own domain.
     pub server: Option<String>,
     /// Whether the Terraform state has the member's server.
-    pub server_is_in_state: bool,
+    pub server_is_in_terraform_state: bool,
     /// Whether the member is listed at a peer URL that the other servers have no address for, as after a manual start.
-    pub has_foreign_peer_url: bool,
+    pub has_peer_url_without_stable_name: bool,
     pub is_voter: bool,
     /// Whether the member has started at least once, and so has published its name to the cluster.
     pub has_started: bool,
@@ -26,8 +26,8 @@ pub struct MemberListEntry {
 
 impl MemberListEntry {
     /// Whether the member never started, and its server is no longer part of the cluster.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.server.is_some() && !self.server_is_in_state && !self.has_started
+    pub(crate) fn never_started_and_server_removed(&self) -> bool {
+        self.server.is_some() && !self.server_is_in_terraform_state && !self.has_started
     }
 }
 
@@ -66,28 +66,31 @@ impl MemberList {
     }
 
     /// An initial member that never started, and whose server is no longer part of the cluster.
-    pub(crate) fn abandoned_voter(&self) -> Option<&MemberListEntry> {
-        self.entries.iter().find(|one| one.is_voter && one.is_abandoned())
+    pub(crate) fn abandoned_initial_voter(&self) -> Option<&MemberListEntry> {
+        self.entries
+            .iter()
+            .find(|one| one.is_voter && one.never_started_and_server_removed())
     }
 
     /// Another server's learner, which keeps the next learner from being added. An interrupted run must have left it,
     /// since only the holder of the lock changes members.
-    pub(crate) fn other_learner(&self) -> Option<&MemberListEntry> {
+    pub(crate) fn learner_of_other_server(&self) -> Option<&MemberListEntry> {
         self.other_entries()
-            .find(|one| !one.is_voter && (one.server_is_in_state || one.is_abandoned()))
+            .find(|one| !one.is_voter && (one.server_is_in_terraform_state || one.never_started_and_server_removed()))
     }
 
     /// The member that a run removes because it never voted: an abandoned initial member, or else another server's
     /// learner.
-    pub(crate) fn leftover_member_to_remove(&self) -> Option<&MemberListEntry> {
-        self.abandoned_voter().or_else(|| self.other_learner())
+    pub(crate) fn abandoned_voter_or_other_learner(&self) -> Option<&MemberListEntry> {
+        self.abandoned_initial_voter()
+            .or_else(|| self.learner_of_other_server())
     }
 
     pub fn healthy_servers(&self) -> BTreeSet<String> {
         let healthy = self
             .entries
             .iter()
-            .filter(|one| one.is_healthy && one.server_is_in_state);
+            .filter(|one| one.is_healthy && one.server_is_in_terraform_state);
         healthy.filter_map(|one| one.server.clone()).collect()
     }
 
@@ -98,7 +101,7 @@ impl MemberList {
     }
 
     /// The oldest and the newest minor version among the other members that respond.
-    pub(crate) fn minor_version_range(&self) -> Option<(u64, u64)> {
+    pub(crate) fn other_members_minor_version_range(&self) -> Option<(u64, u64)> {
         let minors = || {
             self.other_entries()
                 .filter(|one| one.is_healthy)
@@ -112,45 +115,45 @@ impl MemberList {
     /// that replaced it.
     pub(crate) fn to_cluster_with_leader(
         &self,
-        listed_peer_urls: ListedPeerUrls,
+        own_listed_peer_urls: ListedPeerUrls,
         data: Option<u64>,
     ) -> ClusterWithLeader {
         let others = || self.other_entries().filter(|one| one.is_voter);
         let removed = data.is_some_and(|id| !self.contains_id(id));
         ClusterWithLeader {
-            own_status: match self.own_entry().filter(|_| !removed) {
+            own_member_list_status: match self.own_entry().filter(|_| !removed) {
                 None => MemberListStatus::NotListed,
-                Some(own) if !own.has_started => MemberListStatus::Unstarted,
+                Some(own) if !own.has_started => MemberListStatus::AddedButNeverStarted,
                 Some(own) if !own.is_voter => MemberListStatus::Learner,
                 Some(_) => MemberListStatus::Voter,
             },
             other_voters: others().count(),
             healthy_other_voters: others().filter(|one| one.is_healthy).count(),
             this_member_leads: self.own_member_is_leader(),
-            minor_version_range: self.minor_version_range(),
-            other_learner: self.other_learner().map(|one| match one.is_healthy {
-                true => OtherLearner::Healthy,
-                false => OtherLearner::Down,
+            other_members_minor_version_range: self.other_members_minor_version_range(),
+            other_learner_state: self.learner_of_other_server().map(|one| match one.is_healthy {
+                true => OtherLearnerState::Healthy,
+                false => OtherLearnerState::Down,
             }),
-            has_abandoned_voter: self.abandoned_voter().is_some(),
-            unstarted_voter_id: others()
+            has_abandoned_initial_voter: self.abandoned_initial_voter().is_some(),
+            manually_added_unstarted_voter_id: others()
                 .find(|one| !one.has_started && one.server.is_none())
                 .map(|one| one.id),
-            no_peer_url_names_a_server: self.other_entries().next().is_some()
+            no_peer_has_stable_name_url: self.other_entries().next().is_some()
                 && self
                     .other_entries()
-                    .all(|one| one.server.is_none() || one.has_foreign_peer_url),
-            listed_peer_urls,
+                    .all(|one| one.server.is_none() || one.has_peer_url_without_stable_name),
+            own_listed_peer_urls,
         }
     }
 
     /// The members, in the form that the decision on a member's removal takes.
-    pub fn listed_members(&self) -> Vec<ListedMember> {
+    pub fn to_members_for_leave_decision(&self) -> Vec<ListedMember> {
         let peer = |one: &MemberListEntry| ListedMember {
             name: one.server.clone().unwrap_or_else(|| format!("{:x}", one.id)),
             is_voter: one.is_voter,
             is_healthy: one.is_healthy,
-            is_abandoned: one.is_abandoned(),
+            is_abandoned_initial_member: one.never_started_and_server_removed(),
         };
         self.entries.iter().map(peer).collect()
     }
@@ -164,8 +167,8 @@ mod tests {
         MemberListEntry {
             id,
             server: server.map(str::to_owned),
-            server_is_in_state: true,
-            has_foreign_peer_url: false,
+            server_is_in_terraform_state: true,
+            has_peer_url_without_stable_name: false,
             is_voter: true,
             has_started: true,
             is_healthy: true,
@@ -184,7 +187,7 @@ mod tests {
         let live_cluster = list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, Some(1));
         assert_eq!(
             (
-                live_cluster.own_status,
+                live_cluster.own_member_list_status,
                 live_cluster.other_voters,
                 live_cluster.healthy_other_voters
             ),
@@ -192,26 +195,28 @@ mod tests {
         );
         assert_eq!(
             list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, Some(4))
-                .own_status,
+                .own_member_list_status,
             MemberListStatus::NotListed
         );
         assert!(
-            live_cluster.this_member_leads && !live_cluster.has_abandoned_voter && live_cluster.other_learner.is_none()
+            live_cluster.this_member_leads
+                && !live_cluster.has_abandoned_initial_voter
+                && live_cluster.other_learner_state.is_none()
         );
-        assert_eq!(live_cluster.minor_version_range, Some((5, 6)));
+        assert_eq!(live_cluster.other_members_minor_version_range, Some((5, 6)));
         list.entries[2].is_healthy = false;
         assert_eq!(
             list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None)
-                .minor_version_range,
+                .other_members_minor_version_range,
             Some((5, 5))
         );
         // The state does not know the server of the last one, and its peer URL names none.
-        assert_eq!(list.listed_members()[2].name, "3");
-        assert!(!live_cluster.no_peer_url_names_a_server);
+        assert_eq!(list.to_members_for_leave_decision()[2].name, "3");
+        assert!(!live_cluster.no_peer_has_stable_name_url);
         list.entries[1].server = None;
         assert!(
             list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None)
-                .no_peer_url_names_a_server
+                .no_peer_has_stable_name_url
         );
         list.own_id = None;
         assert!(!list.own_member_is_leader());
@@ -224,8 +229,8 @@ mod tests {
             ..entry(2, Some("b1"))
         };
         let given_up = MemberListEntry {
-            server_is_in_state: false,
-            has_foreign_peer_url: false,
+            server_is_in_terraform_state: false,
+            has_peer_url_without_stable_name: false,
             has_started: false,
             ..entry(3, Some("c1"))
         };
@@ -234,11 +239,11 @@ mod tests {
             own_id: Some(1),
             leader_id: Some(1),
         };
-        assert_eq!(list.leftover_member_to_remove().map(|one| one.id), Some(3));
-        assert_eq!(list.other_learner().map(|one| one.id), Some(2));
-        assert!(list.listed_members()[2].is_abandoned);
+        assert_eq!(list.abandoned_voter_or_other_learner().map(|one| one.id), Some(3));
+        assert_eq!(list.learner_of_other_server().map(|one| one.id), Some(2));
+        assert!(list.to_members_for_leave_decision()[2].is_abandoned_initial_member);
         // The provider never removes a member whose peer URL is outside the cluster's domain.
         list.entries[2].server = None;
-        assert_eq!(list.leftover_member_to_remove().map(|one| one.id), Some(2));
+        assert_eq!(list.abandoned_voter_or_other_learner().map(|one| one.id), Some(2));
     }
 }

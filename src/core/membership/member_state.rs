@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::damage::DataDamage;
+use super::data_damage::DataDamage;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberState {
     /// The member runs, and knows a leader.
-    Serving,
+    RunningWithLeader,
     /// The member runs, but knows no leader or does not respond.
     RunningWithoutLeader,
     Stopped,
     CannotStart(StartFailure),
     NoData,
     /// The member's server has this token, of another cluster with the same name.
-    OtherCluster(String),
+    BelongsToOtherCluster(String),
     Unreachable,
 }
 
@@ -52,8 +52,8 @@ impl MemberObservation {
     /// cluster's, since a power failure can empty that file.
     pub fn member_state(&self, tokens: &[&str]) -> MemberState {
         match (&self.cluster_token, &self.start_failure) {
-            (Some(token), _) if !tokens.contains(&token.as_str()) => MemberState::OtherCluster(token.clone()),
-            _ if self.has_leader => MemberState::Serving,
+            (Some(token), _) if !tokens.contains(&token.as_str()) => MemberState::BelongsToOtherCluster(token.clone()),
+            _ if self.has_leader => MemberState::RunningWithLeader,
             (_, Some(cause @ StartFailure::DataDiskUnmounted(_))) => MemberState::CannotStart(cause.clone()),
             _ if !self.has_data => MemberState::NoData,
             (_, Some(cause)) => MemberState::CannotStart(cause.clone()),
@@ -65,23 +65,23 @@ impl MemberObservation {
 
 impl MemberState {
     pub fn is_running(&self) -> bool {
-        matches!(self, Self::Serving | Self::RunningWithoutLeader)
+        matches!(self, Self::RunningWithLeader | Self::RunningWithoutLeader)
     }
 
     /// Whether the member's last start failed on damaged files. No repair of the server brings such a member back.
-    pub fn has_damaged_files(&self) -> bool {
+    pub fn start_failed_on_corrupt_files(&self) -> bool {
         *self == Self::CannotStart(StartFailure::DataDamaged(DataDamage::CorruptFiles))
     }
 
     /// Whether the server is known to have data with which its member can vote, at once or after a repair.
     pub fn has_data_to_vote_with(&self) -> bool {
         match self {
-            Self::Serving | Self::RunningWithoutLeader | Self::Stopped => true,
+            Self::RunningWithLeader | Self::RunningWithoutLeader | Self::Stopped => true,
             Self::CannotStart(StartFailure::DataDamaged(
                 DataDamage::CorruptFiles | DataDamage::CopiedFromOtherServer { .. },
             )) => false,
             Self::CannotStart(_) => true,
-            Self::NoData | Self::OtherCluster(_) | Self::Unreachable => false,
+            Self::NoData | Self::BelongsToOtherCluster(_) | Self::Unreachable => false,
         }
     }
 }
@@ -89,22 +89,23 @@ impl MemberState {
 /// The servers that have another cluster's token, which a delete must leave alone. The delete's state may be from
 /// before a recovery, which gave them another token and kept the CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OtherClusterServers {
+pub struct ServersWithOtherClusterToken {
     pub servers: Vec<String>,
     /// Whether no reachable server has a member of the state's cluster. Then there is nothing left to delete from.
-    pub no_own_member_is_left: bool,
+    pub no_member_of_this_cluster_is_left: bool,
 }
 
-impl OtherClusterServers {
+impl ServersWithOtherClusterToken {
     pub fn from_member_states(member_states: &BTreeMap<String, MemberState>) -> Self {
         let others = member_states
             .iter()
-            .filter(|(_, member_state)| matches!(member_state, MemberState::OtherCluster(_)));
+            .filter(|(_, member_state)| matches!(member_state, MemberState::BelongsToOtherCluster(_)));
         let servers: Vec<String> = others.map(|(name, _)| name.clone()).collect();
-        let is_own =
-            |member_state: &MemberState| member_state.has_data_to_vote_with() || member_state.has_damaged_files();
+        let is_own = |member_state: &MemberState| {
+            member_state.has_data_to_vote_with() || member_state.start_failed_on_corrupt_files()
+        };
         Self {
-            no_own_member_is_left: !servers.is_empty() && !member_states.values().any(is_own),
+            no_member_of_this_cluster_is_left: !servers.is_empty() && !member_states.values().any(is_own),
             servers,
         }
     }
@@ -168,12 +169,15 @@ mod tests {
         assert_eq!(state_of_stopped_member(None, true, None), MemberState::Stopped);
         let other = state_of_stopped_member(Some("u"), true, None);
         let among = |second| {
-            OtherClusterServers::from_member_states(&[("a".to_owned(), other.clone()), ("b".to_owned(), second)].into())
+            ServersWithOtherClusterToken::from_member_states(
+                &[("a".to_owned(), other.clone()), ("b".to_owned(), second)].into(),
+            )
         };
         assert_eq!(among(MemberState::Stopped).servers, ["a"]);
-        assert!(!among(MemberState::Stopped).no_own_member_is_left);
+        assert!(!among(MemberState::Stopped).no_member_of_this_cluster_is_left);
         assert!(
-            among(MemberState::Unreachable).no_own_member_is_left && among(MemberState::NoData).no_own_member_is_left
+            among(MemberState::Unreachable).no_member_of_this_cluster_is_left
+                && among(MemberState::NoData).no_member_of_this_cluster_is_left
         );
     }
 }

@@ -1,72 +1,72 @@
 //! Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every
 //! decision through thousands of clusters.
 //!
-//! * [`consistency`]: whether the members hold the same data.
+//! * [`data_consistency`]: whether the members hold the same data.
 //! * [`outdated_state`]: whether a Terraform state is older than its cluster.
-//! * [`ordering`]: the order of joins and restarts in one apply.
-//! * [`damage`]: damage to one member's data.
+//! * [`join_and_restart_order`]: the order of joins and restarts in one apply.
+//! * [`data_damage`]: damage to one member's data.
 //! * [`bootstrap`]: whether a cluster may be bootstrapped, decided once for all its servers.
 //! * [`member`]: the next step of one member.
-//! * [`identity`]: the IDs that etcd will compute, before it does.
-//! * [`object_id`]: which of several Terraform objects owns a member, user or service.
-//! * [`intent`]: what a run will do with a cluster.
-//! * [`joining`]: what stops a join, and is known before an old member leaves.
+//! * [`initial_etcd_ids`]: the IDs that etcd will compute, before it does.
+//! * [`terraform_object_id`]: which of several Terraform objects owns a member, user or service.
+//! * [`run_intent`]: what a run will do with a cluster.
+//! * [`join_checks`]: what stops a join, and is known before an old member leaves.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
 //! * [`leadership`]: which member should lead.
 //! * [`leaving`]: how a member leaves.
 //! * [`health`]: the health of a whole cluster.
-//! * [`sockets`]: the source address of a peer's connections.
-//! * [`pairs`]: which directed pairs of members are connected.
+//! * [`peer_source_address`]: the source address of a peer's connections.
+//! * [`peer_connectivity`]: which directed pairs of members are connected.
 //! * [`recovery`]: whether a cluster that lost its quorum may recover from one member's data.
-//! * [`consent`]: the sentence that allows a recovery.
-//! * [`rebootstrap`]: whether a plan creates a cluster in place of a bootstrapped one.
+//! * [`data_loss_acknowledgement`]: the sentence that allows a recovery.
+//! * [`accidental_rebootstrap`]: whether a plan creates a cluster in place of a bootstrapped one.
 //! * [`member_state`]: whether a member takes part in its cluster, and why not.
-//! * [`voters`]: who votes in a cluster without a leader.
+//! * [`voters_without_leader`]: who votes in a cluster without a leader.
 //! * [`remedy`]: the advice that resolves refusals.
 //! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
 //! * [`maintenance`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
-//! * [`rerouting`]: whether running members may be sent to other addresses of their peers.
+//! * [`peer_address_change`]: whether running members may be sent to other addresses of their peers.
 //! * [`server_location`]: whether each server's addresses lead to the right machine.
 //! * [`server_removal`]: whether a server may be removed from `servers`.
 
+pub mod accidental_rebootstrap;
 pub mod bootstrap;
 pub mod bootstrap_phase;
-pub mod consent;
-pub mod consistency;
-pub mod damage;
+pub mod data_consistency;
+pub mod data_damage;
+pub mod data_loss_acknowledgement;
+pub mod data_loss_advice;
 pub mod health;
-pub mod identity;
-pub mod intent;
-pub mod joining;
+pub mod initial_etcd_ids;
+pub mod join_and_restart_order;
+pub mod join_checks;
 pub mod k3s;
 pub mod leadership;
 pub mod leaving;
-pub mod lost_cluster;
 pub mod machine_replacement;
 pub mod maintenance;
 pub mod member;
 pub mod member_list;
 pub mod member_state;
-pub mod nested_mount;
-pub mod object_id;
-pub mod ordering;
+pub mod mount_inside_data_dir;
 pub mod outdated_state;
-pub mod pairs;
+pub mod peer_address_change;
+pub mod peer_connectivity;
+pub mod peer_source_address;
 pub mod preflight;
 pub mod reboot;
-pub mod rebootstrap;
 pub mod recovery;
 pub mod remedy;
-pub mod rerouting;
 pub mod restart_reason;
-pub mod rollback;
+pub mod run_intent;
 pub mod server_location;
 pub mod server_removal;
 pub mod snapshot;
-pub mod sockets;
+pub mod snapshot_rollback;
+pub mod terraform_object_id;
 pub mod unmounted_disk;
-pub mod voters;
+pub mod voters_without_leader;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.
 pub fn quorum(voters: usize) -> usize {
@@ -75,7 +75,7 @@ pub fn quorum(voters: usize) -> usize {
 
 /// The counts of a cluster's voters, as far as they could be observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ObservedVoters {
+pub struct ObservedVoterCounts {
     pub total: usize,
     /// How many voters are known to be healthy.
     pub healthy: usize,
@@ -85,7 +85,7 @@ pub struct ObservedVoters {
     pub has_leader: Option<bool>,
 }
 
-impl ObservedVoters {
+impl ObservedVoterCounts {
     /// Whether the voters have a quorum; `None` if the unreachable voters may form one, or complete it.
     pub fn have_quorum(&self) -> Option<bool> {
         let needed = quorum(self.total);
@@ -102,13 +102,13 @@ impl ObservedVoters {
 
 /// Whether one voter may stop serving for a while, as in a restart: the other healthy voters must be a quorum. With one
 /// or two voters, every pause interrupts the quorum, so all must be healthy before it.
-pub(crate) fn voter_may_pause(voters: usize, others_healthy: usize) -> bool {
+pub(crate) fn may_take_one_voter_offline(voters: usize, others_healthy: usize) -> bool {
     others_healthy >= quorum(voters) || (voters <= 2 && others_healthy + 1 == voters)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ObservedVoters, quorum};
+    use super::{ObservedVoterCounts, quorum};
 
     #[test]
     fn a_quorum_is_more_than_half() {
@@ -120,7 +120,7 @@ mod tests {
     fn unreachable_servers_do_not_prove_quorum_loss() {
         let observation = |healthy, unreachable, has_leader| {
             let total = 3;
-            let voters = ObservedVoters {
+            let voters = ObservedVoterCounts {
                 total,
                 healthy,
                 unreachable,

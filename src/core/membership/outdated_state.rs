@@ -13,12 +13,12 @@ pub struct ServerTokenAndCas {
     pub token: Option<String>,
     /// The CAs that the server trusts for peers, and those for clients. A set is empty if its file is missing or
     /// unreadable, or all CAs in it have expired.
-    pub trusted_cas: [BTreeSet<String>; 2],
+    pub trusted_peer_and_client_cas: [BTreeSet<String>; 2],
 }
 
 /// The cluster tokens and CAs that the state and the configuration have.
 #[derive(Clone, Debug, Default)]
-pub struct KnownTokensAndCas {
+pub struct TokensAndCasInStateOrConfig {
     pub tokens: BTreeSet<String>,
     pub cas: BTreeSet<String>,
 }
@@ -26,15 +26,15 @@ pub struct KnownTokensAndCas {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutdatedStateEvidence {
     /// These servers share a cluster token that neither the state nor the configuration has.
-    UnknownToken(Vec<String>),
+    ServersWithUnknownToken(Vec<String>),
     /// These servers trust only CAs that neither the state nor the configuration has.
-    UnknownCas(Vec<String>),
+    ServersWithOnlyUnknownCas(Vec<String>),
 }
 
 /// Finds evidence on the reachable `servers` that the state is older than the cluster. If one server agrees with the
 /// state, the differences of the others count as drift instead.
 pub fn find_outdated_state_evidence(
-    known: &KnownTokensAndCas,
+    known: &TokensAndCasInStateOrConfig,
     servers: &BTreeMap<String, ServerTokenAndCas>,
 ) -> Option<OutdatedStateEvidence> {
     let names = |has: &dyn Fn(&ServerTokenAndCas) -> bool| -> Vec<String> {
@@ -43,23 +43,23 @@ pub fn find_outdated_state_evidence(
     };
     let tokens: BTreeSet<&String> = servers.values().filter_map(|shown| shown.token.as_ref()).collect();
     if tokens.len() == 1 && tokens.iter().all(|token| !known.tokens.contains(*token)) {
-        return Some(OutdatedStateEvidence::UnknownToken(names(&|shown| {
+        return Some(OutdatedStateEvidence::ServersWithUnknownToken(names(&|shown| {
             shown.token.is_some()
         })));
     }
     (0..2).find_map(|kind| {
-        let trusting = names(&|shown| !shown.trusted_cas[kind].is_empty());
+        let trusting = names(&|shown| !shown.trusted_peer_and_client_cas[kind].is_empty());
         let is_unknown = servers
             .values()
-            .all(|shown| shown.trusted_cas[kind].is_disjoint(&known.cas));
+            .all(|shown| shown.trusted_peer_and_client_cas[kind].is_disjoint(&known.cas));
         (is_unknown && !trusting.is_empty() && !known.cas.is_empty())
-            .then_some(OutdatedStateEvidence::UnknownCas(trusting))
+            .then_some(OutdatedStateEvidence::ServersWithOnlyUnknownCas(trusting))
     })
 }
 
 /// Whether the hosts files keep the entry of a server that is in neither the state nor the configuration. The entry
 /// stays if the member list has a started voter on that server, or if there is no list to show that it has none.
-pub fn keeps_hosts_file_entry(server: &str, list: Option<&MemberList>) -> bool {
+pub fn keeps_unknown_servers_hosts_entry(server: &str, list: Option<&MemberList>) -> bool {
     list.is_none_or(|list| {
         list.entries
             .iter()
@@ -73,7 +73,7 @@ mod tests {
 
     /// The kind of evidence that these servers give. Each is written as a letter for its token and one for each CA, or
     /// `-` for none.
-    fn evidence_kind(servers: &str) -> Option<&'static str> {
+    fn evidence_kind_from_spec(servers: &str) -> Option<&'static str> {
         let set = |letters: &str| {
             letters
                 .chars()
@@ -83,9 +83,9 @@ mod tests {
         };
         let shown = |text: &str| ServerTokenAndCas {
             token: set(&text[..1]).pop_first(),
-            trusted_cas: [set(&text[1..]), set(&text[1..])],
+            trusted_peer_and_client_cas: [set(&text[1..]), set(&text[1..])],
         };
-        let known = KnownTokensAndCas {
+        let known = TokensAndCasInStateOrConfig {
             tokens: set("t"),
             cas: set("A"),
         };
@@ -93,8 +93,8 @@ mod tests {
             .zip(servers.split(' '))
             .map(|(at, text): (u8, _)| (at.to_string(), shown(text)));
         find_outdated_state_evidence(&known, &servers.collect()).map(|evidence| match evidence {
-            OutdatedStateEvidence::UnknownToken(_) => "token",
-            OutdatedStateEvidence::UnknownCas(_) => "CAs",
+            OutdatedStateEvidence::ServersWithUnknownToken(_) => "token",
+            OutdatedStateEvidence::ServersWithOnlyUnknownCas(_) => "CAs",
         })
     }
 
@@ -111,7 +111,7 @@ mod tests {
             ("tB tB -", Some("CAs")),
             ("uA uA -", Some("token")),
         ] {
-            assert_eq!(evidence_kind(servers), desired, "{servers}");
+            assert_eq!(evidence_kind_from_spec(servers), desired, "{servers}");
         }
     }
 }

@@ -3,26 +3,26 @@
 
 mod clock;
 mod disk;
+mod failed_pairs_table;
 mod firewall;
 mod folders;
 mod mtu;
-pub mod network;
+pub mod network_probe;
 mod peer_ports;
 mod ports;
 mod round_trips;
-mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub use clock::describe_clock_difference;
 pub use disk::{DiskMeasurements, FSYNC_ERROR_MS};
+pub use failed_pairs_table::render_failed_pairs_table;
 pub use firewall::{Firewall, SuspectFirewall};
 pub use mtu::LARGE_MESSAGES_LOST_CODE as MTU_CODE;
 pub use peer_ports::CHECK as PEER_PORTS;
 pub use ports::CHECK as PORTS;
 pub use round_trips::{CHECK as ROUND_TRIPS, packet_loss_percent};
-pub use table::table;
 
 /// All preflight checks. This list determines the switches of the attribute `preflight`, the scripts that servers run,
 /// and the report.
@@ -42,31 +42,31 @@ pub struct PreflightCheck {
     /// The description of the check's switch in the schema.
     pub description: &'static str,
     /// The script that collects the check's input; `None` if the observation of the servers, or the probe in
-    /// [`network`], already collects it.
-    pub probe: Option<Probe>,
-    evaluator: Evaluator,
+    /// [`network_probe`], already collects it.
+    pub probe_script: Option<ProbeScript>,
+    evaluator: CheckEvaluator,
 }
 
 /// A script that collects a check's input on each new server. It runs in the background of the server's observation, so
 /// it costs no round trip.
-pub struct Probe {
+pub struct ProbeScript {
     /// The probe's shell code. It may use `host/privilege.sh`, `host/places.sh`, and the data directory in `$disk_of`.
     pub script: &'static str,
     /// The name of the shell function in `script` that the server calls.
     pub shell_function: &'static str,
     /// Parses the script's output into the server's results. The output is empty if the script did not run.
-    pub parse: fn(&dyn ProbeOutput, &mut ServerMeasurements),
+    pub parse_output: fn(&dyn ProbeOutput, &mut ServerMeasurements),
 }
 
 /// Defines the shell function `is_free`, which tests that a server has nothing of a member. Probes and the listener run
 /// only on such a server.
-pub const IS_FREE_SCRIPT: &str = include_str!("preflight/is_free.sh");
+pub const HAS_NO_MEMBER_SCRIPT: &str = include_str!("preflight/is_free.sh");
 
 /// Parses what the probes of all checks found on one server.
 pub fn parse_probe_results(output: &dyn ProbeOutput) -> ServerMeasurements {
     let mut server = ServerMeasurements::default();
-    for probe in CHECKS.iter().filter_map(|check| check.probe.as_ref()) {
-        (probe.parse)(output, &mut server);
+    for probe in CHECKS.iter().filter_map(|check| check.probe_script.as_ref()) {
+        (probe.parse_output)(output, &mut server);
     }
     server
 }
@@ -82,11 +82,11 @@ pub trait ProbeOutput {
     /// Parses a duration in milliseconds; `None` if the number is implausible.
     fn parse_milliseconds(&self, text: &str) -> Option<f64>;
     /// Parses the exit code and the message of a shell that tried to connect.
-    fn parse_connect_attempt(&self, exit: &str) -> Option<network::ConnectAttempt>;
+    fn parse_connect_attempt(&self, exit: &str) -> Option<network_probe::ConnectAttemptResult>;
 }
 
-enum Evaluator {
-    EachPair(fn(&DialedPair, &mut PreflightReport)),
+enum CheckEvaluator {
+    EachPair(fn(&PeerPortDialTest, &mut PreflightReport)),
     EachServer(fn(&str, &ServerMeasurements, &mut PreflightReport)),
     WholeCluster(fn(&PreflightMeasurements, &mut PreflightReport)),
 }
@@ -97,9 +97,9 @@ pub struct PreflightMeasurements {
     /// The measurements of each server, by its name.
     pub servers: BTreeMap<String, ServerMeasurements>,
     /// The directed pairs that were dialed.
-    pub pairs: Vec<DialedPair>,
+    pub pairs: Vec<PeerPortDialTest>,
     /// The firewalls that were detected on the servers that others could not reach, by server name.
-    pub firewalls: BTreeMap<String, Firewall>,
+    pub firewalls_by_server: BTreeMap<String, Firewall>,
     /// The names of the checks that the user has switched off.
     pub disabled_checks: BTreeSet<&'static str>,
 }
@@ -108,30 +108,30 @@ pub struct PreflightMeasurements {
 pub struct ServerMeasurements {
     pub network: String,
     /// Whether the server has no member yet, and is about to get one.
-    pub is_new: bool,
+    pub is_about_to_get_member: bool,
     /// The server's clock minus that of the machine that runs Terraform, and the uncertainty of this offset, both in
     /// ms.
-    pub clock_offset_ms: Option<(i64, i64)>,
+    pub clock_offset_and_uncertainty_ms: Option<(i64, i64)>,
     /// The ports that the member needs and another process uses, each with that process.
     pub ports_in_use: Vec<(u16, String)>,
-    /// The measurements of the disk that has the data directory.
+    /// The measurements of the disk that has the data directory; `None` if it was not measured.
     pub disk: Option<DiskMeasurements>,
     /// A directory that the member's system user can't enter, with its owner and mode.
-    pub inaccessible_dir: Option<String>,
+    pub dir_inaccessible_to_member_user: Option<String>,
 }
 
 /// The test of a connection from one server to another server's peer port.
 #[derive(Clone, Debug)]
-pub struct DialedPair {
+pub struct PeerPortDialTest {
     pub from: String,
     /// The server that `from` dialed.
     pub to: String,
     /// The endpoint that was dialed: an address or DNS name, with the port.
-    pub address: String,
+    pub dialed_endpoint: String,
     pub port: u16,
     /// Whether a private address was dialed although the two servers' public addresses differ, so that they may be at
     /// different sites.
-    pub may_be_at_different_sites: bool,
+    pub private_ip_may_be_at_other_site: bool,
     /// Whether the dialed address is the local end of an SSH link.
     pub uses_ssh_link: bool,
     /// The source addresses that the connection may have, the likeliest first.
@@ -147,9 +147,9 @@ pub enum DialOutcome {
     /// The connection failed, for this reason.
     PortClosed(String),
     /// The SSH link that leads to the peer is not up.
-    LinkDown {
+    SshLinkDown {
         /// The server that connects to the relay.
-        outbound_server: String,
+        outbound_only_server: String,
         /// The server that accepts the SSH link.
         relay: String,
         /// The address and port at which the relay accepts SSH links.
@@ -159,8 +159,8 @@ pub enum DialOutcome {
         reason: String,
     },
     /// The SSH link does not work, for a reason other than a firewall.
-    LinkUnusable {
-        outbound_server: String,
+    SshLinkUnusable {
+        outbound_only_server: String,
         relay: String,
         /// Why the SSH link does not work, and what to do about it.
         reason: String,
@@ -183,13 +183,13 @@ pub struct ConnectionStats {
     /// How many data packets were sent, and how many of them were retransmitted because they were lost.
     pub packets_sent_and_lost: Option<(u64, u64)>,
     /// How much of a large test message arrived at the dialed server.
-    pub outbound_transfer: Option<BulkTransfer>,
+    pub large_message_to_peer: Option<LargeMessageTransfer>,
     /// How much of a large test message from the dialed server arrived at the dialing one.
-    pub return_transfer: Option<BulkTransfer>,
+    pub large_message_from_peer: Option<LargeMessageTransfer>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BulkTransfer {
+pub struct LargeMessageTransfer {
     pub sent_bytes: u64,
     /// The number of bytes that arrived in time.
     pub arrived_bytes: u64,
@@ -224,7 +224,7 @@ struct PreflightIssue {
 
 #[derive(Clone, Debug, PartialEq)]
 enum IssueBody {
-    TableRow(table::Row),
+    TableRow(failed_pairs_table::Row),
     Text(String),
 }
 
@@ -235,7 +235,7 @@ impl PreflightIssue {
     }
 
     /// An error about a pair of servers, which is shown as a row of the table.
-    fn table_row_error(code: &'static str, row: table::Row) -> Self {
+    fn error_as_table_row(code: &'static str, row: failed_pairs_table::Row) -> Self {
         let (severity, body) = (Severity::Error, IssueBody::TableRow(row));
         Self { code, severity, body }
     }
@@ -248,13 +248,13 @@ impl PreflightReport {
     }
 
     /// The codes of the issues of this severity.
-    pub fn codes(&self, desired: Severity) -> BTreeSet<&'static str> {
+    pub fn codes_with_severity(&self, desired: Severity) -> BTreeSet<&'static str> {
         self.issues_with_severity(desired).map(|note| note.code).collect()
     }
 
-    /// The messages of the issues of this severity that are not in the [`table()`]. An error begins with the name of
-    /// its server.
-    pub fn messages(&self, desired: Severity) -> impl Iterator<Item = &str> {
+    /// The messages of the issues of this severity that are not in the [`failed_pairs_table()`]. An error begins with
+    /// the name of its server.
+    pub fn text_messages_with_severity(&self, desired: Severity) -> impl Iterator<Item = &str> {
         self.issues_with_severity(desired).filter_map(|note| match &note.body {
             IssueBody::Text(text) => Some(text.as_str()),
             IssueBody::TableRow(_) => None,
@@ -287,20 +287,20 @@ pub fn evaluate_checks(measurements: &PreflightMeasurements) -> PreflightReport 
     };
     for pair in &measurements.pairs {
         for check in checks() {
-            if let Evaluator::EachPair(judge) = check.evaluator {
+            if let CheckEvaluator::EachPair(judge) = check.evaluator {
                 judge(pair, &mut report);
             }
         }
     }
     for check in checks() {
         match check.evaluator {
-            Evaluator::EachPair(_) => {}
-            Evaluator::EachServer(judge) => {
+            CheckEvaluator::EachPair(_) => {}
+            CheckEvaluator::EachServer(judge) => {
                 for (name, server) in &measurements.servers {
                     judge(name, server, &mut report);
                 }
             }
-            Evaluator::WholeCluster(judge) => judge(measurements, &mut report),
+            CheckEvaluator::WholeCluster(judge) => judge(measurements, &mut report),
         }
     }
     report

@@ -8,9 +8,9 @@ pub struct MachineRebootInfo {
     /// The kernel's boot ID.
     pub boot_id: String,
     /// The other services on the machine that have a quorum or a workload of their own.
-    pub other_workloads: BTreeSet<String>,
+    pub other_workloads_on_machine: BTreeSet<String>,
     pub member_starts_at_boot: bool,
-    pub has_data_in_memory: bool,
+    pub data_dir_is_on_tmpfs: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
@@ -19,19 +19,21 @@ pub enum RebootRefusal {
     #[error(
         "the machine also runs {0}, and the action protects only this cluster's quorum. Set `allow_shared_machines = true` to reboot the machine anyway"
     )]
-    SharedMachine(String),
+    #[strum(serialize = "shared-machine")]
+    MachineRunsOtherWorkloads(String),
     #[error("its etcd member is not set to start at boot. Run `terraform apply`, then invoke this action again")]
     #[strum(serialize = "not-enabled")]
     NotEnabledAtBoot,
     #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
-    DataInMemory,
+    #[strum(serialize = "data-in-memory")]
+    DataDirOnTmpfs,
     #[error(
         "it is the only responding relay for the SSH links of the `outbound_only` servers. During a reboot, those servers could not reach each other \
          across networks, and the cluster would lose quorum. Add or repair a second server that accepts connections from other networks, then invoke \
          this action again"
     )]
     #[strum(serialize = "only-relay")]
-    IsOnlyRelay,
+    IsOnlySshRelay,
 }
 
 /// Checks that a machine may be rebooted.
@@ -40,16 +42,16 @@ pub enum RebootRefusal {
 ///
 /// If the member would not come back, or a reboot would stop something that the user may not have thought of.
 pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool) -> Result<(), RebootRefusal> {
-    if machine.has_data_in_memory {
-        return Err(RebootRefusal::DataInMemory);
+    if machine.data_dir_is_on_tmpfs {
+        return Err(RebootRefusal::DataDirOnTmpfs);
     }
     if !machine.member_starts_at_boot {
         return Err(RebootRefusal::NotEnabledAtBoot);
     }
-    let shares: Vec<&str> = machine.other_workloads.iter().map(String::as_str).collect();
+    let shares: Vec<&str> = machine.other_workloads_on_machine.iter().map(String::as_str).collect();
     match shares.is_empty() || allows_shared {
         true => Ok(()),
-        false => Err(RebootRefusal::SharedMachine(shares.join(" and "))),
+        false => Err(RebootRefusal::MachineRunsOtherWorkloads(shares.join(" and "))),
     }
 }
 
@@ -59,10 +61,10 @@ pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool
 /// # Errors
 ///
 /// If the others reach each other only through the server that is to reboot.
-pub fn check_is_not_only_relay(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
+pub fn check_is_not_only_ssh_relay(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
     let networks: BTreeSet<&str> = others.iter().map(|(network, _)| *network).collect();
     match networks.len() > 1 && others.iter().all(|(_, outbound_only)| *outbound_only) {
-        true => Err(RebootRefusal::IsOnlyRelay),
+        true => Err(RebootRefusal::IsOnlySshRelay),
         false => Ok(()),
     }
 }
@@ -74,27 +76,27 @@ mod tests {
     #[test]
     fn the_only_relay_of_two_networks_is_not_rebooted() {
         assert_eq!(
-            check_is_not_only_relay(&[("a", true), ("b", true)]),
-            Err(RebootRefusal::IsOnlyRelay)
+            check_is_not_only_ssh_relay(&[("a", true), ("b", true)]),
+            Err(RebootRefusal::IsOnlySshRelay)
         );
-        assert_eq!(check_is_not_only_relay(&[("a", true), ("a", true)]), Ok(()));
+        assert_eq!(check_is_not_only_ssh_relay(&[("a", true), ("a", true)]), Ok(()));
         assert_eq!(
-            check_is_not_only_relay(&[("a", true), ("b", true), ("c", false)]),
+            check_is_not_only_ssh_relay(&[("a", true), ("b", true), ("c", false)]),
             Ok(())
         );
     }
 
     #[test]
-    fn the_override_is_for_shared_machines_only() {
+    fn allow_shared_machines_overrides_no_other_refusal() {
         let shared = MachineRebootInfo {
             boot_id: String::new(),
-            other_workloads: ["k3s".to_owned()].into(),
+            other_workloads_on_machine: ["k3s".to_owned()].into(),
             member_starts_at_boot: true,
-            has_data_in_memory: false,
+            data_dir_is_on_tmpfs: false,
         };
         assert_eq!(
             check_machine_may_reboot(&shared, false),
-            Err(RebootRefusal::SharedMachine("k3s".into()))
+            Err(RebootRefusal::MachineRunsOtherWorkloads("k3s".into()))
         );
         assert_eq!(check_machine_may_reboot(&shared, true), Ok(()));
         let disabled = MachineRebootInfo {
@@ -106,12 +108,12 @@ mod tests {
             Err(RebootRefusal::NotEnabledAtBoot)
         );
         let in_memory = MachineRebootInfo {
-            has_data_in_memory: true,
+            data_dir_is_on_tmpfs: true,
             ..shared
         };
         assert_eq!(
             check_machine_may_reboot(&in_memory, true),
-            Err(RebootRefusal::DataInMemory)
+            Err(RebootRefusal::DataDirOnTmpfs)
         );
     }
 }

@@ -8,37 +8,37 @@ use std::fmt;
 
 use super::member_state::{MemberObservation, MemberState, StartFailure};
 use super::remedy::Remedy;
-use super::voters::{self, MembershipReport};
-use super::{nested_mount, quorum};
+use super::voters_without_leader::{self, MembersOwnVoterReport};
+use super::{mount_inside_data_dir, quorum};
 
 /// The amount by which a recovery or a rollback raises the new cluster's revision. The revision is marked as compacted,
 /// so that watches fail and clients list again, instead of missing writes.
-pub const REVISION_BUMP: i64 = 1_000_000_000;
+pub const RECOVERY_REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObservedServer {
     /// The server could not be observed; the text is the reason.
     Unreachable(String),
-    Reachable(ServerContents),
+    Reachable(ServerStateForRecovery),
     /// The server is not in the state, and its member accepts connections.
-    LiveVoterNotInState,
+    RespondingVoterNotInState,
 }
 
 /// What a reachable server has of the cluster that is to be recovered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerContents {
+pub struct ServerStateForRecovery {
     pub member: MemberObservation,
     /// Whether the server's data already belongs to the new cluster, because an earlier run got that far.
-    pub has_recovered_data: bool,
+    pub has_data_of_recovered_cluster: bool,
     /// Whether a foreign service may still have the server's member, which a recovery could neither count nor stop.
     pub adoption_is_unfinished: bool,
     /// What the server's member reports about the voters; `None` if it does not respond.
-    pub membership_report: Option<MembershipReport>,
-    /// The revision that the server's member reports.
+    pub reported_voters: Option<MembersOwnVoterReport>,
+    /// The key-value revision that the server's member reports; `None` if it reports none.
     pub revision: Option<i64>,
     /// A mount point inside the member's data, which prevents renaming that data.
-    pub nested_mount_point: Option<String>,
+    pub mount_point_inside_data_dir: Option<String>,
 }
 
 /// The recovery that the user requests.
@@ -51,15 +51,15 @@ pub struct RecoveryRequest {
     /// The server from whose data the cluster is recovered.
     pub survivor: String,
     /// The servers that the user declares permanently lost.
-    pub lost_servers: BTreeSet<String>,
+    pub servers_declared_lost: BTreeSet<String>,
     /// The servers that the state knows to have left the cluster. A member that was cut off may still list them.
-    pub removed_servers: BTreeSet<String>,
+    pub previously_removed_servers: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryDecision {
     /// Permanently stop the members on these servers, then turn the survivor's data into a new cluster of one member.
-    Proceed(BTreeSet<String>),
+    StopOtherMembersAndRecover(BTreeSet<String>),
     /// The recovery is refused, with the reasons for each server.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
@@ -69,15 +69,15 @@ pub(crate) enum RecoveryDecision {
 pub enum RecoveryRefusal {
     /// The server is named in `lost`, but responds.
     #[strum(serialize = "lost-server-answers")]
-    LostServerResponds,
+    ServerDeclaredLostResponds,
     /// The server is unreachable for this reason, and is not named in `lost`.
     #[strum(serialize = "unreached")]
     Unreachable(String),
     /// The server is named in `lost`, but neither the state nor a member knows it.
     #[strum(serialize = "unknown-server")]
-    UnknownLostServer,
+    UnknownServerDeclaredLost,
     #[strum(serialize = "unknown-voter-answers")]
-    UnknownVoterResponds,
+    VoterNotInStateResponds,
     AdoptionUnfinished,
     /// The server's member knows a leader, so the cluster has a quorum and needs no recovery.
     #[strum(serialize = "leader-exists")]
@@ -87,7 +87,8 @@ pub enum RecoveryRefusal {
     SurvivorHasNoData,
     /// The survivor has to start once during the recovery, but its member can't start.
     SurvivorCannotStart(StartFailure),
-    OtherCluster(Option<String>),
+    #[strum(serialize = "other-cluster")]
+    BelongsToOtherCluster(Option<String>),
     /// The reachable servers still hold the data of a quorum, so the cluster can be repaired without a recovery.
     #[strum(serialize = "quorum-remains")]
     QuorumStillHasData {
@@ -102,16 +103,18 @@ pub enum RecoveryRefusal {
     /// The server has new addresses, but its member is still at the old ones. This variant and the following ones apply
     /// only to rollbacks.
     #[strum(serialize = "old-machine-answers")]
-    OldMachineResponds,
+    OldMachineStillHasMember,
     /// The server already has data of the new cluster, but from a different snapshot, with this checksum if it is
     /// known.
     #[strum(serialize = "other-snapshot")]
     RestoredFromOtherSnapshot(Option<String>),
-    VersionTooOld {
+    #[strum(serialize = "version-too-old")]
+    EtcdTooOldForSnapshot {
         installed_minor: u64,
         required_minor: u64,
     },
-    QuotaTooSmall {
+    #[strum(serialize = "quota-too-small")]
+    QuotaTooSmallForSnapshot {
         quota: u64,
         snapshot_size: u64,
     },
@@ -125,7 +128,7 @@ pub enum RecoveryRefusal {
 impl fmt::Display for RecoveryRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecoveryRefusal::LostServerResponds => f.write_str(
+            RecoveryRefusal::ServerDeclaredLostResponds => f.write_str(
                 "is named in `lost`, but the server responds. If the lost servers are back, remove `recovery` and put them back into `servers`. \
                  If only this server's data is gone, remove it from `lost` and keep it in `servers`: its member then joins again",
             ),
@@ -134,8 +137,8 @@ impl fmt::Display for RecoveryRefusal {
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
                  server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {why}"
             ),
-            RecoveryRefusal::UnknownLostServer => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
-            RecoveryRefusal::UnknownVoterResponds => f.write_str(
+            RecoveryRefusal::UnknownServerDeclaredLost => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
+            RecoveryRefusal::VoterNotInStateResponds => f.write_str(
                 "is not in the state, but its member votes and accepts connections on its peer port. Remove `recovery`, and import the cluster into an \
                  empty state together with this server. To give the server up instead, shut it down and name it in `lost`",
             ),
@@ -151,9 +154,9 @@ impl fmt::Display for RecoveryRefusal {
                 "holds no member data, so the cluster can't be recovered from this server. Name a different server as the survivor. If no server holds \
                  data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
-            RecoveryRefusal::OtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
-            RecoveryRefusal::MountPointInsideData(point) => write!(f, "can't have its data renamed: {}", nested_mount::advice(point)),
-            RecoveryRefusal::OldMachineResponds => f.write_str(
+            RecoveryRefusal::BelongsToOtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
+            RecoveryRefusal::MountPointInsideData(point) => write!(f, "can't have its data renamed: {}", mount_inside_data_dir::mount_inside_data_advice(point)),
+            RecoveryRefusal::OldMachineStillHasMember => f.write_str(
                 "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
                  put the old addresses back. Then apply again",
             ),
@@ -166,11 +169,11 @@ impl fmt::Display for RecoveryRefusal {
                 "already belongs to a newer cluster than the state has. Switch to the newest state, or remove `recovery` and import the cluster into an \
                  empty state",
             ),
-            RecoveryRefusal::VersionTooOld { installed_minor, required_minor } => write!(
+            RecoveryRefusal::EtcdTooOldForSnapshot { installed_minor, required_minor } => write!(
                 f,
                 "has etcd 3.{installed_minor}, which can't read a snapshot of etcd 3.{required_minor}. Use a different snapshot, or first upgrade the cluster without `recovery`"
             ),
-            RecoveryRefusal::QuotaTooSmall { quota, snapshot_size } => write!(
+            RecoveryRefusal::QuotaTooSmallForSnapshot { quota, snapshot_size } => write!(
                 f,
                 "has a quota of {quota} bytes, and the snapshot has {snapshot_size}. First raise `quota-backend-bytes` in an apply without `recovery`"
             ),
@@ -178,7 +181,7 @@ impl fmt::Display for RecoveryRefusal {
                 f,
                 "has {free_bytes} bytes free for its data, and needs {needed_bytes}, since the old data is kept. Free space on that disk, and apply again"
             ),
-            RecoveryRefusal::OtherCluster(None) => f.write_str("holds data of an unknown cluster"),
+            RecoveryRefusal::BelongsToOtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::SurvivorCannotStart(cause) => write!(
                 f,
                 "can't be the survivor, since its member can't start. {cause} Name a different server as the survivor, or correct the cause and apply \
@@ -191,7 +194,7 @@ impl fmt::Display for RecoveryRefusal {
                      Nothing is lost. Remove `recovery` from the configuration, and apply: the apply starts the members on these servers. ",
                     quorum(*voters)
                 )?;
-                if let Remedy::RepairMember { server, cause } = remedy {
+                if let Remedy::FixMemberStartFailure { server, cause } = remedy {
                     write!(f, "The member on {server} can't start yet. {cause} {remedy} ")?;
                 }
                 f.write_str(
@@ -209,21 +212,24 @@ pub(super) fn check_member_may_be_stopped<'a>(
     observation: &'a ObservedServer,
     is_lost: bool,
     tokens: [&str; 2],
-) -> Result<Option<&'a ServerContents>, RecoveryRefusal> {
+) -> Result<Option<&'a ServerStateForRecovery>, RecoveryRefusal> {
     let contents = match observation {
         ObservedServer::Unreachable(_) if is_lost => return Ok(None),
         ObservedServer::Unreachable(why) => return Err(RecoveryRefusal::Unreachable(why.clone())),
-        ObservedServer::LiveVoterNotInState => return Err(RecoveryRefusal::UnknownVoterResponds),
-        ObservedServer::Reachable(_) if is_lost => return Err(RecoveryRefusal::LostServerResponds),
+        ObservedServer::RespondingVoterNotInState => return Err(RecoveryRefusal::VoterNotInStateResponds),
+        ObservedServer::Reachable(_) if is_lost => return Err(RecoveryRefusal::ServerDeclaredLostResponds),
         ObservedServer::Reachable(contents) if contents.adoption_is_unfinished => {
             return Err(RecoveryRefusal::AdoptionUnfinished);
         }
         ObservedServer::Reachable(contents) => contents,
     };
-    match (contents.member.member_state(&tokens), &contents.nested_mount_point) {
-        (MemberState::OtherCluster(token), _) => Err(RecoveryRefusal::OtherCluster(Some(token))),
+    match (
+        contents.member.member_state(&tokens),
+        &contents.mount_point_inside_data_dir,
+    ) {
+        (MemberState::BelongsToOtherCluster(token), _) => Err(RecoveryRefusal::BelongsToOtherCluster(Some(token))),
         _ if contents.member.has_data && contents.member.cluster_token.is_none() => {
-            Err(RecoveryRefusal::OtherCluster(None))
+            Err(RecoveryRefusal::BelongsToOtherCluster(None))
         }
         (_, Some(point)) => Err(RecoveryRefusal::MountPointInsideData(point.clone())),
         _ => Ok(Some(contents)),
@@ -240,14 +246,14 @@ pub(crate) fn decide_recovery(
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     let (mut member_states, mut reports) = (BTreeMap::new(), BTreeMap::new());
     for (name, observation) in servers {
-        let ServerContents {
+        let ServerStateForRecovery {
             member,
-            has_recovered_data,
-            membership_report: report,
+            has_data_of_recovered_cluster,
+            reported_voters: report,
             ..
         } = match check_member_may_be_stopped(
             observation,
-            desired.lost_servers.contains(name),
+            desired.servers_declared_lost.contains(name),
             [&desired.old_token, &desired.new_token],
         ) {
             Ok(Some(contents)) => contents,
@@ -266,10 +272,11 @@ pub(crate) fn decide_recovery(
         );
         match &member_state {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
-            _ if *has_recovered_data => continue,
-            MemberState::Serving => refuse(name, RecoveryRefusal::ClusterHasLeader),
+            _ if *has_data_of_recovered_cluster => continue,
+            MemberState::RunningWithLeader => refuse(name, RecoveryRefusal::ClusterHasLeader),
             MemberState::CannotStart(cause)
-                if is_survivor && (member_state.has_damaged_files() || *cause == StartFailure::DiskFull) =>
+                if is_survivor
+                    && (member_state.start_failed_on_corrupt_files() || *cause == StartFailure::DiskFull) =>
             {
                 refuse(name, RecoveryRefusal::SurvivorCannotStart(cause.clone()));
             }
@@ -289,31 +296,37 @@ pub(crate) fn decide_recovery(
         .iter()
         .filter(|(_, member_state)| member_state.has_data_to_vote_with());
     let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
-    let mut voters = voters::voters_for_quorum_check(servers.keys().cloned().collect(), &with_data, &reports);
+    let mut voters = voters_without_leader::voter_set_most_favorable_to_quorum(
+        servers.keys().cloned().collect(),
+        &with_data,
+        &reports,
+    );
     let present: BTreeSet<String> = servers
         .keys()
-        .filter(|name| !desired.removed_servers.contains(*name))
+        .filter(|name| !desired.previously_removed_servers.contains(*name))
         .cloned()
         .collect();
-    if !voters.is_disjoint(&desired.removed_servers) && (&present & &with_data).len() >= quorum(present.len()) {
+    if !voters.is_disjoint(&desired.previously_removed_servers)
+        && (&present & &with_data).len() >= quorum(present.len())
+    {
         voters = present;
     }
     let votes: Vec<&String> = voters.intersection(&with_data).collect();
     member_states.retain(|name, _| voters.contains(name));
-    let is_recovered = survivor.is_some_and(|contents| contents.has_recovered_data);
+    let is_recovered = survivor.is_some_and(|contents| contents.has_data_of_recovered_cluster);
     for name in desired
-        .lost_servers
+        .servers_declared_lost
         .iter()
         .filter(|name| !is_recovered && !servers.contains_key(*name))
     {
-        refuse(name, RecoveryRefusal::UnknownLostServer);
+        refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
     }
     if !is_recovered && votes.len() >= quorum(voters.len()) {
         let quorum = RecoveryRefusal::QuorumStillHasData {
             voters_with_data: votes.len(),
             voters: voters.len(),
             // A quorum of votes needs no remedy that names the cluster or a directory.
-            remedy: Remedy::to_regain_quorum("", "", &member_states),
+            remedy: Remedy::choose_to_regain_quorum("", "", &member_states),
         };
         // One message is enough.
         refuse(
@@ -329,8 +342,8 @@ pub(crate) fn decide_recovery(
     }
     let others = servers
         .keys()
-        .filter(|name| **name != desired.survivor && !desired.lost_servers.contains(*name));
-    RecoveryDecision::Proceed(others.cloned().collect())
+        .filter(|name| **name != desired.survivor && !desired.servers_declared_lost.contains(*name));
+    RecoveryDecision::StopOtherMembersAndRecover(others.cloned().collect())
 }
 
 /// How far a restarted member has applied its log. After a crash, some entries reach the database only by this replay.
@@ -339,7 +352,7 @@ pub struct LogReplayProgress {
     /// The index up to which the member's log marks entries as committed.
     pub committed_index: u64,
     /// The index of the member's last raft snapshot. All entries up to it are in the database.
-    pub snapshot_index: u64,
+    pub raft_snapshot_index: u64,
     /// The index up to which the member has applied committed entries since it started; 0 before the first one.
     pub applied_index: u64,
 }
@@ -347,7 +360,7 @@ pub struct LogReplayProgress {
 impl LogReplayProgress {
     /// Whether all committed entries of the log are in the database.
     pub fn is_fully_applied(&self) -> bool {
-        self.snapshot_index.max(self.applied_index) >= self.committed_index
+        self.raft_snapshot_index.max(self.applied_index) >= self.committed_index
     }
 }
 
@@ -356,7 +369,7 @@ impl fmt::Display for LogReplayProgress {
         write!(
             f,
             "it has applied {} of {} committed entries",
-            self.snapshot_index.max(self.applied_index),
+            self.raft_snapshot_index.max(self.applied_index),
             self.committed_index
         )
     }
@@ -373,8 +386,8 @@ mod tests {
             old_token: "t".into(),
             new_token: "u".into(),
             survivor: "a".into(),
-            lost_servers: lost.iter().map(|name| (*name).to_owned()).collect(),
-            removed_servers: BTreeSet::new(),
+            servers_declared_lost: lost.iter().map(|name| (*name).to_owned()).collect(),
+            previously_removed_servers: BTreeSet::new(),
         }
     }
 
@@ -387,10 +400,10 @@ mod tests {
     }
 
     fn reachable_server(member: MemberObservation) -> ObservedServer {
-        ObservedServer::Reachable(ServerContents {
+        ObservedServer::Reachable(ServerStateForRecovery {
             member,
-            has_recovered_data: false,
-            ..ServerContents::default()
+            has_data_of_recovered_cluster: false,
+            ..ServerStateForRecovery::default()
         })
     }
 
@@ -422,7 +435,7 @@ mod tests {
         name: &str,
     ) -> Vec<RecoveryRefusal> {
         match decide_recovery(desired, &server_map(observation)) {
-            RecoveryDecision::Proceed(_) => Vec::new(),
+            RecoveryDecision::StopOtherMembersAndRecover(_) => Vec::new(),
             RecoveryDecision::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
         }
     }
@@ -436,7 +449,7 @@ mod tests {
         ];
         assert_eq!(
             decide_recovery(&recovery_request(&["b", "c"]), &server_map(&observation)),
-            RecoveryDecision::Proceed(BTreeSet::new())
+            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::new())
         );
         assert_eq!(
             refusals_for_server(&recovery_request(&["b"]), &observation, "c"),
@@ -453,7 +466,7 @@ mod tests {
         ];
         assert_eq!(
             refusals_for_server(&recovery_request(&["b", "c"]), &observation, "b"),
-            [RecoveryRefusal::LostServerResponds]
+            [RecoveryRefusal::ServerDeclaredLostResponds]
         );
         let two = RecoveryRefusal::QuorumStillHasData {
             voters_with_data: 2,
@@ -465,7 +478,7 @@ mod tests {
 
     #[test]
     fn a_member_with_damaged_files_has_no_vote_and_cannot_be_the_survivor() {
-        let files = || StartFailure::DataDamaged(super::super::damage::DataDamage::CorruptFiles);
+        let files = || StartFailure::DataDamaged(super::super::data_damage::DataDamage::CorruptFiles);
         let refused = |a, b| {
             refusals_for_server(
                 &recovery_request(&[]),
@@ -482,7 +495,7 @@ mod tests {
         assert!(matches!(
             &full[..],
             [RecoveryRefusal::QuorumStillHasData {
-                remedy: Remedy::RepairMember { .. },
+                remedy: Remedy::FixMemberStartFailure { .. },
                 ..
             }]
         ));
@@ -499,17 +512,20 @@ mod tests {
             ("e", unreachable_server()),
         ];
         let go = decide_recovery(&recovery_request(&["c", "d", "e"]), &server_map(&observation));
-        assert_eq!(go, RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()])));
+        assert_eq!(
+            go,
+            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::from(["b".to_owned()]))
+        );
     }
 
     /// In this scenario, server a was cut off while d and e left. Server b is stopped, and c is lost.
     #[test]
     fn an_outdated_member_list_does_not_hide_a_quorum() {
         let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
-        let stale = ObservedServer::Reachable(ServerContents {
+        let stale = ObservedServer::Reachable(ServerStateForRecovery {
             member: member_with_token("t", true),
-            membership_report: Some(MembershipReport::Voters(names("abcde"))),
-            ..ServerContents::default()
+            reported_voters: Some(MembersOwnVoterReport::Voters(names("abcde"))),
+            ..ServerStateForRecovery::default()
         });
         let observation = [
             ("a", stale),
@@ -521,7 +537,7 @@ mod tests {
         let imported = recovery_request(&["c", "d", "e"]);
         assert_eq!(refusals_for_server(&imported, &observation, "a"), []);
         let shrunk = RecoveryRequest {
-            removed_servers: names("de"),
+            previously_removed_servers: names("de"),
             ..imported
         };
         let quorum = RecoveryRefusal::QuorumStillHasData {
@@ -534,27 +550,27 @@ mod tests {
 
     #[test]
     fn an_interrupted_recovery_is_continued() {
-        let done = ObservedServer::Reachable(ServerContents {
+        let done = ObservedServer::Reachable(ServerStateForRecovery {
             member: MemberObservation {
                 has_leader: true,
                 ..member_with_token("u", true)
             },
-            has_recovered_data: true,
-            ..ServerContents::default()
+            has_data_of_recovered_cluster: true,
+            ..ServerStateForRecovery::default()
         });
         let fenced = reachable_server(member_with_token("u", false));
         let observation = [("a", done), ("b", fenced), ("c", unreachable_server())];
         assert_eq!(
             decide_recovery(&recovery_request(&["c"]), &server_map(&observation)),
-            RecoveryDecision::Proceed(BTreeSet::from(["b".to_owned()]))
+            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::from(["b".to_owned()]))
         );
     }
 
     #[test]
     fn replay_is_complete_when_all_committed_entries_are_applied() {
-        let log = |committed_index, snapshot_index, applied_index| LogReplayProgress {
+        let log = |committed_index, raft_snapshot_index, applied_index| LogReplayProgress {
             committed_index,
-            snapshot_index,
+            raft_snapshot_index,
             applied_index,
         };
         // The first thing that it measures may be a part: etcd applies by the megabyte.
@@ -592,15 +608,15 @@ mod tests {
             let servers: BTreeMap<String, ObservedServer> =
                 observation.iter().enumerate().map(|(at, (observation, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), observation.clone())).collect();
             let lost = servers.keys().zip(&observation).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
-            let desired = RecoveryRequest { lost_servers: lost, ..recovery_request(&[]) };
-            if let RecoveryDecision::Proceed(fenced) = decide_recovery(&desired, &servers) {
+            let desired = RecoveryRequest { servers_declared_lost: lost, ..recovery_request(&[]) };
+            if let RecoveryDecision::StopOtherMembersAndRecover(fenced) = decide_recovery(&desired, &servers) {
                 // No server has a leader, none is unknown, and fewer than a quorum have data.
                 let reached = servers.values().filter_map(|observation| match observation { ObservedServer::Reachable(one) => Some(one), _ => None });
                 prop_assert!(reached.clone().all(|one| !one.member.has_leader));
                 prop_assert!(reached.filter(|one| one.member.has_data).count() < quorum(servers.len()));
                 for (name, observation) in &servers {
                     let known = matches!(observation, ObservedServer::Reachable(_));
-                    prop_assert_eq!(known, !desired.lost_servers.contains(name));
+                    prop_assert_eq!(known, !desired.servers_declared_lost.contains(name));
                     prop_assert_eq!(fenced.contains(name), known && name != "a");
                 }
             }

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::consent::recovery_acknowledgement;
-use super::damage::DataDamage;
-use super::lost_cluster::ETCD_DATA_LOST_ADVICE;
+use super::data_damage::DataDamage;
+use super::data_loss_acknowledgement::required_recovery_acknowledgement;
+use super::data_loss_advice::ETCD_DATA_LOST_ADVICE;
 use super::member_state::{MemberState, StartFailure};
 use super::quorum;
 
@@ -17,14 +17,14 @@ pub enum Remedy {
     /// Enough members run but don't reach each other, so the user has to open their peer ports.
     RepairPeerConnections,
     /// The user repairs what keeps this member from starting.
-    RepairMember { server: String, cause: StartFailure },
+    FixMemberStartFailure { server: String, cause: StartFailure },
     /// The user brings these servers back.
     BringServersBack { servers: BTreeSet<String> },
     /// The user first repairs the other members, in an apply that removes none. A refused delete keeps Terraform from
     /// making the changes that would repair them.
-    PostponeRemoval,
+    RepairOthersBeforeRemoval,
     /// The user adds a resource for each voter that has none in the configuration.
-    AddMemberResources,
+    AddResourcesForUnmanagedVoters,
     /// Terraform replaces the member, which then gets the data of the others.
     ReplaceMember {
         resource_type: &'static str,
@@ -69,7 +69,7 @@ pub enum Remedy {
 impl Remedy {
     /// Chooses the remedy for a lost quorum that risks the fewest writes. `voters` has the state of each voter by its
     /// server, and `dir` is their data directory.
-    pub fn to_regain_quorum(cluster: &str, dir: &str, voters: &BTreeMap<String, MemberState>) -> Self {
+    pub fn choose_to_regain_quorum(cluster: &str, dir: &str, voters: &BTreeMap<String, MemberState>) -> Self {
         let servers = |desired: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
             let found = voters.iter().filter(|(_, member_state)| desired(member_state));
             found.map(|(name, _)| name.clone()).collect()
@@ -92,14 +92,14 @@ impl Remedy {
             _ => None,
         });
         if let Some((server, cause)) = repair.filter(|_| survivors.len() >= may_suffice || running + stopped == 0) {
-            return Self::RepairMember { server, cause };
+            return Self::FixMemberStartFailure { server, cause };
         }
         if survivors.len() + lost_servers.len() >= needed {
             return Self::BringServersBack { servers: lost_servers };
         }
         survivors.retain(|server| !matches!(voters[server], MemberState::CannotStart(_)));
         let cluster = cluster.to_owned();
-        match servers(&MemberState::has_damaged_files).into_iter().next() {
+        match servers(&MemberState::start_failed_on_corrupt_files).into_iter().next() {
             _ if !survivors.is_empty() => Self::RecoverFromSurvivor {
                 cluster,
                 survivors,
@@ -130,7 +130,7 @@ impl DataDamage {
     /// the `others` take part in the cluster. If they are too few, `first` describes how the cluster gets a quorum.
     pub fn repair_advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
         let needed = quorum(others);
-        if let Self::CopyRunsElsewhere { copy_server } = self {
+        if let Self::CopyRunsOnOtherServer { copy_server } = self {
             return format!(
                 "{self} Do not replace this member. Stop the etcd service on {copy_server}. On this server, move the directory `member` out of the data \
                  directory. Move the directory `member` from {copy_server} into its place, with the same owner. Start the etcd service on this server. Then \
@@ -163,7 +163,7 @@ impl DataDamage {
     }
 }
 
-fn repair_instruction(server: &str, cause: &StartFailure) -> String {
+fn start_failure_fix_instruction(server: &str, cause: &StartFailure) -> String {
     match cause {
         StartFailure::DiskFull => format!("Free space on the disk of {server}"),
         StartFailure::DataDiskUnmounted(point) => format!("Mount {point} on {server}"),
@@ -187,23 +187,23 @@ impl fmt::Display for Remedy {
                 "Enough members run, so they probably don't reach each other. Open their peer ports: the cluster then continues by itself, and nothing \
                  is lost.",
             ),
-            Self::RepairMember { server, cause: StartFailure::ExitsForUnknownReason } => write!(
+            Self::FixMemberStartFailure { server, cause: StartFailure::ExitsForUnknownReason } => write!(
                 f,
                 "{}, and apply. If its `peer_port` is to change too, put that back first: otherwise the member starts with its previous settings.",
-                repair_instruction(server, &StartFailure::ExitsForUnknownReason)
+                start_failure_fix_instruction(server, &StartFailure::ExitsForUnknownReason)
             ),
-            Self::RepairMember { server, cause } => write!(f, "{}, and apply.", repair_instruction(server, cause)),
+            Self::FixMemberStartFailure { server, cause } => write!(f, "{}, and apply.", start_failure_fix_instruction(server, cause)),
             Self::BringServersBack { servers } => write!(
                 f,
                 "Bring these servers back: {}. With a quorum, the cluster continues by itself.",
                 Vec::from_iter(servers.iter().cloned()).join(", ")
             ),
-            Self::PostponeRemoval => f.write_str(
+            Self::RepairOthersBeforeRemoval => f.write_str(
                 "If the other members need an apply to come back, postpone the removal, since Terraform attempts it first. Put the servers and their \
                  ports back as they were, give each server a member, and apply. Keep new addresses and corrected options. If the plan still deletes an old object, \
                  apply the other members with `-target`.",
             ),
-            Self::AddMemberResources => f.write_str("If an unhealthy member has no resource in the configuration, add one: the apply then repairs that member."),
+            Self::AddResourcesForUnmanagedVoters => f.write_str("If an unhealthy member has no resource in the configuration, add one: the apply then repairs that member."),
             Self::ReplaceMember { resource_type, server } => write!(
                 f,
                 "`terraform apply -replace='{resource_type}.<name>[\"{server}\"]'` removes the member from the cluster and moves its data aside. The member then \
@@ -230,7 +230,7 @@ impl fmt::Display for Remedy {
                      Writes that only the other members had are lost, and their data is moved aside.\n\n  recovery = {{\n    survivor         = \
                      {survivor:?}\n    lost             = {:?}\n    accept_data_loss = {:?}\n  }}\n\n",
                     Vec::from_iter(lost_servers),
-                    recovery_acknowledgement(cluster, survivor, lost_servers)
+                    required_recovery_acknowledgement(cluster, survivor, lost_servers)
                 )?;
                 if survivors.len() > 1 {
                     write!(f, "Replace both <survivor> placeholders with the server that has the newest data among {}. ", survivors.join(", "))?;
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn a_member_whose_copy_runs_elsewhere_is_not_replaced() {
         let (resource_type, server) = ("etcd_member", "a1".to_owned());
-        let advice = DataDamage::CopyRunsElsewhere {
+        let advice = DataDamage::CopyRunsOnOtherServer {
             copy_server: "b1".into(),
         }
         .repair_advice(&Remedy::ReplaceMember { resource_type, server }, (2, 2), "");
@@ -298,8 +298,8 @@ mod tests {
             NoData,
         ];
         let voters = ["a", "b", "c", "d"].map(str::to_owned).into_iter().zip(member_states);
-        let remedy = Remedy::to_regain_quorum("main", "/data", &voters.collect());
-        assert!(matches!(remedy, Remedy::RepairMember { server, .. } if server == "a"));
+        let remedy = Remedy::choose_to_regain_quorum("main", "/data", &voters.collect());
+        assert!(matches!(remedy, Remedy::FixMemberStartFailure { server, .. } if server == "a"));
     }
 
     #[test]
@@ -312,7 +312,7 @@ mod tests {
                 .into_iter()
                 .zip(member_states)
                 .collect();
-            Remedy::to_regain_quorum("main", "/data", &voters)
+            Remedy::choose_to_regain_quorum("main", "/data", &voters)
         };
         assert_eq!(
             remedy([RunningWithoutLeader, Stopped, damaged()]),
@@ -323,7 +323,7 @@ mod tests {
             Remedy::RepairPeerConnections
         );
         let full = remedy([RunningWithoutLeader, CannotStart(StartFailure::DiskFull), damaged()]);
-        assert!(matches!(full, Remedy::RepairMember { server, .. } if server == "b"));
+        assert!(matches!(full, Remedy::FixMemberStartFailure { server, .. } if server == "b"));
         assert!(matches!(
             remedy([RunningWithoutLeader, Unreachable, damaged()]),
             Remedy::BringServersBack { .. }

@@ -4,13 +4,15 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub enum RestartReason {
-    Version,
+    #[strum(serialize = "version")]
+    VersionChanged,
     /// etcd's configuration file differs in options that etcd reads only when it starts.
-    Configuration,
+    #[strum(serialize = "configuration")]
+    ConfigurationChanged,
     #[strum(serialize = "unit")]
-    ServiceUnit,
+    ServiceUnitChanged,
     #[strum(serialize = "authorities")]
-    TrustedCas,
+    TrustedCasChanged,
     /// Certificates were revoked, and only a restart closes the connections that were accepted with them.
     #[strum(serialize = "revocations")]
     RevokedCertificates,
@@ -21,17 +23,18 @@ pub enum RestartReason {
     #[strum(serialize = "binary")]
     BinaryReinstalled,
     /// The member is to be adopted, and its previous service still runs it.
-    Adoption,
+    #[strum(serialize = "adoption")]
+    AdoptionFromForeignService,
     /// An apply has written the files, and was interrupted before the restart.
     #[strum(serialize = "pending")]
-    PendingRestart,
+    InterruptedBeforeRestart,
 }
 
 impl RestartReason {
     /// The reason's name in the attribute `last_change` and in messages.
     pub fn label(self) -> &'static str {
         match self {
-            Self::ServiceUnit => "configuration",
+            Self::ServiceUnitChanged => "configuration",
             Self::RevokedCertificates => "revoked certificates",
             other => other.into(),
         }

@@ -8,14 +8,14 @@ use std::net::IpAddr;
 
 /// A configured server, with the machine that responded at its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocatedServer {
+pub struct ServerWithObservedMachine {
     pub network: String,
     pub private_address: IpAddr,
     pub public_address: Option<IpAddr>,
     /// Whether the server is new in `servers`, or its location there has changed.
     pub is_new_or_moved: bool,
     /// The machine that responded at the server's address; `None` if none did.
-    pub machine: Option<MachineIdentity>,
+    pub responding_machine: Option<MachineIdentity>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct MachineIdentity {
     /// An ID that is unique among running machines. `None` if it could not be read.
     pub system_id: Option<String>,
     /// The name of this cluster's member whose files are on the machine, if any.
-    pub member_name: Option<String>,
+    pub installed_member_name: Option<String>,
     /// The token on the machine, if it belongs to another cluster of the same name.
     pub other_cluster_token: Option<String>,
     /// The addresses on the machine's interfaces; empty if they could not be read.
@@ -32,13 +32,13 @@ pub struct MachineIdentity {
 
 /// Why the machine that responded for a server is not the right one, or an address is not that server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LocationError {
+pub enum WrongMachineError {
     /// The machine holds the member of the named other server.
-    HoldsOtherMember(String),
+    HoldsOtherServersMember(String),
     /// The machine is a copy of the named server's machine: both hold that server's member.
-    CopyOfOtherServer(String),
+    CloneOfOtherServersMachine(String),
     /// The machine belongs to another cluster of the same name.
-    OtherCluster(String),
+    BelongsToOtherCluster(String),
     /// One machine responds both for this server and for the named other one.
     SameMachineAsOtherServer(String),
     /// The machine does not have the private address, and the machine of another server does.
@@ -46,34 +46,34 @@ pub enum LocationError {
     /// The machine does not have the public address, and the machine of another server does.
     PublicAddressOnOtherServer(IpAddr, String),
     /// The member of the named other server responds at this server's public address.
-    OtherMemberResponds(IpAddr, String),
+    OtherMemberAtPublicAddress(IpAddr, String),
 }
 
 #[cfg(test)]
-impl LocationError {
+impl WrongMachineError {
     /// A stable identifier for this kind of error.
     pub(crate) fn code(&self) -> &'static str {
         match self {
-            Self::HoldsOtherMember(_) => "other-member",
-            Self::CopyOfOtherServer(_) => "copy-of-another",
-            Self::OtherCluster(_) => "other-cluster",
+            Self::HoldsOtherServersMember(_) => "other-member",
+            Self::CloneOfOtherServersMachine(_) => "copy-of-another",
+            Self::BelongsToOtherCluster(_) => "other-cluster",
             Self::SameMachineAsOtherServer(_) => "same-machine",
             Self::PrivateAddressOnOtherServer(..) => "private-address-of-another",
             Self::PublicAddressOnOtherServer(..) => "public-address-of-another",
-            Self::OtherMemberResponds(..) => "answered-by-another",
+            Self::OtherMemberAtPublicAddress(..) => "answered-by-another",
         }
     }
 }
 
-impl fmt::Display for LocationError {
+impl fmt::Display for WrongMachineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::HoldsOtherMember(name) => write!(f, "leads to the machine that holds the member {name}"),
-            Self::CopyOfOtherServer(name) => write!(
+            Self::HoldsOtherServersMember(name) => write!(f, "leads to the machine that holds the member {name}"),
+            Self::CloneOfOtherServersMachine(name) => write!(
                 f,
                 "leads to a copy of the machine of {name}: both hold the member {name}"
             ),
-            Self::OtherCluster(token) => write!(
+            Self::BelongsToOtherCluster(token) => write!(
                 f,
                 "leads to a machine of a different cluster of the same name, whose token is {token:?}"
             ),
@@ -86,7 +86,7 @@ impl fmt::Display for LocationError {
                 f,
                 "has the public_address {address}, which is on an interface of {other} and not on its own machine"
             ),
-            Self::OtherMemberResponds(address, other) => write!(
+            Self::OtherMemberAtPublicAddress(address, other) => write!(
                 f,
                 "has the public_address {address}, at which the member of {other} answers"
             ),
@@ -96,10 +96,12 @@ impl fmt::Display for LocationError {
 
 /// The servers whose addresses lead to the wrong machine, each with its errors. Servers that did not respond are not
 /// checked.
-pub(crate) fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) -> BTreeMap<String, Vec<LocationError>> {
+pub(crate) fn find_wrong_machine_errors(
+    servers: &BTreeMap<String, ServerWithObservedMachine>,
+) -> BTreeMap<String, Vec<WrongMachineError>> {
     let judged = servers.iter().map(|(name, server)| {
         let wrong = server
-            .machine
+            .responding_machine
             .as_ref()
             .map(|machine| errors_for_server(name, server, machine, servers));
         (name.clone(), wrong.unwrap_or_default())
@@ -109,33 +111,33 @@ pub(crate) fn find_location_errors(servers: &BTreeMap<String, LocatedServer>) ->
 
 fn errors_for_server(
     name: &str,
-    server: &LocatedServer,
+    server: &ServerWithObservedMachine,
     machine: &MachineIdentity,
-    all: &BTreeMap<String, LocatedServer>,
-) -> Vec<LocationError> {
+    all: &BTreeMap<String, ServerWithObservedMachine>,
+) -> Vec<WrongMachineError> {
     let mut wrong = Vec::new();
-    if let Some(member) = machine.member_name.as_ref().filter(|member| *member != name) {
+    if let Some(member) = machine.installed_member_name.as_ref().filter(|member| *member != name) {
         // If that server has moved too, either machine may be the original.
         let original = all.get(member).filter(|original| !original.is_new_or_moved);
-        let original = original.and_then(|original| original.machine.as_ref());
+        let original = original.and_then(|original| original.responding_machine.as_ref());
         let is_copy = original.is_some_and(|original| {
-            original.member_name == machine.member_name && original.system_id != machine.system_id
+            original.installed_member_name == machine.installed_member_name && original.system_id != machine.system_id
         });
         wrong.push(match is_copy {
-            true => LocationError::CopyOfOtherServer(member.clone()),
-            false => LocationError::HoldsOtherMember(member.clone()),
+            true => WrongMachineError::CloneOfOtherServersMachine(member.clone()),
+            false => WrongMachineError::HoldsOtherServersMember(member.clone()),
         });
     }
     if let Some(token) = machine.other_cluster_token.as_ref().filter(|_| server.is_new_or_moved) {
-        wrong.push(LocationError::OtherCluster(token.clone()));
+        wrong.push(WrongMachineError::BelongsToOtherCluster(token.clone()));
     }
     let others = || {
         let others = all.iter().filter(|(other, _)| *other != name);
-        others.filter_map(|(other, there)| Some((other, there, there.machine.as_ref()?)))
+        others.filter_map(|(other, there)| Some((other, there, there.responding_machine.as_ref()?)))
     };
     if machine.system_id.is_some() {
         let same = others().filter(|(_, _, there)| there.system_id == machine.system_id);
-        wrong.extend(same.map(|(other, ..)| LocationError::SameMachineAsOtherServer(other.clone())));
+        wrong.extend(same.map(|(other, ..)| WrongMachineError::SameMachineAsOtherServer(other.clone())));
     }
     if machine.interface_addresses.is_empty() {
         return wrong;
@@ -150,7 +152,7 @@ fn errors_for_server(
                     .contains(&server.private_address.to_canonical())
         })
     {
-        wrong.push(LocationError::PrivateAddressOnOtherServer(
+        wrong.push(WrongMachineError::PrivateAddressOnOtherServer(
             server.private_address,
             other.clone(),
         ));
@@ -163,7 +165,7 @@ fn errors_for_server(
                 && there.private_address.to_canonical() != public.to_canonical()
         })
     {
-        wrong.push(LocationError::PublicAddressOnOtherServer(public, other.clone()));
+        wrong.push(WrongMachineError::PublicAddressOnOtherServer(public, other.clone()));
     }
     wrong
 }
@@ -171,11 +173,11 @@ fn errors_for_server(
 /// The name of the configured server that is on this machine, by its system ID; `None` if there is none.
 pub(crate) fn server_on_same_machine<'s>(
     machine: &MachineIdentity,
-    servers: &'s BTreeMap<String, LocatedServer>,
+    servers: &'s BTreeMap<String, ServerWithObservedMachine>,
 ) -> Option<&'s str> {
     machine.system_id.as_ref()?;
     let found = servers.iter().find(|(_, server)| {
-        let there = server.machine.as_ref();
+        let there = server.responding_machine.as_ref();
         there.is_some_and(|there| there.system_id == machine.system_id)
     });
     found.map(|(name, _)| name.as_str())
@@ -199,29 +201,29 @@ mod tests {
         system: &str,
         member: &str,
         addresses: &[&str],
-    ) -> LocatedServer {
-        LocatedServer {
+    ) -> ServerWithObservedMachine {
+        ServerWithObservedMachine {
             network: network.to_owned(),
             private_address: ip(private),
             public_address: Some(ip(public)),
             is_new_or_moved: true,
-            machine: Some(MachineIdentity {
+            responding_machine: Some(MachineIdentity {
                 system_id: Some(system.to_owned()),
-                member_name: Some(member.to_owned()).filter(|member| !member.is_empty()),
+                installed_member_name: Some(member.to_owned()).filter(|member| !member.is_empty()),
                 other_cluster_token: None,
                 interface_addresses: addresses.iter().map(|address| ip(address)).collect(),
             }),
         }
     }
 
-    fn error_codes(servers: &[(&str, LocatedServer)]) -> Vec<(String, Vec<&'static str>)> {
+    fn error_codes(servers: &[(&str, ServerWithObservedMachine)]) -> Vec<(String, Vec<&'static str>)> {
         let servers = servers
             .iter()
             .map(|(name, server)| ((*name).to_owned(), server.clone()))
             .collect();
-        let wrong = find_location_errors(&servers).into_iter();
+        let wrong = find_wrong_machine_errors(&servers).into_iter();
         wrong
-            .map(|(name, wrong)| (name, wrong.iter().map(LocationError::code).collect()))
+            .map(|(name, wrong)| (name, wrong.iter().map(WrongMachineError::code).collect()))
             .collect()
     }
 
@@ -229,7 +231,7 @@ mod tests {
     fn servers_on_their_own_machines_have_no_errors() {
         // Two networks with the same private addresses, public ones that a NAT has, and one that does not answer.
         let mut unidentified = server("A", "10.0.0.12", "203.0.113.12", "", "", &[]);
-        unidentified.machine = None;
+        unidentified.responding_machine = None;
         let right = [
             (
                 "a1",
@@ -349,7 +351,7 @@ mod tests {
             error_codes(&twice),
             [named("a1", "same-machine"), named("a2", "same-machine")]
         );
-        if let Some(machine) = &mut twice[1].1.machine {
+        if let Some(machine) = &mut twice[1].1.responding_machine {
             machine.system_id = Some("m2".to_owned());
             machine.other_cluster_token = Some("another".to_owned());
         }
@@ -364,17 +366,17 @@ mod tests {
         /// machine are reported.
         #[test]
         fn exactly_the_servers_on_a_wrong_machine_are_reported(places in Just((0usize..6).collect::<Vec<_>>()).prop_shuffle(), unidentified in 0usize..7) {
-            let servers: BTreeMap<String, LocatedServer> = places
+            let servers: BTreeMap<String, ServerWithObservedMachine> = places
                 .iter()
                 .enumerate()
                 .map(|(name, place)| {
                     let address = format!("10.0.0.{place}");
                     let mut server = server("A", &address, &address, &format!("m{place}"), &format!("s{place}"), &[&address]);
-                    server.machine = server.machine.filter(|_| name != unidentified);
+                    server.responding_machine = server.responding_machine.filter(|_| name != unidentified);
                     (format!("s{name}"), server)
                 })
                 .collect();
-            let wrong: BTreeSet<String> = find_location_errors(&servers).into_keys().collect();
+            let wrong: BTreeSet<String> = find_wrong_machine_errors(&servers).into_keys().collect();
             let expected = places.iter().enumerate().filter(|(name, place)| name != *place && *name != unidentified);
             prop_assert_eq!(wrong, expected.map(|(name, _)| format!("s{name}")).collect::<BTreeSet<_>>());
         }

@@ -4,10 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 /// How many log entries a member may lag behind the most advanced one, and still count as caught up.
-const MAX_LAG_ENTRIES: u64 = 5000;
+const MAX_SNAPSHOT_SOURCE_LAG_ENTRIES: u64 = 5000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotCandidate {
+pub struct SnapshotSourceCandidate {
     pub name: String,
     pub has_leader: bool,
     pub is_leader: bool,
@@ -65,10 +65,10 @@ impl fmt::Display for SnapshotRefusal {
 /// # Errors
 ///
 /// If no member's data can be trusted to be current.
-pub fn choose_snapshot_member<'c>(
-    candidates: &'c [SnapshotCandidate],
+pub fn choose_snapshot_source_member<'c>(
+    candidates: &'c [SnapshotSourceCandidate],
     desired: Option<&str>,
-) -> Result<&'c SnapshotCandidate, SnapshotRefusal> {
+) -> Result<&'c SnapshotSourceCandidate, SnapshotRefusal> {
     if let Some(desired) = desired {
         let found = candidates.iter().find(|one| one.name == desired);
         return found.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(desired.to_owned()));
@@ -83,7 +83,7 @@ pub fn choose_snapshot_member<'c>(
     let newest = candidates.iter().map(|one| one.applied_index).max().unwrap_or(0);
     let fit = candidates.iter().filter(|one| one.has_leader && !one.is_corrupt);
     let best = fit.min_by_key(|one| {
-        let lags = newest.saturating_sub(one.applied_index) > MAX_LAG_ENTRIES;
+        let lags = newest.saturating_sub(one.applied_index) > MAX_SNAPSHOT_SOURCE_LAG_ENTRIES;
         (lags, !one.is_voter, one.is_leader, &one.name)
     });
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
@@ -117,8 +117,8 @@ mod tests {
 
     use super::*;
 
-    fn candidate(name: &str, is_leader: bool, applied_index: u64) -> SnapshotCandidate {
-        SnapshotCandidate {
+    fn candidate(name: &str, is_leader: bool, applied_index: u64) -> SnapshotSourceCandidate {
+        SnapshotSourceCandidate {
             name: name.to_owned(),
             has_leader: true,
             is_leader,
@@ -130,8 +130,9 @@ mod tests {
 
     #[test]
     fn a_follower_that_has_caught_up_is_chosen() {
-        let chosen =
-            |candidates: &[SnapshotCandidate]| choose_snapshot_member(candidates, None).map(|one| one.name.clone());
+        let chosen = |candidates: &[SnapshotSourceCandidate]| {
+            choose_snapshot_source_member(candidates, None).map(|one| one.name.clone())
+        };
         let all = [
             candidate("a", true, 9000),
             candidate("b", false, 100),
@@ -151,13 +152,13 @@ mod tests {
             Err(SnapshotRefusal::NoQuorum(vec!["a".to_owned()]))
         );
         assert_eq!(
-            choose_snapshot_member(std::slice::from_ref(&alone), Some("a"))
+            choose_snapshot_source_member(std::slice::from_ref(&alone), Some("a"))
                 .unwrap()
                 .name,
             "a"
         );
         assert_eq!(
-            choose_snapshot_member(&[alone], Some("b")),
+            choose_snapshot_source_member(&[alone], Some("b")),
             Err(SnapshotRefusal::RequestedMemberUnresponsive("b".to_owned()))
         );
     }
@@ -167,11 +168,11 @@ mod tests {
         fn a_member_that_may_be_old_or_corrupt_is_never_chosen(
             observation in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
         ) {
-            let all: Vec<SnapshotCandidate> = observation.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotCandidate {
+            let all: Vec<SnapshotSourceCandidate> = observation.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotSourceCandidate {
                 name: format!("s{at}"), has_leader, is_leader: leads && has_leader, is_voter, is_corrupt, applied_index,
             }).collect();
             let fit = all.iter().any(|one| one.has_leader && !one.is_corrupt);
-            match choose_snapshot_member(&all, None) {
+            match choose_snapshot_source_member(&all, None) {
                 Ok(one) => prop_assert!(one.has_leader && !one.is_corrupt),
                 Err(_) => prop_assert!(!fit),
             }

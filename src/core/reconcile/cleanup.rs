@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
-use super::turn::TurnTimeout;
+use super::cluster_change_turn::TimedOutWaitingForTurn;
 
 /// Observes the servers that Terraform's state lists for a cluster, and removes the cluster's files from them.
 #[async_trait]
 pub trait CleanupBackend: Sync {
     /// Whether the cluster was bootstrapped. Returns `None` if the reachable servers don't show it either way.
     async fn is_bootstrapped(&self) -> Option<bool>;
-    /// Removes the cluster's files from these servers, and returns the result for each. `members` says how to treat a
-    /// member that is still on a server.
-    async fn clean_up(
+    /// Removes the cluster's files from these servers, and returns the result for each, by server name. `members` says
+    /// how to treat a member that is still on a server.
+    async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
@@ -54,7 +54,7 @@ pub enum LeftoverMemberPolicy {
     RefuseIfRunningOrHasData,
     /// Leave the server unchanged if its member is running and a Terraform object owns it, because that member belongs
     /// to a bootstrapped cluster.
-    RefuseIfRunning,
+    RefuseIfRunningAndManaged,
     /// Stop the member, and move its data aside.
     StopAndMoveDataAside,
 }
@@ -63,35 +63,37 @@ pub enum LeftoverMemberPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CleanupReport {
     /// Whether the cleanup left the server unchanged because a member of the cluster is running on it.
-    pub member_is_running: bool,
+    pub blocked_by_running_member: bool,
     /// The location of a member's data, if the cleanup left the server unchanged because of that data.
-    pub retained_data_dir: Option<String>,
+    pub blocking_member_data_dir: Option<String>,
     /// The token of another cluster with the same name that is on the server. The cleanup did not touch that cluster's
     /// files.
     pub other_cluster_token: Option<String>,
     /// The name of another server's member, if the files on this server belong to that member. The cleanup did not
     /// touch them.
-    pub other_member_name: Option<String>,
+    pub other_servers_member_name: Option<String>,
     /// The path at which the cleanup kept the member's data, if it kept any.
-    pub kept_data_dir: Option<String>,
+    pub preserved_data_path: Option<String>,
     /// The mounts below the directories that the cleanup would delete. If there are any, the cleanup changed nothing.
     pub blocking_mounts: Vec<String>,
     /// The mount point for the data, if nothing is mounted there. In that case the cleanup changed nothing.
-    pub missing_mount: Option<String>,
+    pub unmounted_data_mount_point: Option<String>,
 }
 
 impl CleanupReport {
     /// Whether the cleanup left the server unchanged, so that it still belongs to the cluster.
-    fn is_still_in_cluster(&self) -> bool {
-        self.member_is_running
-            || self.retained_data_dir.is_some()
+    fn server_is_still_in_cluster(&self) -> bool {
+        self.blocked_by_running_member
+            || self.blocking_member_data_dir.is_some()
             || !self.blocking_mounts.is_empty()
-            || self.missing_mount.is_some()
+            || self.unmounted_data_mount_point.is_some()
     }
 
     /// Whether nothing of the cluster is left on the server.
     pub fn is_fully_cleaned(&self) -> bool {
-        !self.is_still_in_cluster() && self.other_cluster_token.is_none() && self.other_member_name.is_none()
+        !self.server_is_still_in_cluster()
+            && self.other_cluster_token.is_none()
+            && self.other_servers_member_name.is_none()
     }
 }
 
@@ -109,9 +111,9 @@ pub enum CleanupOutcome {
 
 impl CleanupOutcome {
     /// Whether the server still belongs to the cluster after the attempted cleanup.
-    fn is_still_in_cluster(&self) -> bool {
+    fn server_is_still_in_cluster(&self) -> bool {
         match self {
-            Self::Ran(cleared) => cleared.is_still_in_cluster(),
+            Self::Ran(cleared) => cleared.server_is_still_in_cluster(),
             Self::Unreachable(_) => false,
             Self::Failed(_) | Self::Skipped(_) => true,
         }
@@ -120,7 +122,7 @@ impl CleanupOutcome {
 
 /// Returns the names of the servers that still belong to the cluster after their attempted cleanup.
 pub fn servers_still_in_cluster(left: &[(String, CleanupOutcome)]) -> BTreeSet<String> {
-    let remaining = left.iter().filter(|(_, left)| left.is_still_in_cluster());
+    let remaining = left.iter().filter(|(_, left)| left.server_is_still_in_cluster());
     remaining.map(|(name, _)| name.clone()).collect()
 }
 
@@ -133,14 +135,14 @@ pub enum CleanupSkipReason {
     /// The deadline passed during the wait for the turn to change the cluster.
     #[error(transparent)]
     #[strum(serialize = "turn-timeout")]
-    TurnTimedOut(TurnTimeout),
+    TimedOutWaitingForTurn(TimedOutWaitingForTurn),
     #[error("{0}")]
     #[strum(serialize = "lock-failed")]
-    LockFailed(String),
+    ClusterLockFailed(String),
     /// The server's member is in the member list again, because another run added it.
     #[error("a different Terraform run has added the server's member to the cluster again")]
     #[strum(serialize = "listed-again")]
-    MemberAddedAgain,
+    MemberAddedAgainByOtherRun,
 }
 
 /// Removes the cluster's files from all of its servers, and returns the outcome for each. Running members are stopped
@@ -151,7 +153,7 @@ pub async fn clean_up_all_servers<C: CleanupBackend>(
 ) -> Vec<(String, CleanupOutcome)> {
     let members = match backend.is_bootstrapped().await {
         Some(false) => LeftoverMemberPolicy::StopAndMoveDataAside,
-        Some(true) | None => LeftoverMemberPolicy::RefuseIfRunning,
+        Some(true) | None => LeftoverMemberPolicy::RefuseIfRunningAndManaged,
     };
     clean_up_servers(backend, servers, members).await
 }
@@ -165,7 +167,7 @@ pub(super) async fn clean_up_servers<C: CleanupBackend>(
     if servers.is_empty() {
         return Vec::new();
     }
-    let cleared = backend.clean_up(servers, members).await.into_iter();
+    let cleared = backend.remove_cluster_files(servers, members).await.into_iter();
     let left = cleared.map(|(name, outcome)| {
         let left = match outcome {
             Ok(cleared) => CleanupOutcome::Ran(cleared),

@@ -2,9 +2,9 @@
 //! servers are observed, and everything is decided, before the first server is written to.
 
 mod address_changes;
-mod decide;
-mod old_members;
+mod checks_before_writes;
 mod removed_servers;
+mod replaced_machine_members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,22 +12,22 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::backend_traits::EtcdAdmin;
 use super::cleanup::{CleanupBackend, CleanupOutcome, ServerFailure};
-use super::ports::EtcdAdmin;
-use super::session::Session;
-use crate::membership::bootstrap::{self, ServerContents};
-use crate::membership::k3s::{self, addresses::OldMemberRemovalError};
+use super::cluster_session::ClusterSession;
+use crate::membership::bootstrap::{self, ClusterFilesOnServer};
+use crate::membership::k3s::{self, member_addresses::OldMemberRemovalError};
+use crate::membership::peer_address_change::NewPeerAddressTest;
 use crate::membership::preflight::{PreflightMeasurements, PreflightReport};
-use crate::membership::rerouting::NewPathTest;
-use crate::membership::server_location::{LocatedServer, LocationError, MachineIdentity};
+use crate::membership::server_location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
 use crate::membership::server_removal::{self, ServerRemovalDecision};
 
 /// Performs the steps of creating or updating a cluster, on all servers at once. Its [`EtcdAdmin`] queries the cluster
-/// as it was before the change, and may need a certificate from [`Backend::observe`].
+/// as it was before the change, and may need a certificate from [`Backend::observe_and_start_test_listeners`].
 #[async_trait]
 pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
     /// The raw results of observing all servers.
-    type Observations: Send + Sync;
+    type RawServerObservations: Send + Sync;
     /// A snapshot to bootstrap the cluster from.
     type Snapshot: Send + Sync;
 
@@ -37,42 +37,50 @@ pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
     /// Observes all servers, including those in `leave`, which are being removed. Also starts the preflight's test
     /// listeners on the servers of [`ClusterChange::new_or_moved_servers`] and
     /// [`ClusterChange::servers_with_new_peer_port`].
-    async fn observe(&self, leave: &BTreeSet<String>) -> Self::Observations;
+    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> Self::RawServerObservations;
     /// Extracts the facts that the decisions need from the raw observations of the servers.
-    fn observed_fleet(&self, observations: &Self::Observations) -> ObservedFleet;
+    fn parse_server_observations(&self, observations: &Self::RawServerObservations) -> ObservedClusterServers;
     /// Returns the moved servers at whose new public address the member of a different server responds.
-    async fn find_misdirected_addresses(
+    async fn find_addresses_of_wrong_members(
         &self,
-        observations: &Self::Observations,
+        observations: &Self::RawServerObservations,
         staying: &ObservationsByServer,
-    ) -> BTreeMap<String, Vec<LocationError>>;
+    ) -> BTreeMap<String, Vec<WrongMachineError>>;
     /// Observes these servers at their previous addresses, which are in Terraform's state. The result omits a server
     /// whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> ObservationsByServer;
     /// Dials each pair of servers whose address changes, and returns the results for the pairs whose old path works.
     /// Pairs with a server in `empty` are left to the preflight.
-    async fn probe_new_paths(&self, observations: &Self::Observations, empty: &BTreeSet<String>) -> Vec<NewPathTest>;
+    async fn test_new_peer_addresses(
+        &self,
+        observations: &Self::RawServerObservations,
+        empty: &BTreeSet<String>,
+    ) -> Vec<NewPeerAddressTest>;
     /// Tests the network between the servers, and the disks of the servers in `fresh`.
-    async fn preflight(&self, observations: &Self::Observations, fresh: &BTreeSet<String>) -> PreflightMeasurements;
-    /// Removes the previous member of a server in [`ClusterChange::readdressed_k3s_servers`] from the member list. The
-    /// default fails, and is for backends that never have such servers.
-    async fn remove_old_member(&self, _survey: &Self::Survey, id: u64) -> Result<(), String> {
+    async fn collect_preflight_measurements(
+        &self,
+        observations: &Self::RawServerObservations,
+        fresh: &BTreeSet<String>,
+    ) -> PreflightMeasurements;
+    /// Removes the previous member of a server in [`ClusterChange::k3s_servers_with_new_member_address`] from the
+    /// member list. The default fails, and is for backends that never have such servers.
+    async fn remove_replaced_machines_member(&self, _survey: &Self::MemberSurvey, id: u64) -> Result<(), String> {
         Err(format!("the member {id:x} has a name, and needs no other address"))
     }
     /// Runs the backend's own checks, immediately before the first write. Returns whether they pass. The backend keeps
     /// the reasons for a failure.
-    async fn run_final_checks(&self) -> bool {
+    async fn run_backend_checks_before_writes(&self) -> bool {
         true
     }
     /// Stops the test listeners that were started on the servers for the preflight.
-    async fn stop_preflight_listeners(&self, observations: &Self::Observations);
+    async fn stop_preflight_listeners(&self, observations: &Self::RawServerObservations);
     /// Uploads the snapshot to all servers. Returns the servers on which the upload failed, each with the reason.
     async fn upload_snapshot(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
     /// Writes each server's view of its peers, and the bootstrap permit if `permit` is given. Also stops the
     /// preflight's listeners, if the servers were observed.
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
-        observations: Option<&Self::Observations>,
+        observations: Option<&Self::RawServerObservations>,
         permit: Option<BootstrapPermit<'_, Self::Snapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>>;
 }
@@ -96,7 +104,7 @@ impl<S> Copy for BootstrapPermit<'_, S> {}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedClusterServer {
     /// The token, permit and data that the server has, which the bootstrap decision needs.
-    pub contents: ServerContents,
+    pub cluster_files: ClusterFilesOnServer,
     pub member_is_running: bool,
     pub machine: MachineIdentity,
     /// The paths to which data of a previous cluster with this name was moved aside.
@@ -106,16 +114,16 @@ pub struct ObservedClusterServer {
 impl ObservedClusterServer {
     /// If the server's token is not `own`, marks the server as part of another cluster with the same name, so that its
     /// files don't count as a member of this cluster.
-    pub fn flag_foreign_token(&mut self, own: &str) {
-        if let Some(other) = self.contents.cluster_token.as_ref().filter(|token| *token != own) {
-            self.contents.has_bootstrapped_marker = false;
+    pub fn mark_as_other_cluster_unless_token_is(&mut self, own: &str) {
+        if let Some(other) = self.cluster_files.cluster_token.as_ref().filter(|token| *token != own) {
+            self.cluster_files.has_bootstrapped_marker = false;
             self.machine.other_cluster_token = Some(other.clone());
-            self.machine.member_name = None;
+            self.machine.installed_member_name = None;
         }
     }
 }
 
-/// The observed state of each server, or why it could not be observed.
+/// The observed state of each server, or why it could not be observed, by server name.
 pub type ObservationsByServer = BTreeMap<String, Result<ObservedClusterServer, String>>;
 
 /// Returns the IP addresses on the network interfaces of each reachable server.
@@ -129,12 +137,12 @@ pub fn interface_addresses(servers: &ObservationsByServer) -> BTreeMap<String, B
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ObservedFleet {
-    /// The observations of the servers that the cluster is to have after the change.
+pub struct ObservedClusterServers {
+    /// The observations of the servers that the cluster is to have after the change, by name.
     pub desired_servers: ObservationsByServer,
     /// The observations of the servers that the change removes from the cluster.
     pub removed_servers: ObservationsByServer,
-    /// The k3s data and permits on the desired servers. Empty for [`ClusterKind::Etcd`].
+    /// The k3s data and permits on the desired servers, by name. Empty for [`ClusterKind::Etcd`].
     pub k3s_servers: BTreeMap<String, k3s::ObservedServer>,
 }
 
@@ -145,7 +153,7 @@ pub enum ClusterKind {
     /// k3s with embedded etcd. One server bootstraps the cluster.
     K3s {
         /// Whether a refresh found that the bootstrap permit is gone and that no server has data.
-        needs_new_permit: bool,
+        needs_new_bootstrap_permit: bool,
     },
     /// k3s with an external `datastore`, and therefore without a member list.
     K3sWithoutEtcd,
@@ -156,8 +164,8 @@ pub enum ClusterKind {
 pub struct ClusterChange {
     pub kind: ClusterKind,
     pub token: String,
-    /// The servers that the cluster is to have. Their `machine` is not filled in yet.
-    pub servers: BTreeMap<String, LocatedServer>,
+    /// The servers that the cluster is to have, by name. Their `responding_machine` is not filled in yet.
+    pub desired_servers: BTreeMap<String, ServerWithObservedMachine>,
     /// The cluster as Terraform's state records it, or `None` if the cluster is new.
     pub prior_state: Option<PriorClusterState>,
     /// The servers that are added to the cluster, or whose location has changed.
@@ -169,7 +177,7 @@ pub struct ClusterChange {
     /// The remaining servers whose SSH address changes. Their old machines may still be running.
     pub servers_with_new_ssh_address: BTreeSet<String>,
     /// The k3s servers whose replacement machine gets a different member address than the previous machine had.
-    pub readdressed_k3s_servers: BTreeSet<String>,
+    pub k3s_servers_with_new_member_address: BTreeSet<String>,
 }
 
 /// A cluster as Terraform's state records it before the change.
@@ -179,10 +187,10 @@ pub struct PriorClusterState {
     /// The servers that bootstrap the cluster, according to Terraform's state.
     pub initial_members: BTreeSet<String>,
     /// Whether Terraform's state says that the cluster never had a quorum, and needs new bootstrap permits.
-    pub needs_new_permits: bool,
+    pub needs_new_bootstrap_permits: bool,
     /// Whether this change recovers the cluster from quorum loss. If so, the member list is ignored, and the user has
     /// accepted what is lost.
-    pub is_recovering: bool,
+    pub is_recovering_from_quorum_loss: bool,
 }
 
 /// Why the creation or update of a cluster stopped before it changed anything on any server.
@@ -193,38 +201,41 @@ pub enum ReconcileClusterError {
     SnapshotUnusable(String),
     /// The addresses of these servers lead to the machines of other servers, or are those of other servers.
     #[strum(serialize = "servers-misplaced")]
-    WrongServerLocations(BTreeMap<String, Vec<LocationError>>),
+    AddressesLeadToWrongMachines(BTreeMap<String, Vec<WrongMachineError>>),
     /// The cluster can't be bootstrapped. The map has the reasons for each server.
     #[strum(serialize = "founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
     #[strum(serialize = "vacating")]
     ServerRemovalRefused(BTreeMap<String, server_removal::ServerRemovalRefusal>),
-    /// The previous members of [`ClusterChange::readdressed_k3s_servers`] could not be removed from the member list.
+    /// The previous members of [`ClusterChange::k3s_servers_with_new_member_address`] could not be removed from the
+    /// member list.
     #[strum(serialize = "previous-member-listed")]
-    OldMembersNotRemoved(OldMemberRemovalError),
+    ReplacedMachineMembersNotRemoved(OldMemberRemovalError),
     /// The change gives these servers the addresses of empty machines, while their old machines still run members that
     /// the quorum needs.
-    QuorumOnOldMachines(BTreeSet<String>),
+    #[strum(serialize = "quorum-on-old-machines")]
+    WouldAbandonQuorumOnOldMachines(BTreeSet<String>),
     /// The members of these servers don't listen yet on the addresses that their peers are to dial.
     #[strum(serialize = "listeners-first")]
     NotListeningOnNewAddress(BTreeSet<String>),
     /// The change would replace a working network path between two servers with one that does not work.
-    NewPathClosed(PreflightReport),
-    /// The preflight checks failed. The reasons are in [`ClusterOutcome::preflight_report`], or with the backend after
-    /// [`Backend::run_final_checks`].
+    #[strum(serialize = "new-path-closed")]
+    NewPeerAddressUnreachable(PreflightReport),
+    /// The preflight checks failed. The reasons are in [`ReconcileClusterOutcome::preflight_report`], or with the
+    /// backend after [`Backend::run_backend_checks_before_writes`].
     #[strum(serialize = "preflight-failed")]
     PreflightFailed,
 }
 
 /// The outcome of creating or changing a cluster.
-pub struct ClusterOutcome<S> {
+pub struct ReconcileClusterOutcome<S> {
     pub error: Option<ReconcileClusterError>,
     /// Whether anything was written on any server.
     pub wrote_to_servers: bool,
     /// Whether the observations showed that the cluster is bootstrapped, no matter by which servers.
     pub is_bootstrapped: bool,
     /// Whether bootstrap permits were to be written, and some server may not have received its permit.
-    pub needs_new_permits: bool,
+    pub needs_new_bootstrap_permits: bool,
     /// The servers that bootstrap the cluster together, or `None` if this change did not decide that.
     pub initial_members: Option<BTreeSet<String>>,
     /// For each server, the paths of a previous cluster's data that was moved aside. It is set only if an empty cluster
@@ -238,18 +249,18 @@ pub struct ClusterOutcome<S> {
     pub failed_snapshot_uploads: BTreeMap<String, String>,
     /// The servers that were unreachable, and may not have their new view of their peers yet.
     pub unreachable_servers: BTreeMap<String, ServerFailure>,
-    pub failed_writes: BTreeMap<String, ServerFailure>,
+    pub write_failures_by_server: BTreeMap<String, ServerFailure>,
     /// The outcome of the cleanup on each server that is removed from the cluster.
-    pub cleanup_outcomes: Vec<(String, CleanupOutcome)>,
+    pub removed_server_cleanup_outcomes: Vec<(String, CleanupOutcome)>,
 }
 
-impl<S> Default for ClusterOutcome<S> {
+impl<S> Default for ReconcileClusterOutcome<S> {
     fn default() -> Self {
         Self {
             error: None,
             wrote_to_servers: false,
             is_bootstrapped: false,
-            needs_new_permits: false,
+            needs_new_bootstrap_permits: false,
             initial_members: None,
             moved_aside_data_dirs: BTreeMap::new(),
             preflight_measurements: PreflightMeasurements::default(),
@@ -257,8 +268,8 @@ impl<S> Default for ClusterOutcome<S> {
             bootstrap_snapshot: None,
             failed_snapshot_uploads: BTreeMap::new(),
             unreachable_servers: BTreeMap::new(),
-            failed_writes: BTreeMap::new(),
-            cleanup_outcomes: Vec::new(),
+            write_failures_by_server: BTreeMap::new(),
+            removed_server_cleanup_outcomes: Vec::new(),
         }
     }
 }
@@ -270,11 +281,11 @@ impl<S> Default for ClusterOutcome<S> {
 /// how long to wait for the cluster's lock.
 pub async fn reconcile_cluster<B: Backend>(
     backend: &B,
-    session: &Session,
+    session: &ClusterSession,
     change: &ClusterChange,
     lock_timeout: Duration,
-) -> ClusterOutcome<B::Snapshot> {
-    let mut done = ClusterOutcome::default();
+) -> ReconcileClusterOutcome<B::Snapshot> {
+    let mut done = ReconcileClusterOutcome::default();
     let establishing = ClusterReconciler {
         backend,
         session,
@@ -285,10 +296,10 @@ pub async fn reconcile_cluster<B: Backend>(
         done.error = Some(error);
         // Terraform has removed members before this step, so the error says how small the cluster is now.
         if done.is_bootstrapped {
-            let survey = backend.survey(None).await.ok().flatten();
+            let survey = backend.survey_members(None).await.ok().flatten();
             session
-                .observations
-                .record_voter_count_at_failure(survey.map(|survey| backend.member_list(&survey).voter_count()));
+                .cluster_observations
+                .record_voter_count_at_failed_step(survey.map(|survey| backend.member_list(&survey).voter_count()));
         }
     }
     done
@@ -296,7 +307,7 @@ pub async fn reconcile_cluster<B: Backend>(
 
 struct ClusterReconciler<'a, B> {
     backend: &'a B,
-    session: &'a Session,
+    session: &'a ClusterSession,
     change: &'a ClusterChange,
     lock_timeout: Duration,
 }
@@ -308,36 +319,41 @@ enum ChangeKind {
     /// Bootstrap a cluster that is in the state but is not known to be bootstrapped, unless its servers have done so
     /// already.
     RetryBootstrap,
-    UpdateViews,
+    UpdatePeerAddresses,
 }
 
 /// What the checks decided to write to the servers and to remove from them.
-struct WritePlan<S> {
-    issues_permits: bool,
-    snapshot: Option<S>,
+struct PlannedServerWrites<S> {
+    issues_bootstrap_permits: bool,
+    bootstrap_snapshot: Option<S>,
     /// Whether the cluster may be bootstrapped, so that its members may be voters.
-    may_have_voters: bool,
+    cluster_may_have_voters: bool,
     server_removals: BTreeMap<String, ServerRemovalDecision>,
 }
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    async fn run(&self, done: &mut ClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
+    async fn run(&self, done: &mut ReconcileClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
         let before = self.change.prior_state.as_ref();
         let bootstrapped = match before {
             None => Some(false),
-            Some(before) if before.is_recovering => None,
+            Some(before) if before.is_recovering_from_quorum_loss => None,
             Some(_) => self.backend.is_bootstrapped().await,
         };
         done.is_bootstrapped = bootstrapped == Some(true);
         let desired = match before {
             None => ChangeKind::Bootstrap,
-            Some(before) if before.is_recovering || done.is_bootstrapped => ChangeKind::UpdateViews,
+            Some(before) if before.is_recovering_from_quorum_loss || done.is_bootstrapped => {
+                ChangeKind::UpdatePeerAddresses
+            }
             Some(_) => match self.change.kind {
-                ClusterKind::Etcd | ClusterKind::K3s { needs_new_permit: true } => ChangeKind::RetryBootstrap,
+                ClusterKind::Etcd
+                | ClusterKind::K3s {
+                    needs_new_bootstrap_permit: true,
+                } => ChangeKind::RetryBootstrap,
                 ClusterKind::K3s {
-                    needs_new_permit: false,
+                    needs_new_bootstrap_permit: false,
                 }
-                | ClusterKind::K3sWithoutEtcd => ChangeKind::UpdateViews,
+                | ClusterKind::K3sWithoutEtcd => ChangeKind::UpdatePeerAddresses,
             },
         };
         let mut snapshot = None;
@@ -351,22 +367,22 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let leave: BTreeSet<String> = before
             .iter()
             .flat_map(|before| before.servers.iter())
-            .filter(|name| !self.change.servers.contains_key(*name))
+            .filter(|name| !self.change.desired_servers.contains_key(*name))
             .cloned()
             .collect();
-        if desired == ChangeKind::UpdateViews
+        if desired == ChangeKind::UpdatePeerAddresses
             && self.change.kind == ClusterKind::Etcd
             && leave.is_empty()
             && self.change.new_or_moved_servers.is_empty()
             && self.change.servers_with_new_peer_port.is_empty()
             && !self.change.changes_peer_addresses
         {
-            self.write_views_and_permits(desired, None, None, done).await;
+            self.write_peer_addresses_and_permits(desired, None, None, done).await;
             return Ok(());
         }
-        let observations = self.backend.observe(&leave).await;
+        let observations = self.backend.observe_and_start_test_listeners(&leave).await;
         let decided = match self
-            .decide((desired, bootstrapped), &observations, snapshot, done)
+            .run_checks_and_plan_writes((desired, bootstrapped), &observations, snapshot, done)
             .await
         {
             Ok(decided) => decided,
@@ -375,62 +391,66 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 return Err(error);
             }
         };
-        if let Some(snapshot) = &decided.snapshot {
+        if let Some(snapshot) = &decided.bootstrap_snapshot {
             // From here on, the servers have files that a destroy must remove.
             done.wrote_to_servers = true;
             done.failed_snapshot_uploads = self.backend.upload_snapshot(snapshot).await;
         }
         if done.failed_snapshot_uploads.is_empty() {
-            let snapshot = decided.snapshot.as_ref();
+            let snapshot = decided.bootstrap_snapshot.as_ref();
             let initial_members = &done.initial_members.clone().unwrap_or_default();
-            let permit = decided.issues_permits.then_some(BootstrapPermit {
+            let permit = decided.issues_bootstrap_permits.then_some(BootstrapPermit {
                 initial_members,
                 snapshot,
             });
-            self.write_views_and_permits(desired, Some(&observations), permit, done)
+            self.write_peer_addresses_and_permits(desired, Some(&observations), permit, done)
                 .await;
         } else {
             self.backend.stop_preflight_listeners(&observations).await;
         }
-        done.needs_new_permits =
-            decided.issues_permits && !(done.failed_writes.is_empty() && done.failed_snapshot_uploads.is_empty());
-        done.bootstrap_snapshot = decided.snapshot;
-        done.cleanup_outcomes = self
-            .clean_up_removed_servers(&decided.server_removals, decided.may_have_voters, &observations)
+        done.needs_new_bootstrap_permits = decided.issues_bootstrap_permits
+            && !(done.write_failures_by_server.is_empty() && done.failed_snapshot_uploads.is_empty());
+        done.bootstrap_snapshot = decided.bootstrap_snapshot;
+        done.removed_server_cleanup_outcomes = self
+            .clean_up_removed_servers(&decided.server_removals, decided.cluster_may_have_voters, &observations)
             .await;
         Ok(())
     }
 
     /// Extracts the facts that the decisions need from the raw observations, and flags the servers that have another
     /// cluster's token.
-    fn observed_fleet(&self, observations: &B::Observations) -> ObservedFleet {
-        let mut fleet = self.backend.observed_fleet(observations);
+    fn parse_and_mark_other_cluster_servers(&self, observations: &B::RawServerObservations) -> ObservedClusterServers {
+        let mut fleet = self.backend.parse_server_observations(observations);
         for observed in fleet
             .desired_servers
             .values_mut()
             .chain(fleet.removed_servers.values_mut())
             .flatten()
         {
-            observed.flag_foreign_token(&self.change.token);
+            observed.mark_as_other_cluster_unless_token_is(&self.change.token);
         }
         fleet
     }
 
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
         desired: ChangeKind,
-        observations: Option<&B::Observations>,
+        observations: Option<&B::RawServerObservations>,
         permit: Option<BootstrapPermit<'_, B::Snapshot>>,
-        done: &mut ClusterOutcome<B::Snapshot>,
+        done: &mut ReconcileClusterOutcome<B::Snapshot>,
     ) {
         done.wrote_to_servers = true;
-        for (name, outcome) in self.backend.write_views_and_permits(observations, permit).await {
+        for (name, outcome) in self
+            .backend
+            .write_peer_addresses_and_permits(observations, permit)
+            .await
+        {
             match outcome {
                 Ok(()) => {}
-                Err(failure) if desired == ChangeKind::UpdateViews && failure.cause.is_connection_failure() => {
+                Err(failure) if desired == ChangeKind::UpdatePeerAddresses && failure.cause.is_connection_failure() => {
                     done.unreachable_servers.insert(name, failure);
                 }
-                Err(failure) => drop(done.failed_writes.insert(name, failure)),
+                Err(failure) => drop(done.write_failures_by_server.insert(name, failure)),
             }
         }
     }

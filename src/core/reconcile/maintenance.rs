@@ -7,16 +7,16 @@ pub mod restart;
 use std::future::ready;
 use std::time::Duration;
 
-use super::limits::{CallLimits, Interrupted};
-use super::ports::{EtcdAdmin, survey_under_lock};
-use super::session::Session;
-use super::turn::{Turn, TurnTimeout};
-use crate::membership::maintenance::MaintenanceRefusal;
+use super::backend_traits::{EtcdAdmin, survey_members_under_cluster_lock};
+use super::call_limits::{DeadlineAndCancellation, Interrupted};
+use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
+use super::cluster_session::ClusterSession;
+use crate::membership::maintenance::DefragmentRefusal;
 use crate::membership::member::MemberRefusal;
 
 /// The extra time after the deadline in which the wait for the lock can still fail with an error that names the lock's
 /// holder.
-const LOCK_ERROR_GRACE_PERIOD: Duration = Duration::from_secs(5);
+const LOCK_WAIT_GRACE_AFTER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Why a maintenance action ended early. The steps that it completed are not undone.
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -26,7 +26,7 @@ pub enum MaintenanceError<E> {
     NoQuorum,
     /// The deadline passed during the wait for the turn to change the cluster.
     #[strum(serialize = "turn-timeout")]
-    TurnTimedOut(TurnTimeout),
+    TimedOutWaitingForTurn(TimedOutWaitingForTurn),
     /// The action's timeout expired before its next step.
     Timeout,
     #[strum(serialize = "interrupted")]
@@ -44,7 +44,7 @@ pub enum MaintenanceError<E> {
     MembershipChangePending(String),
     /// A safety rule forbids the defragmentation of the next member.
     #[strum(serialize = "defragment-unsafe")]
-    DefragmentRefused(MaintenanceRefusal),
+    DefragmentRefused(DefragmentRefusal),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
     #[strum(serialize = "defragment-no-room")]
     NotEnoughFreeSpace {
@@ -77,26 +77,26 @@ impl<E> From<Interrupted> for MaintenanceError<E> {
 ///
 /// # Errors
 /// If there is no quorum, or the turn does not come in time.
-pub async fn take_turn_and_survey<B: EtcdAdmin>(
+pub async fn lock_cluster_and_survey_members<B: EtcdAdmin>(
     backend: &B,
-    session: &Session,
+    session: &ClusterSession,
     own: Option<&str>,
-    limits: &CallLimits,
-) -> Result<(Turn<B::Lock>, B::Survey), MaintenanceError<B::Error>> {
+    limits: &DeadlineAndCancellation,
+) -> Result<(ClusterChangeTurn<B::Lock>, B::MemberSurvey), MaintenanceError<B::Error>> {
     let taken = async {
-        let mut turn = Turn::take(session, limits.deadline)
+        let mut turn = ClusterChangeTurn::wait_and_take(session, limits.deadline)
             .await
-            .map_err(MaintenanceError::TurnTimedOut)?;
-        let survey = survey_under_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
+            .map_err(MaintenanceError::TimedOutWaitingForTurn)?;
+        let survey = survey_members_under_cluster_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
         let Some(survey) = survey.map_err(MaintenanceError::StepFailed)? else {
-            turn.end().await;
+            turn.release().await;
             return Err(MaintenanceError::NoQuorum);
         };
         Ok((turn, survey))
     };
     tokio::select! {
         biased;
-        paused = limits.pause(limits.time_remaining() + LOCK_ERROR_GRACE_PERIOD) => Err(paused.map_or(MaintenanceError::Interrupted, |()| MaintenanceError::Timeout)),
+        paused = limits.sleep_unless_interrupted(limits.time_remaining() + LOCK_WAIT_GRACE_AFTER_DEADLINE) => Err(paused.map_or(MaintenanceError::Interrupted, |()| MaintenanceError::Timeout)),
         taken = taken => taken,
     }
 }
@@ -109,14 +109,14 @@ mod tests {
 
     use super::*;
     use crate::membership::member_list::MemberList;
-    use crate::reconcile::turn::ClusterLock;
+    use crate::reconcile::cluster_change_turn::ClusterLock;
 
     /// A fake cluster whose members never respond.
     struct UnresponsiveCluster;
 
     #[async_trait]
     impl ClusterLock for UnresponsiveCluster {
-        fn is_lost(&self) -> bool {
+        fn may_have_expired(&self) -> bool {
             false
         }
 
@@ -125,11 +125,11 @@ mod tests {
 
     #[async_trait]
     impl EtcdAdmin for UnresponsiveCluster {
-        type Survey = MemberList;
+        type MemberSurvey = MemberList;
         type Lock = Self;
         type Error = ();
 
-        async fn survey(&self, _: Option<&str>) -> Result<Option<MemberList>, ()> {
+        async fn survey_members(&self, _: Option<&str>) -> Result<Option<MemberList>, ()> {
             std::future::pending().await
         }
 
@@ -137,22 +137,22 @@ mod tests {
             survey.clone()
         }
 
-        async fn acquire_cluster_lock(&self, _: &MemberList, _: &CallLimits) -> Result<Self, ()> {
+        async fn acquire_cluster_lock(&self, _: &MemberList, _: &DeadlineAndCancellation) -> Result<Self, ()> {
             Ok(Self)
         }
 
-        async fn move_leader(&self, _: &MemberList) {}
+        async fn move_leader_away_from_own_member(&self, _: &MemberList) {}
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_expired_deadline_is_reported_as_a_timeout_not_an_interruption() {
-        let limits = CallLimits {
+        let limits = DeadlineAndCancellation {
             deadline: Instant::now() + Duration::from_secs(60),
             stop_token: CancellationToken::new(),
         };
-        let session = Session::default();
+        let session = ClusterSession::default();
         let code = async || {
-            take_turn_and_survey(&UnresponsiveCluster, &session, None, &limits)
+            lock_cluster_and_survey_members(&UnresponsiveCluster, &session, None, &limits)
                 .await
                 .err()
                 .map(|why| why.code())

@@ -3,8 +3,8 @@
 
 mod backend;
 pub mod etcd;
+mod join_and_restart_order;
 pub mod k3s;
-mod ordering;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -17,38 +17,38 @@ use tokio::time::Instant;
 
 pub use backend::{Backend, PeerConnectivity};
 
-use super::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
-use super::ports::survey_under_lock;
-use super::session::{JoinGuard, RestartGuard, Session};
-use super::turn::{Turn, TurnTimeout};
-use crate::membership::damage::DataDamage;
+use super::backend_traits::survey_members_under_cluster_lock;
+use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
+use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
+use super::cluster_session::{ClusterSession, PendingJoinGuard, PendingRestartGuard};
+use crate::membership::data_damage::DataDamage;
 use crate::membership::member::{
-    DataDirState, DesiredMember, MemberRefusal, MemberServiceState, ObservedCluster, RunMemory, StartMode, Step,
+    DataDirState, DesiredMember, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster, StartMode, Step,
 };
 
 /// How long to wait for unhealthy members that are not running, or whose servers are unreachable. It replaces the
-/// longer [`HEALTH_TIMEOUT`] for them.
-const SHORT_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// longer [`PEER_HEALTH_WAIT_TIMEOUT`] for them.
+const STOPPED_PEER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a step that is waiting for unhealthy members is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether other members have finished their restarts, or whether this member responds.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the members may take to connect to each other, in both directions, once this member responds.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
+const VERIFY_CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The initial and the maximum pause between two checks of the peer connections. The pause grows because each check
 /// connects to every member, and many clusters may be checked at once.
-const VERIFY_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const VERIFY_CONNECTIONS_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// The maximum number of times that one run writes the files of a running member. Without a limit, a server that never
 /// reports the files as correct would keep the loop going.
 pub const MAX_INSTALL_ATTEMPTS: u8 = 3;
 /// The maximum number of times that one run starts a member with its existing data. Without a limit, a process that
 /// keeps exiting would keep the loop going.
-const MAX_RESUME_ATTEMPTS: u8 = 2;
+const MAX_STARTS_WITH_EXISTING_DATA: u8 = 2;
 
 /// The desired state of one member, with the name of its server.
 #[derive(Clone, Debug)]
-pub struct DesiredState {
+pub struct DesiredMemberOnServer {
     pub server: String,
     pub member: DesiredMember,
 }
@@ -56,11 +56,11 @@ pub struct DesiredState {
 /// The result of reconciling a member successfully.
 pub struct ReconciledMember<B: Backend> {
     /// The last observed state of the member's server.
-    pub observation: B::ServerObservation,
+    pub server_observation: B::ServerObservation,
     /// The status that the member reported, or `None` if this run did not query it.
-    pub status: Option<B::Status>,
+    pub status: Option<B::MemberStatus>,
     /// The result of verifying the member's peer connections, or `None` if this run did not verify them.
-    pub verification: Option<B::Verification>,
+    pub peer_connection_verification: Option<B::PeerConnectionVerification>,
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -71,13 +71,13 @@ pub enum ReconcileMemberError<E> {
     Refused(MemberRefusal, Option<DataDamage>),
     /// The member on the named server did not come back from its restart in this run, so no other member is restarted.
     #[strum(serialize = "restarts-halted")]
-    EarlierRestartFailed(String),
+    OtherMembersRestartFailed(String),
     /// The deadline passed while the member waited for its turn to change the cluster.
     #[strum(serialize = "turn-timeout")]
-    TurnTimedOut(TurnTimeout),
-    /// Terraform asked the provider to stop. `is_running` is true if the member's process has been started.
+    TimedOutWaitingForTurn(TimedOutWaitingForTurn),
+    /// Terraform asked the provider to stop. `member_is_running` is true if the member's process has been started.
     #[strum(serialize = "interrupted")]
-    Interrupted { is_running: bool },
+    Interrupted { member_is_running: bool },
     #[strum(serialize = "step-failed")]
     StepFailed(E),
 }
@@ -101,244 +101,247 @@ impl<E> From<E> for ReconcileMemberError<E> {
 /// The kinds of step that can spread one member's corrupt data to others, and so need a comparison of the voters' data
 /// first.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DisruptiveEffect {
+enum RestartOrJoin {
     Restart,
     Join,
 }
 
 /// The decisions and operations in which etcd and k3s differ.
 #[async_trait]
-trait MemberKind<B: Backend>: Send {
+trait EtcdOrK3sMemberLogic<B: Backend>: Send {
     type Operation: Debug + Send;
     /// Whether a connection between two members may stay down until another member has been restarted.
-    const PEERS_RECONNECT_ON_RESTART: bool;
+    const PEERS_MAY_NEED_RESTART_TO_RECONNECT: bool;
     /// Whether the provider returns a state for a running member when Terraform interrupts the call.
-    const SAVES_STATE_IF_INTERRUPTED: bool;
+    const SAVES_TERRAFORM_STATE_IF_INTERRUPTED: bool;
     /// Whether a healthy member's process may exit during startup and be started again.
     const MAY_EXIT_WHILE_STARTING: bool;
 
     /// Returns whether an operation counts as a restart or as a join for the other members, or `None` if it is neither.
-    fn disruptive_effect(operation: &Self::Operation) -> Option<DisruptiveEffect>;
+    fn classify_as_restart_or_join(operation: &Self::Operation) -> Option<RestartOrJoin>;
 
     /// Gathers the observations that are still missing, and returns the next step as [`crate::membership`]
     /// decides it.
-    async fn decide(
+    async fn observe_and_decide_next_step(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
     ) -> Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>;
-    async fn perform(
+    async fn perform_operation(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
         operation: Self::Operation,
     ) -> Result<(), ReconcileMemberError<B::Error>>;
 }
 
-async fn reconcile_member<B: Backend, K: MemberKind<B>>(
+async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
     kind: K,
     backend: &B,
-    session: &Arc<Session>,
-    desired: &DesiredState,
-    limits: &CallLimits,
+    session: &Arc<ClusterSession>,
+    desired: &DesiredMemberOnServer,
+    limits: &DeadlineAndCancellation,
 ) -> Result<ReconciledMember<B>, ReconcileMemberError<B::Error>> {
-    let mut observation = backend.observe().await?;
+    let mut server_observation = backend.observe_server().await?;
     // The delete of another Terraform object may be removing this member: it began before this object was known.
     if session.member_changes.wait_for_removal_to_end(&desired.server).await {
-        observation = backend.observe().await?;
+        server_observation = backend.observe_server().await?;
     }
-    let owner = backend.owning_object(&observation);
-    let there = backend.decision_input(&observation);
+    let owner = backend.owning_terraform_object(&server_observation);
+    let there = backend.to_observed_member(&server_observation);
     let ours = !there.was_never_installed && there.cluster_token.as_ref() == Some(&desired.member.cluster_token);
-    let claimed = ours && backend.claim_ownership(owner.as_ref()).await?;
-    let run_memory = RunMemory {
-        copied_data_damage: backend.detect_copied_data(&observation, None),
-        ..RunMemory::default()
+    let claimed = ours && backend.record_owner_on_server(owner.as_ref()).await?;
+    let run_memory = MemberRunMemory {
+        copied_data_damage: backend.detect_copied_data(&server_observation, None),
+        ..MemberRunMemory::default()
     };
     let mut run = MemberReconciler {
         backend,
         session,
         desired,
         limits,
-        observation,
+        server_observation,
         run_memory,
-        status: None,
-        survey: None,
-        servers_to_verify: None,
-        turn: None,
-        pending_restart: None,
-        pending_join: (there.data != DataDirState::MemberData && there.adoption.is_none())
-            .then(|| session.joins.begin(&desired.server)),
-        last_peer_activity_at: None,
+        member_status: None,
+        member_survey: None,
+        servers_to_verify_connections_with: None,
+        cluster_change_turn: None,
+        pending_restart_guard: None,
+        pending_join_guard: (there.data_dir_state != DataDirState::MemberData && there.adoption_stage.is_none())
+            .then(|| session.pending_joins.mark_member_as_joining(&desired.server)),
+        last_awaited_join_or_restart_at: None,
         has_restarted: false,
         started_without_data: false,
         install_attempts: 0,
-        resume_attempts: 0,
-        may_start_after_exit: !K::MAY_EXIT_WHILE_STARTING,
-        quorum_checked_at: None,
-        refusal_wait: None,
+        starts_with_existing_data: 0,
+        may_start_again_if_process_exits: !K::MAY_EXIT_WHILE_STARTING,
+        last_quorum_possible_check_at: None,
+        transient_refusal_timers: None,
     };
     let outcome = run.reconcile(kind).await;
-    if let (Err(_), true, Some(restarting)) = (&outcome, run.has_restarted, &run.pending_restart) {
-        restarting.record_failure();
+    if let (Err(_), true, Some(restarting)) = (&outcome, run.has_restarted, &run.pending_restart_guard) {
+        restarting.record_own_restart_failed();
     }
     session
         .member_failures
         .record_reconcile_result(&desired.server, outcome.is_ok());
-    run.end_turn().await;
+    run.release_turn_and_cluster_lock().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
     if outcome.is_err()
-        && there.data != DataDirState::MemberData
-        && there.bootstrap_permit_token.is_none()
+        && there.data_dir_state != DataDirState::MemberData
+        && there.cluster_token_in_bootstrap_permit.is_none()
         && !limits.is_interrupted()
     {
-        let survey = backend.survey(None).await.ok().flatten();
+        let survey = backend.survey_members(None).await.ok().flatten();
         session
-            .observations
-            .record_voter_count_at_failure(survey.map(|survey| backend.member_list(&survey).voter_count()));
+            .cluster_observations
+            .record_voter_count_at_failed_step(survey.map(|survey| backend.member_list(&survey).voter_count()));
     }
     let stays = match &outcome {
         Ok(_) => true,
-        Err(ReconcileMemberError::Interrupted { is_running: true }) => K::SAVES_STATE_IF_INTERRUPTED,
-        Err(ReconcileMemberError::StepFailed(error)) => backend.was_interrupted_while_running(error),
+        Err(ReconcileMemberError::Interrupted {
+            member_is_running: true,
+        }) => K::SAVES_TERRAFORM_STATE_IF_INTERRUPTED,
+        Err(ReconcileMemberError::StepFailed(error)) => backend.is_interrupt_with_member_running(error),
         Err(_) => false,
     };
     if !stays {
-        backend.restore_owner(owner.as_ref()).await;
+        backend.restore_previous_owner_on_server(owner.as_ref()).await;
     } else if claimed {
         // Also if Terraform asked to stop: the previous object may be deleted while the server is down.
-        backend.record_owner_in_cluster(run.status.as_ref()).await;
+        backend.record_owner_in_etcd(run.member_status.as_ref()).await;
     }
-    let verification = outcome?;
+    let peer_connection_verification = outcome?;
     Ok(ReconciledMember {
-        observation: run.observation,
-        status: run.status,
-        verification,
+        server_observation: run.server_observation,
+        status: run.member_status,
+        peer_connection_verification,
     })
 }
 
 /// The state of the loop that reconciles one member: its inputs, its latest observations, and its counters.
 struct MemberReconciler<'a, B: Backend> {
     backend: &'a B,
-    session: &'a Arc<Session>,
-    desired: &'a DesiredState,
-    limits: &'a CallLimits,
-    observation: B::ServerObservation,
-    run_memory: RunMemory,
-    status: Option<B::Status>,
+    session: &'a Arc<ClusterSession>,
+    desired: &'a DesiredMemberOnServer,
+    limits: &'a DeadlineAndCancellation,
+    server_observation: B::ServerObservation,
+    run_memory: MemberRunMemory,
+    member_status: Option<B::MemberStatus>,
     /// The survey from this member's turn. It is valid for one change of the member list.
-    survey: Option<B::Survey>,
+    member_survey: Option<B::MemberSurvey>,
     /// The servers whose members responded to the last survey. The final verification requires connections between
     /// these members.
-    servers_to_verify: Option<BTreeSet<String>>,
+    servers_to_verify_connections_with: Option<BTreeSet<String>>,
     /// This member's turn to change the cluster. It is held from the first survey that a change relies on until that
     /// change is complete.
-    turn: Option<Turn<B::Lock>>,
+    cluster_change_turn: Option<ClusterChangeTurn<B::Lock>>,
     /// While set, the other calls in this process see that this member is waiting for a restart.
-    pending_restart: Option<RestartGuard>,
+    pending_restart_guard: Option<PendingRestartGuard>,
     /// While set, the other calls in this process see that this member is about to join.
-    pending_join: Option<JoinGuard>,
+    pending_join_guard: Option<PendingJoinGuard>,
     /// When the loop last saw activity of another member's join or restart that it is waiting for.
-    last_peer_activity_at: Option<Instant>,
+    last_awaited_join_or_restart_at: Option<Instant>,
     has_restarted: bool,
     /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
     started_without_data: bool,
     install_attempts: u8,
-    resume_attempts: u8,
+    starts_with_existing_data: u8,
     /// Whether the loop starts the member if its process exits, instead of failing. A process that keeps exiting may
     /// have been running at the first observation.
-    may_start_after_exit: bool,
+    may_start_again_if_process_exits: bool,
     /// When the loop began to wait for a quorum, or last checked whether a quorum is still possible.
-    quorum_checked_at: Option<Instant>,
-    refusal_wait: Option<RefusalWait>,
+    last_quorum_possible_check_at: Option<Instant>,
+    transient_refusal_timers: Option<TransientRefusalTimers>,
 }
 
 /// The timers of a wait for a temporary refusal to clear.
-struct RefusalWait {
+struct TransientRefusalTimers {
     deadline: Instant,
-    stale_timer: StaleConnectionTimer,
+    stale_connection_timer: StaleConnectionCloseTimer,
 }
 
 impl<B: Backend> MemberReconciler<'_, B> {
-    async fn reconcile<K: MemberKind<B>>(
+    async fn reconcile<K: EtcdOrK3sMemberLogic<B>>(
         &mut self,
         mut kind: K,
-    ) -> Result<Option<B::Verification>, ReconcileMemberError<B::Error>> {
+    ) -> Result<Option<B::PeerConnectionVerification>, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         loop {
             if self.limits.is_interrupted() {
                 return Err(self.interrupted_error());
             }
-            let step = kind.decide(self).await?;
+            let step = kind.observe_and_decide_next_step(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
-            let Some(step) = self.refuse_if_data_differs::<K>(step).await else {
+            let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await else {
                 continue;
             };
             match step {
                 Step::VerifyPeerConnections => {
                     return self
-                        .verify_peer_connections(K::PEERS_RECONNECT_ON_RESTART)
+                        .verify_peer_connections(K::PEERS_MAY_NEED_RESTART_TO_RECONNECT)
                         .await
                         .map(Some);
                 }
-                Step::LeaveRunning | Step::Done => return Ok(None),
-                Step::Refuse(refusal @ MemberRefusal::OthersMustJoinFirst { .. }) => {
+                Step::FinishWithoutAwaitingQuorum | Step::Done => return Ok(None),
+                Step::Refuse(refusal @ MemberRefusal::NewMembersMustJoinBeforeRestart { .. }) => {
                     self.wait_for_pending_joins(refusal).await?
                 }
                 Step::Refuse(
                     refusal @ (MemberRefusal::JoinVersionMismatch { .. } | MemberRefusal::PeersMustRestartFirst(_)),
                 ) => self.wait_for_pending_restarts(refusal).await?,
-                Step::Refuse(refusal) => self.wait_out_refusal(refusal).await?,
-                Step::ObserveCluster => self.take_turn_and_survey().await?,
+                Step::Refuse(refusal) => self.sleep_if_transient_or_else_refuse(refusal).await?,
+                Step::ObserveCluster => self.lock_cluster_and_survey_members().await?,
                 Step::LetOthersRestartFirst => self.let_others_restart_first().await?,
                 Step::AwaitHealth => {
                     let answered = self.wait_until_healthy().await;
-                    self.tolerate_stale_data_exit(answered).await?;
+                    self.rejoin_if_exit_was_for_stale_data(answered).await?;
                 }
-                Step::Perform(operation) => kind.perform(self, operation).await?,
+                Step::PerformOperation(operation) => kind.perform_operation(self, operation).await?,
                 // It exited after its restart. Another start would give the turn to the next member, as if this one
                 // were healthy.
                 Step::InstallAndStart(StartMode::ResumeWithData)
                     if self.has_restarted && !K::MAY_EXIT_WHILE_STARTING =>
                 {
-                    return Err(backend.exited_error().await.into());
+                    return Err(backend.process_exited_error().await.into());
                 }
-                Step::InstallAndStart(StartMode::ResumeWithData | StartMode::WithOldFiles)
-                    if self.resume_attempts >= MAX_RESUME_ATTEMPTS && !K::MAY_EXIT_WHILE_STARTING =>
+                Step::InstallAndStart(StartMode::ResumeWithData | StartMode::ResumeWithOldFiles)
+                    if self.starts_with_existing_data >= MAX_STARTS_WITH_EXISTING_DATA
+                        && !K::MAY_EXIT_WHILE_STARTING =>
                 {
-                    let exited = backend.exited_error().await;
-                    self.tolerate_stale_data_exit(Err(exited.into())).await?;
+                    let exited = backend.process_exited_error().await;
+                    self.rejoin_if_exit_was_for_stale_data(Err(exited.into())).await?;
                 }
                 Step::InstallAndStart(start) => {
                     // It changes no list, and others that are to make the quorum may wait for their turn.
-                    if matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles) {
-                        self.end_turn().await;
+                    if matches!(start, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles) {
+                        self.release_turn_and_cluster_lock().await;
                     }
                     if start == StartMode::Join {
-                        self.wait_for_current_member_lists().await?;
+                        self.wait_until_peers_agree_on_member_list().await?;
                     }
                     let started = self.install_and_start(start).await;
-                    self.tolerate_stale_data_exit(started).await?;
+                    self.rejoin_if_exit_was_for_stale_data(started).await?;
                 }
-                Step::MoveDataAside => {
-                    backend.move_data_aside().await?;
-                    self.observation = backend.observe().await?;
+                Step::MoveRemovedMemberDataAside => {
+                    backend.stop_and_move_data_aside().await?;
+                    self.server_observation = backend.observe_server().await?;
                     (
-                        self.run_memory.cluster,
-                        self.run_memory.accepted_moved_data,
-                        self.run_memory.data_is_stale,
+                        self.run_memory.observed_cluster,
+                        self.run_memory.accepted_data_from_other_machine,
+                        self.run_memory.data_lacks_acknowledged_entries,
                     ) = (None, false, false);
                 }
                 Step::MoveLeader => {
-                    if let Some(survey) = self.take_survey() {
-                        backend.move_leader(&survey).await;
+                    if let Some(survey) = self.consume_member_survey() {
+                        backend.move_leader_away_from_own_member(&survey).await;
                     }
                     self.run_memory.leader_move_attempts += 1;
                 }
-                Step::RemoveOldMember | Step::PromoteOtherLearner | Step::RemoveLeftoverMember => {
-                    self.change_member_list(step).await?
+                Step::RemoveMemberThatLostData | Step::PromoteOtherLearner | Step::RemoveAbandonedVoterOrLearner => {
+                    self.perform_member_list_step(step).await?
                 }
                 Step::PromoteToVoter => {
-                    self.take_turn_and_survey().await?;
-                    self.change_member_list(step).await?;
+                    self.lock_cluster_and_survey_members().await?;
+                    self.perform_member_list_step(step).await?;
                     self.run_memory.reported_role = None;
                 }
             }
@@ -350,107 +353,124 @@ impl<B: Backend> MemberReconciler<'_, B> {
     ///
     /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd
     /// exits at the leader's first heartbeat.
-    async fn tolerate_stale_data_exit(
+    async fn rejoin_if_exit_was_for_stale_data(
         &mut self,
         outcome: Result<(), ReconcileMemberError<B::Error>>,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
         if !matches!(outcome, Err(ReconcileMemberError::StepFailed(_)))
-            || !self.run_memory.accepted_moved_data
-            || !self.backend.exited_with_stale_log().await
+            || !self.run_memory.accepted_data_from_other_machine
+            || !self.backend.exited_for_missing_log_entries().await
         {
             return outcome;
         }
-        (self.run_memory.cluster, self.run_memory.data_is_stale) = (None, true);
+        (
+            self.run_memory.observed_cluster,
+            self.run_memory.data_lacks_acknowledged_entries,
+        ) = (None, true);
         Ok(())
     }
 
     /// Removes the stored survey and returns it. A survey is valid for one change, so the next change needs a new one.
-    fn take_survey(&mut self) -> Option<B::Survey> {
-        self.run_memory.cluster = None;
-        self.survey.take()
+    fn consume_member_survey(&mut self) -> Option<B::MemberSurvey> {
+        self.run_memory.observed_cluster = None;
+        self.member_survey.take()
     }
 
     /// Tells the other members of this process that this one waits for its restart.
-    fn announce_restart(&mut self) {
-        if self.pending_restart.is_none() {
-            self.pending_restart = Some(self.session.restarts.begin_waiting(&self.desired.server));
+    fn announce_pending_restart(&mut self) {
+        if self.pending_restart_guard.is_none() {
+            self.pending_restart_guard = Some(
+                self.session
+                    .pending_restarts
+                    .mark_member_as_awaiting_restart(&self.desired.server),
+            );
         }
     }
 
     fn others_await_restart(&self) -> bool {
-        self.pending_restart
+        self.pending_restart_guard
             .as_ref()
-            .is_some_and(RestartGuard::others_await_restart)
+            .is_some_and(PendingRestartGuard::others_await_restart)
     }
 
     async fn install_and_start(&mut self, start: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
         self.install_attempts += u8::from(matches!(start, StartMode::KeepRunning | StartMode::Restart));
         if self.install_attempts > MAX_INSTALL_ATTEMPTS {
-            return Err(self.backend.persistent_drift_error(&self.observation).into());
+            return Err(self.backend.persistent_drift_error(&self.server_observation).into());
         }
         match start {
-            StartMode::Restart | StartMode::RestartForRaftSnapshot => self.begin_restart()?,
+            StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => self.mark_restarted_unless_other_failed()?,
             StartMode::Bootstrap | StartMode::Join => self.started_without_data = true,
-            StartMode::ResumeWithData | StartMode::WithOldFiles => {
-                self.resume_attempts = self.resume_attempts.saturating_add(1)
+            StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => {
+                self.starts_with_existing_data = self.starts_with_existing_data.saturating_add(1)
             }
             StartMode::KeepRunning => {}
         }
-        self.may_start_after_exit &= start == StartMode::KeepRunning;
-        let survey = self.survey.take();
-        self.observation = self
+        self.may_start_again_if_process_exits &= start == StartMode::KeepRunning;
+        let survey = self.member_survey.take();
+        self.server_observation = self
             .backend
-            .install_and_start(&self.observation, start, survey.as_ref())
+            .install_and_start(&self.server_observation, start, survey.as_ref())
             .await?;
         let memory = &mut self.run_memory;
         match start {
             // The log is checked for old entries again, since the running member can be made to write a snapshot.
-            StartMode::WithOldFiles => {
-                (memory.has_unreadable_log_entries, memory.started_with_old_files) = (None, true)
+            StartMode::ResumeWithOldFiles => {
+                (
+                    memory.log_is_unreadable_by_desired_version,
+                    memory.started_with_old_files,
+                ) = (None, true)
             }
-            StartMode::RestartForRaftSnapshot => memory.has_unreadable_log_entries = Some(false),
-            StartMode::Restart | StartMode::ResumeWithData => memory.previous_minor_version = None,
+            StartMode::RestartToWriteRaftSnapshot => memory.log_is_unreadable_by_desired_version = Some(false),
+            StartMode::Restart | StartMode::ResumeWithData => memory.minor_version_before_change = None,
             _ => {}
         }
         // The state records the verification of an earlier start, perhaps on another machine.
-        memory.needs_verification |= start != StartMode::KeepRunning;
+        memory.must_verify_peer_connections |= start != StartMode::KeepRunning;
         memory.cluster_is_known_to_exist |= matches!(
             start,
-            StartMode::Restart | StartMode::RestartForRaftSnapshot | StartMode::Join
+            StartMode::Restart | StartMode::RestartToWriteRaftSnapshot | StartMode::Join
         );
-        (memory.cluster, memory.reported_role) = (None, None);
+        (memory.observed_cluster, memory.reported_role) = (None, None);
         Ok(())
     }
 
     /// Records that this run restarts the member. Fails if another member did not come back from its restart, since no
     /// further member is restarted after that.
-    fn begin_restart(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        self.check_no_restart_failed()?;
+    fn mark_restarted_unless_other_failed(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.check_no_other_restart_failed()?;
         self.has_restarted = true;
         Ok(())
     }
 
-    fn check_no_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let failed = self.pending_restart.as_ref().and_then(RestartGuard::failed_member);
-        failed.map_or(Ok(()), |failed| Err(ReconcileMemberError::EarlierRestartFailed(failed)))
+    fn check_no_other_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
+        let failed = self
+            .pending_restart_guard
+            .as_ref()
+            .and_then(PendingRestartGuard::member_whose_restart_failed);
+        failed.map_or(Ok(()), |failed| {
+            Err(ReconcileMemberError::OtherMembersRestartFailed(failed))
+        })
     }
 
-    async fn change_member_list<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
-        let Some(survey) = &self.take_survey() else {
+    async fn perform_member_list_step<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
+        let Some(survey) = &self.consume_member_survey() else {
             return Ok(());
         };
         let (backend, list) = (self.backend, self.backend.member_list(survey));
         match (
             step,
             list.own_id,
-            list.leftover_member_to_remove(),
-            list.other_learner(),
+            list.abandoned_voter_or_other_learner(),
+            list.learner_of_other_server(),
         ) {
-            (Step::RemoveOldMember, Some(own), ..) => {
-                backend.disconnect_member(survey).await;
-                backend.remove(survey, own).await?;
+            (Step::RemoveMemberThatLostData, Some(own), ..) => {
+                backend.disconnect_peers_from_silent_member(survey).await;
+                backend.remove_from_member_list(survey, own).await?;
             }
-            (Step::RemoveLeftoverMember, _, Some(other), _) => backend.remove(survey, other.id).await?,
+            (Step::RemoveAbandonedVoterOrLearner, _, Some(other), _) => {
+                backend.remove_from_member_list(survey, other.id).await?
+            }
             (Step::PromoteOtherLearner, .., Some(other)) => backend.promote_to_voter(survey, other.id).await?,
             (Step::PromoteToVoter, Some(own), ..) => backend.promote_to_voter(survey, own).await?,
             _ => {}

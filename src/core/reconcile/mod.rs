@@ -2,18 +2,18 @@
 //! [`crate::membership`] decides. A backend performs: etcd under systemd, k3s, or the simulated servers of the
 //! tests. The simulation drives the production loops.
 
+pub mod backend_traits;
+pub mod call_limits;
 pub mod cleanup;
 pub mod cluster;
-pub mod leave;
-pub mod limits;
+pub mod cluster_change_turn;
+pub mod cluster_session;
 pub mod maintenance;
 pub mod member;
-pub mod member_list_change;
-pub mod ports;
-pub mod recover;
-pub mod roll_back;
-pub mod session;
-pub mod turn;
+pub mod member_list_change_retry;
+pub mod member_removal;
+pub mod quorum_loss_recovery;
+pub mod snapshot_rollback;
 
 #[cfg(test)]
 mod simulation;

@@ -8,14 +8,14 @@ use super::names::HostName;
 
 /// The public address of a server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Address {
+pub enum IpOrDnsName {
     /// A fixed IP address.
     Ip(IpAddr),
     /// A DNS name. Each server resolves it to an IPv4 address by itself, periodically.
     Name(HostName),
 }
 
-impl Address {
+impl IpOrDnsName {
     /// The IP address; `None` for a DNS name, which needs a lookup.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
@@ -73,13 +73,13 @@ impl Address {
     }
 }
 
-impl<T: Into<IpAddr>> From<T> for Address {
+impl<T: Into<IpAddr>> From<T> for IpOrDnsName {
     fn from(address: T) -> Self {
         Self::Ip(address.into())
     }
 }
 
-impl FromStr for Address {
+impl FromStr for IpOrDnsName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -98,7 +98,7 @@ impl FromStr for Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for IpOrDnsName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ip(address) => address.fmt(f),
@@ -109,7 +109,7 @@ impl fmt::Display for Address {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
-    pub address: Address,
+    pub address: IpOrDnsName,
     pub port: u16,
 }
 
@@ -133,8 +133,8 @@ impl From<SocketAddr> for Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.address {
-            Address::Ip(address) => SocketAddr::new(*address, self.port).fmt(f),
-            Address::Name(name) => write!(f, "{name}:{}", self.port),
+            IpOrDnsName::Ip(address) => SocketAddr::new(*address, self.port).fmt(f),
+            IpOrDnsName::Name(name) => write!(f, "{name}:{}", self.port),
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
             ("home.example.com.", "home.example.com"),
             ("https://home.example.com:2380/", "home.example.com"),
         ] {
-            let error = text.parse::<Address>().unwrap_err();
+            let error = text.parse::<IpOrDnsName>().unwrap_err();
             assert!(error.ends_with(&format!("Write {bare:?}")), "{error}");
         }
     }
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn an_address_or_a_name_survives_a_round_trip() {
         for text in ["203.0.113.7", "2001:db8::7", "home.example.net", "x-1.dyn.example"] {
-            let address: Address = text.parse().unwrap();
+            let address: IpOrDnsName = text.parse().unwrap();
             assert_eq!(address.to_string(), text);
             assert_eq!(address.dns_name().is_some(), text.contains("example"));
         }
@@ -177,7 +177,7 @@ mod tests {
             "a b.example",
             "home.example.",
         ] {
-            assert!(text.parse::<Address>().is_err(), "{text}");
+            assert!(text.parse::<IpOrDnsName>().is_err(), "{text}");
         }
         let port = |text: &str| Endpoint {
             address: text.parse().unwrap(),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::measurements::parse_milliseconds;
+use super::reported_durations::parse_milliseconds;
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum DialResult {
@@ -16,7 +16,7 @@ pub enum DialResult {
     /// A router reported that there is no route to the address.
     NoRoute,
     /// The server has neither bash nor nc to connect with, so the result says nothing about the network.
-    NoDialTool,
+    NeitherBashNorNcInstalled,
     /// The connection failed for another reason, with the system's error message.
     Failed(String),
 }
@@ -30,7 +30,7 @@ impl DialResult {
         Some(match code {
             "0" => Self::Open(rest.split(' ').filter_map(parse_milliseconds).collect()),
             "124" | "143" => Self::TimedOut(seconds),
-            "127" => Self::NoDialTool,
+            "127" => Self::NeitherBashNorNcInstalled,
             _ if rest.contains("onnection refused") => Self::Refused,
             _ if rest.contains("timed out") => Self::TimedOut(seconds),
             _ if rest.contains("o route to host") || rest.contains("unreachable") => Self::NoRoute,
@@ -56,7 +56,7 @@ impl fmt::Display for DialResult {
             Self::Refused => f.write_str("connection refused"),
             Self::TimedOut(seconds) => write!(f, "no answer within {seconds} s"),
             Self::NoRoute => f.write_str("no route to host"),
-            Self::NoDialTool => f.write_str("the test needs bash or nc on the server that connects"),
+            Self::NeitherBashNorNcInstalled => f.write_str("the test needs bash or nc on the server that connects"),
             Self::Failed(why) => f.write_str(why),
         }
     }
@@ -89,7 +89,7 @@ mod tests {
             parse("7"),
             Some(DialResult::Failed("it failed with exit code 7".to_owned()))
         );
-        assert_eq!(parse("127 "), Some(DialResult::NoDialTool));
+        assert_eq!(parse("127 "), Some(DialResult::NeitherBashNorNcInstalled));
         assert_eq!(parse("x"), None);
         assert_eq!(parse("0 nan -1 inf 25.4"), Some(DialResult::Open(vec![25.4])));
     }

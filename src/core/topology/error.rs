@@ -7,22 +7,22 @@ use super::address::Endpoint;
 use super::names::{HostName, ServerName};
 
 /// The text that explains the danger of a public address in a cluster without TLS, and the safe alternatives.
-pub const NO_TLS_PUBLIC_PORT_ADVICE: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
+pub const PUBLIC_PORT_WITHOUT_TLS_ADVICE: &str = "This cluster has no TLS, so anyone who reaches a peer port at a public address can read and change all keys. To be safe, \
     connect the servers by a private tunnel and put them in one network, or restore a snapshot into a new cluster with TLS";
 
 /// Why a server can't be dialed from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ViewError {
+pub enum PeerAddressError {
     /// The peer is in another network and has no public address.
     #[error(
-        "{peer} has no public address, but {viewer} is in a different network and has to reach it. Give {peer} a public_address. If the two servers \
+        "{dialed_server} has no public address, but {dialing_server} is in a different network and has to reach it. Give {dialed_server} a public_address. If the two servers \
          reach each other by private address, put both in the same network"
     )]
     NoPublicAddress {
         /// The server that has to connect.
-        viewer: ServerName,
+        dialing_server: ServerName,
         /// The server that can't be reached.
-        peer: ServerName,
+        dialed_server: ServerName,
     },
     /// There is no server of that name.
     #[error("there is no server named {name}; the servers are: {known_servers}")]
@@ -94,53 +94,53 @@ pub enum TopologyError {
     PeerPortEqualsClientPort { server: ServerName, port: u16 },
     /// A server has no public address, but a server in another network must connect to it.
     #[error(
-        "{server} has no public address, but {viewer} is in a different network and has to reach it. Give {server} a public_address. If the two servers \
+        "{server} has no public address, but {dialing_server} is in a different network and has to reach it. Give {server} a public_address. If the two servers \
          reach each other by private address, put both in the same network. If {server} accepts no connections from outside, set outbound_only = true, \
          and give it a unique peer_port{}",
-        if *.has_tls { String::new() } else { format!(". {NO_TLS_PUBLIC_PORT_ADVICE}") }
+        if *.has_tls { String::new() } else { format!(". {PUBLIC_PORT_WITHOUT_TLS_ADVICE}") }
     )]
     NoPublicAddress {
         has_tls: bool,
         /// The server without a public address.
         server: ServerName,
         /// One of the servers in other networks that have to dial `server`.
-        viewer: ServerName,
+        dialing_server: ServerName,
     },
     /// Servers of other networks can reach a server neither directly nor by a link.
     #[error(
-        "{server} is outbound_only, so {viewer} can only reach it through an SSH link to a relay, but no server can be that relay. Add a server with a \
+        "{server} is outbound_only, so {dialing_server} can only reach it through an SSH link to a relay, but no server can be that relay. Add a server with a \
          public_address that is not outbound_only"
     )]
-    NoRelay {
+    NoSshRelay {
         /// The server that can't be reached.
         server: ServerName,
         /// One of the servers in other networks that have to dial `server`.
-        viewer: ServerName,
+        dialing_server: ServerName,
     },
     /// The local end of an SSH link would listen at a port that is already in use on the other servers.
     #[error(
         "{server} is outbound_only, so servers in other networks reach its member through an SSH link, at port {port} (its peer_port) of their own \
-         loopback address. {port_user} uses that port too. Give {server} a unique peer_port, such as {suggested_port}"
+         loopback address. {conflicting_server_or_service} uses that port too. Give {server} a unique peer_port, such as {suggested_port}"
     )]
-    LinkPortConflict {
+    SshLinkPortConflict {
         /// The `outbound_only` server that opens the SSH links.
         server: ServerName,
         port: u16,
         /// The server or service that already uses the port.
-        port_user: String,
+        conflicting_server_or_service: String,
         /// A port that nothing in the cluster uses.
         suggested_port: u16,
     },
     /// Two servers have the same address and port in the view of some server, so a connection to one may reach the
     /// other.
     #[error(
-        "from {viewer}, {first_server} ({} {}) and {second_server} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
+        "from {dialing_server}, {first_server} ({} {}) and {second_server} ({} {}) are both at {endpoint}. A connection meant for one would reach the other. Give one of them \
          a different address or port",
         .first_address_field.attribute_name(), .first_port_field.attribute_name(), .second_address_field.attribute_name(), .second_port_field.attribute_name()
     )]
-    SameEndpoint {
+    TwoServersAtSameEndpoint {
         /// The first server that would mistake one of the two servers for the other.
-        viewer: ServerName,
+        dialing_server: ServerName,
         first_server: ServerName,
         /// The field that the first server's address comes from.
         first_address_field: ServerField,
@@ -166,12 +166,12 @@ impl TopologyError {
             Self::UnusableAddress { server, field, .. } => Some((server, ServerField::Address(*field))),
             Self::PortZero { server, field } => Some((server, *field)),
             Self::PeerPortEqualsClientPort { server, .. } => Some((server, ServerField::ClientPort)),
-            Self::LinkPortConflict { server, .. } => Some((server, ServerField::PeerPort)),
-            Self::NoRelay { server, .. } => Some((server, ServerField::OutboundOnly)),
+            Self::SshLinkPortConflict { server, .. } => Some((server, ServerField::PeerPort)),
+            Self::NoSshRelay { server, .. } => Some((server, ServerField::OutboundOnly)),
             Self::NoPublicAddress { server, .. } | Self::PublicNameInClusterDomain { server, .. } => {
                 Some((server, ServerField::Address(AddressField::Public)))
             }
-            Self::SameEndpoint {
+            Self::TwoServersAtSameEndpoint {
                 second_server,
                 second_address_field,
                 ..

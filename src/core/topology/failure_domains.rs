@@ -16,13 +16,13 @@ pub fn quorum(voters: usize) -> usize {
 pub struct FailureDomains {
     pub voters: usize,
     /// How many voters form a quorum.
-    pub quorum: usize,
+    pub quorum_size: usize,
     /// How many servers may be lost, whichever they are.
     pub tolerated_server_failures: usize,
     /// The networks that may be lost, one at a time, with a quorum left.
-    pub expendable_networks: Vec<NetworkName>,
+    pub networks_whose_loss_keeps_quorum: Vec<NetworkName>,
     /// The networks without which there is no quorum.
-    pub critical_networks: Vec<NetworkName>,
+    pub networks_needed_for_quorum: Vec<NetworkName>,
     pub warnings: Vec<FailureDomainWarning>,
 }
 
@@ -33,7 +33,8 @@ pub enum FailureDomainWarning {
     /// An even number of voters tolerates no more failures than one fewer would.
     EvenVoters { voters: usize },
     /// The cluster has several networks, but loses its quorum if this one fails.
-    CriticalNetwork {
+    #[strum(serialize = "critical-network")]
+    NetworkLossBreaksQuorum {
         network: NetworkName,
         /// How many voters are in the critical network.
         voters_in_network: usize,
@@ -41,7 +42,7 @@ pub enum FailureDomainWarning {
     },
     /// Members of different networks reach each other through so few relays that losing those loses the quorum.
     #[strum(serialize = "few-relays")]
-    TooFewRelays {
+    TooFewSshRelays {
         /// How many servers accept SSH links.
         relays: usize,
         /// How many servers may fail with a quorum left.
@@ -59,7 +60,7 @@ impl fmt::Display for FailureDomainWarning {
                 voters - 1,
                 quorum(*voters)
             ),
-            Self::CriticalNetwork {
+            Self::NetworkLossBreaksQuorum {
                 network,
                 voters_in_network,
                 voters,
@@ -69,7 +70,7 @@ impl fmt::Display for FailureDomainWarning {
                  the servers so that no network holds half of the members or more",
                 network = network.as_str()
             ),
-            Self::TooFewRelays {
+            Self::TooFewSshRelays {
                 relays,
                 tolerated_server_failures,
             } => write!(
@@ -83,14 +84,14 @@ impl fmt::Display for FailureDomainWarning {
 
 /// The properties of a voting member that determine which failures the cluster tolerates.
 #[derive(Debug, Clone)]
-pub struct Voter {
+pub struct VoterPlacement {
     pub network: NetworkName,
     /// Whether other networks reach the voter only through SSH links, which need a relay that is not `outbound_only`.
     pub outbound_only: bool,
 }
 
 /// The size of the largest group among these voters that reach each other without any other server.
-fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize {
+fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a VoterPlacement>) -> usize {
     let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();
     let mut relays = 0;
     for voter in voters {
@@ -105,55 +106,55 @@ fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a Voter>) -> usize
 
 impl FailureDomains {
     /// Computes the losses that a cluster with these voters tolerates.
-    pub fn new(voters: impl IntoIterator<Item = Voter>) -> Self {
-        let all: Vec<Voter> = voters.into_iter().collect();
+    pub fn new(voters: impl IntoIterator<Item = VoterPlacement>) -> Self {
+        let all: Vec<VoterPlacement> = voters.into_iter().collect();
         let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();
         for voter in &all {
             *by_network.entry(&voter.network).or_default() += 1;
         }
         let voters = all.len();
-        let quorum = quorum(voters);
+        let quorum_size = quorum(voters);
         let mut warnings = Vec::new();
         if voters > 0 && voters.is_multiple_of(2) {
             warnings.push(FailureDomainWarning::EvenVoters { voters });
         }
         let several = by_network.len() > 1;
-        let (mut expendable_networks, mut critical_networks) = (Vec::new(), Vec::new());
+        let (mut networks_whose_loss_keeps_quorum, mut networks_needed_for_quorum) = (Vec::new(), Vec::new());
         for (network, voters_in_network) in by_network {
-            if largest_connected_group(all.iter().filter(|voter| voter.network != *network)) >= quorum {
-                expendable_networks.push(network.clone());
+            if largest_connected_group(all.iter().filter(|voter| voter.network != *network)) >= quorum_size {
+                networks_whose_loss_keeps_quorum.push(network.clone());
                 continue;
             }
             // Too few relays have their own warning.
-            if several && voters - voters_in_network < quorum {
-                warnings.push(FailureDomainWarning::CriticalNetwork {
+            if several && voters - voters_in_network < quorum_size {
+                warnings.push(FailureDomainWarning::NetworkLossBreaksQuorum {
                     network: network.clone(),
                     voters_in_network,
                     voters,
                 });
             }
-            critical_networks.push(network.clone());
+            networks_needed_for_quorum.push(network.clone());
         }
         // In the worst case all relays are lost first, and then servers of the largest network.
         let relays = all.iter().filter(|voter| !voter.outbound_only).count();
         let largest = largest_connected_group(all.iter().filter(|voter| voter.outbound_only));
         let by_links = match relays {
             0 => usize::MAX,
-            _ => (relays - 1).max((largest + relays).saturating_sub(quorum)),
+            _ => (relays - 1).max((largest + relays).saturating_sub(quorum_size)),
         };
-        let tolerated_server_failures = voters.saturating_sub(quorum).min(by_links);
-        if tolerated_server_failures < voters.saturating_sub(quorum) {
-            warnings.push(FailureDomainWarning::TooFewRelays {
+        let tolerated_server_failures = voters.saturating_sub(quorum_size).min(by_links);
+        if tolerated_server_failures < voters.saturating_sub(quorum_size) {
+            warnings.push(FailureDomainWarning::TooFewSshRelays {
                 relays,
                 tolerated_server_failures,
             });
         }
         Self {
             voters,
-            quorum,
+            quorum_size,
             tolerated_server_failures,
-            expendable_networks,
-            critical_networks,
+            networks_whose_loss_keeps_quorum,
+            networks_needed_for_quorum,
             warnings,
         }
     }
@@ -165,7 +166,7 @@ mod tests {
 
     fn failure_domains_from_spec(layout: &str) -> FailureDomains {
         // A server in capitals can be reached only through links.
-        FailureDomains::new(layout.chars().map(|c| Voter {
+        FailureDomains::new(layout.chars().map(|c| VoterPlacement {
             network: NetworkName::parse(&c.to_lowercase().to_string()).unwrap(),
             outbound_only: c.is_uppercase(),
         }))
@@ -179,14 +180,20 @@ mod tests {
     #[test]
     fn three_networks_of_one_voter_each_can_lose_any_network() {
         let d = failure_domains_from_spec("abc");
-        assert_eq!((d.expendable_networks.len(), d.critical_networks.len()), (3, 0));
+        assert_eq!(
+            (
+                d.networks_whose_loss_keeps_quorum.len(),
+                d.networks_needed_for_quorum.len()
+            ),
+            (3, 0)
+        );
         assert!(d.warnings.is_empty());
     }
 
     #[test]
     fn a_network_with_the_majority_is_critical_and_reported_once() {
         let d = failure_domains_from_spec("aab");
-        assert_eq!(d.critical_networks, [NetworkName::parse("a").unwrap()]);
+        assert_eq!(d.networks_needed_for_quorum, [NetworkName::parse("a").unwrap()]);
         assert_eq!(d.warnings.len(), 1);
         assert!(d.warnings[0].to_string().contains("\"a\" holds 2 of 3"));
     }
@@ -194,21 +201,27 @@ mod tests {
     #[test]
     fn a_network_with_half_is_critical_and_even_voters_are_reported() {
         let d = failure_domains_from_spec("aabb");
-        assert_eq!(d.critical_networks.len(), 2);
+        assert_eq!(d.networks_needed_for_quorum.len(), 2);
         assert_eq!(d.warnings.len(), 3);
     }
 
     #[test]
     fn two_outbound_only_networks_depend_on_their_only_relay() {
         let one = failure_domains_from_spec("aBC");
-        assert_eq!((one.tolerated_server_failures, one.critical_networks.len()), (0, 1));
+        assert_eq!(
+            (one.tolerated_server_failures, one.networks_needed_for_quorum.len()),
+            (0, 1)
+        );
         assert!(
             one.warnings
                 .iter()
                 .any(|warning| warning.to_string().contains("only 1 of the servers"))
         );
         let two = failure_domains_from_spec("abCDE");
-        assert_eq!((two.tolerated_server_failures, two.critical_networks.len()), (1, 0));
+        assert_eq!(
+            (two.tolerated_server_failures, two.networks_needed_for_quorum.len()),
+            (1, 0)
+        );
         // The others of one network do without relays.
         assert_eq!(failure_domains_from_spec("aBBBB").tolerated_server_failures, 2);
         assert_eq!(failure_domains_from_spec("abC").tolerated_server_failures, 1);
@@ -218,7 +231,7 @@ mod tests {
     #[test]
     fn a_single_network_causes_no_warning() {
         assert!(failure_domains_from_spec("aaa").warnings.is_empty());
-        assert_eq!(failure_domains_from_spec("aaa").critical_networks.len(), 1);
+        assert_eq!(failure_domains_from_spec("aaa").networks_needed_for_quorum.len(), 1);
         assert_eq!(failure_domains_from_spec("").voters, 0);
     }
 }

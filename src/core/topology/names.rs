@@ -119,7 +119,7 @@ impl Domain {
 
     /// The stable name of a server's member in this domain, the same text on every server.
     #[must_use]
-    pub fn stable_name(&self, server: &ServerName) -> String {
+    pub fn stable_dns_name_of(&self, server: &ServerName) -> String {
         format!("{server}.{self}")
     }
 }
@@ -208,7 +208,7 @@ mod tests {
         let domain = Domain::default_for_cluster(&cluster);
         assert_eq!(domain.as_str(), "main.etcd.internal");
         assert_eq!(
-            domain.stable_name(&ServerName::parse("a1").unwrap()),
+            domain.stable_dns_name_of(&ServerName::parse("a1").unwrap()),
             "a1.main.etcd.internal"
         );
         for bad in [

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::address::Address;
-use super::error::ViewError;
+use super::address::IpOrDnsName;
+use super::error::PeerAddressError;
 use super::names::{HostName, NetworkName, ServerName};
 
 /// One machine, as the user describes it.
@@ -16,15 +16,15 @@ pub struct Server {
     /// The server's address in its own network, which is on one of its interfaces.
     pub private_address: IpAddr,
     /// The address by which servers of other networks reach this one, often on a router in front of it.
-    pub public_address: Option<Address>,
+    pub public_address: Option<IpOrDnsName>,
     /// The source addresses of the server's outgoing connections, if they differ from its private and public address.
     /// Only etcd 3.4 needs them, as subject alternative names.
     pub egress_addresses: Vec<IpAddr>,
     /// Whether servers of other networks can't open connections to this server's member. The server then keeps SSH
-    /// links open to them (see [`super::links`]).
+    /// links open to them (see [`super::ssh_links`]).
     pub outbound_only: bool,
     /// Whether the server's links also forward connections to its SSH server.
-    pub link_forwards_ssh: bool,
+    pub ssh_link_forwards_own_sshd: bool,
     /// The TCP port of the member's peer URL (etcd's default: 2380).
     pub peer_port: u16,
     /// The TCP port of the member's client URL (etcd's default: 2379).
@@ -32,24 +32,24 @@ pub struct Server {
 }
 
 /// The port at which a relay accepts the SSH links of other servers.
-pub const LINK_PORT: u16 = 2382;
+pub const SSH_LINK_PORT: u16 = 2382;
 
 impl Server {
     /// The server's public address, if it is an IP address and not a DNS name.
     #[must_use]
     pub fn public_ip(&self) -> Option<IpAddr> {
-        self.public_address.as_ref().and_then(Address::ip)
+        self.public_address.as_ref().and_then(IpOrDnsName::ip)
     }
 
     /// The server's public address, if it is a DNS name. The IP address behind it may change.
     #[must_use]
     pub fn public_dns_name(&self) -> Option<&HostName> {
-        self.public_address.as_ref().and_then(Address::dns_name)
+        self.public_address.as_ref().and_then(IpOrDnsName::dns_name)
     }
 
     /// Whether `outbound_only` servers can open SSH links to this server.
     #[must_use]
-    pub(crate) fn is_relay(&self) -> bool {
+    pub(crate) fn can_be_ssh_relay(&self) -> bool {
         !self.outbound_only && self.public_address.is_some()
     }
 
@@ -90,28 +90,28 @@ impl Server {
     /// The loopback port on a relay that is forwarded to this server's SSH server; `None` if its links don't forward
     /// SSH.
     #[must_use]
-    pub fn ssh_port_on_relay(&self) -> Option<u16> {
+    pub fn forwarded_sshd_port_on_relay(&self) -> Option<u16> {
         let port = self.peer_port;
         let near = port.checked_add(10_000).unwrap_or_else(|| port - 10_000);
-        (self.outbound_only && self.link_forwards_ssh).then_some(near)
+        (self.outbound_only && self.ssh_link_forwards_own_sshd).then_some(near)
     }
 
     /// Whether servers of `network` reach this server's member through an SSH link that it keeps open.
     #[must_use]
-    pub fn is_reached_by_link_from(&self, network: &NetworkName) -> bool {
+    pub fn is_reached_by_ssh_link_from(&self, network: &NetworkName) -> bool {
         self.outbound_only && *network != self.network
     }
 
     /// The address by which servers of `network` dial this one: private within its own network, else public, or the
     /// dialer's own loopback address for an SSH link. `None` if a public address is needed and missing.
     #[must_use]
-    pub fn address_from_network(&self, network: &NetworkName) -> Option<Address> {
+    pub fn address_dialed_from_network(&self, network: &NetworkName) -> Option<IpOrDnsName> {
         if *network == self.network {
             Some(self.private_address.to_canonical().into())
         } else if self.outbound_only {
             Some(Ipv4Addr::LOCALHOST.into())
         } else {
-            self.public_address.as_ref().map(Address::to_canonical)
+            self.public_address.as_ref().map(IpOrDnsName::to_canonical)
         }
     }
 }
@@ -120,11 +120,11 @@ impl Server {
 /// all others by public address.
 ///
 /// # Errors
-/// [`ViewError::NoPublicAddress`] if `peer` is in another network and has no public address.
-pub fn peer_address(viewer: &Server, peer: &Server) -> Result<Address, ViewError> {
-    peer.address_from_network(&viewer.network)
-        .ok_or_else(|| ViewError::NoPublicAddress {
-            viewer: viewer.name.clone(),
-            peer: peer.name.clone(),
+/// [`PeerAddressError::NoPublicAddress`] if `peer` is in another network and has no public address.
+pub fn peer_address_dialed_by(viewer: &Server, peer: &Server) -> Result<IpOrDnsName, PeerAddressError> {
+    peer.address_dialed_from_network(&viewer.network)
+        .ok_or_else(|| PeerAddressError::NoPublicAddress {
+            dialing_server: viewer.name.clone(),
+            dialed_server: peer.name.clone(),
         })
 }

@@ -10,7 +10,7 @@ pub(crate) fn server(name: &str, network: &str, private: &str, public: &str) -> 
         public_address: (!public.is_empty()).then(|| public.parse().unwrap()),
         egress_addresses: Vec::new(),
         outbound_only: false,
-        link_forwards_ssh: false,
+        ssh_link_forwards_own_sshd: false,
         peer_port: 2380,
         client_port: 2379,
     }
@@ -40,15 +40,17 @@ fn error_messages(servers: Vec<Server>) -> Vec<String> {
 }
 
 #[test]
-fn every_server_has_its_own_view() {
+fn every_server_has_its_own_peer_addresses() {
     let t = topology(servers_in_two_networks()).unwrap();
-    let a1 = t.peer_address_view(&server_name("a1")).unwrap();
+    let a1 = t.peer_addresses_used_by(&server_name("a1")).unwrap();
     assert_eq!(
-        a1.initial_cluster,
+        a1.initial_cluster_with_addresses,
         "a1=https://10.0.0.11:2380,a2=https://10.0.0.12:2380,b1=https://203.0.113.21:2380"
     );
     assert_eq!(
-        t.peer_address_view(&server_name("b1")).unwrap().initial_cluster,
+        t.peer_addresses_used_by(&server_name("b1"))
+            .unwrap()
+            .initial_cluster_with_addresses,
         "a1=https://203.0.113.11:2380,a2=https://203.0.113.12:2380,b1=https://10.0.0.11:2380"
     );
     assert_eq!(
@@ -60,19 +62,19 @@ fn every_server_has_its_own_view() {
         ]
     );
     assert_eq!(
-        t.initial_cluster_with_names(),
+        t.initial_cluster_with_stable_names(),
         "a1=https://a1.main.etcd.internal:2380,a2=https://a2.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2380"
     );
     assert_eq!(
-        t.peer_url(&server_name("b1")).unwrap(),
+        t.stable_peer_url(&server_name("b1")).unwrap(),
         "https://b1.main.etcd.internal:2380"
     );
     assert_eq!(
-        t.client_url(&server_name("b1")).unwrap(),
+        t.stable_client_url(&server_name("b1")).unwrap(),
         "https://b1.main.etcd.internal:2379"
     );
     assert_eq!(
-        t.peer_address_view(&server_name("zz")).unwrap_err().to_string(),
+        t.peer_addresses_used_by(&server_name("zz")).unwrap_err().to_string(),
         "there is no server named zz; the servers are: a1, a2, b1"
     );
 }
@@ -84,9 +86,9 @@ fn ipv6_addresses_in_urls_are_in_brackets() {
         server("b1", "b", "10.0.0.1", "::ffff:203.0.113.1"),
     ])
     .unwrap();
-    let view = t.peer_address_view(&server_name("a1")).unwrap();
+    let view = t.peer_addresses_used_by(&server_name("a1")).unwrap();
     assert_eq!(
-        view.initial_cluster,
+        view.initial_cluster_with_addresses,
         "a1=https://[fd00::1]:2380,b1=https://203.0.113.1:2380"
     );
     assert_eq!(view.hosts_lines[0], "fd00::1 a1.main.etcd.internal");
@@ -122,25 +124,26 @@ fn all_problems_are_reported_at_once() {
 }
 
 #[test]
-fn a_server_with_a_dns_name_is_in_views_by_name() {
+fn peers_dial_a_server_with_a_dns_name_by_that_name() {
     let servers = vec![
         server("a1", "a", "10.0.0.1", "203.0.113.1"),
         server("b1", "b", "10.0.0.1", "home.example.net"),
         server("b2", "b", "10.0.0.2", "203.0.113.9"),
     ];
     let t = topology(servers.clone()).unwrap();
-    let view = t.peer_address_view(&server_name("a1")).unwrap();
+    let view = t.peer_addresses_used_by(&server_name("a1")).unwrap();
     assert_eq!(view.addresses[&server_name("b1")].to_string(), "home.example.net");
     assert_eq!(
         view.hosts_lines[1],
         "home.example.net b1.main.etcd.internal # home.example.net"
     );
     assert!(
-        view.initial_cluster.contains("b1=https://b1.main.etcd.internal:2380"),
+        view.initial_cluster_with_addresses
+            .contains("b1=https://b1.main.etcd.internal:2380"),
         "{}",
-        view.initial_cluster
+        view.initial_cluster_with_addresses
     );
-    let near = t.peer_address_view(&server_name("b2")).unwrap();
+    let near = t.peer_addresses_used_by(&server_name("b2")).unwrap();
     assert_eq!(near.addresses[&server_name("b1")].to_string(), "10.0.0.1");
 
     let mut same = servers;
@@ -155,7 +158,7 @@ fn a_server_with_a_dns_name_is_in_views_by_name() {
 }
 
 #[test]
-fn servers_with_the_same_endpoint_are_detected_in_each_view() {
+fn servers_with_the_same_endpoint_are_detected_from_each_network() {
     // From a third one: one public address, one port.
     let errors = topology(vec![
         server("a1", "a", "10.0.0.1", "203.0.113.1"),
@@ -177,7 +180,9 @@ fn servers_with_the_same_endpoint_are_detected_in_each_view() {
         server("b1", "b", "10.0.0.1", "192.0.2.7"),
     ])
     .unwrap_err();
-    assert!(matches!(&errors[0], TopologyError::SameEndpoint { viewer, .. } if *viewer == server_name("a1")));
+    assert!(
+        matches!(&errors[0], TopologyError::TwoServersAtSameEndpoint { dialing_server: viewer, .. } if *viewer == server_name("a1"))
+    );
     // One's peer port is the other's client port.
     let mut c1 = server("c1", "c", "10.0.0.1", "203.0.113.9");
     (c1.peer_port, c1.client_port) = (2379, 2378);
@@ -204,8 +209,11 @@ fn a_large_topology_is_checked_fast() {
         })
         .collect();
     let t = topology(servers).unwrap();
-    assert_eq!(t.peer_address_view(&server_name("s7")).unwrap().addresses.len(), 300);
-    assert_eq!(t.failure_domains().quorum, 151);
+    assert_eq!(
+        t.peer_addresses_used_by(&server_name("s7")).unwrap().addresses.len(),
+        300
+    );
+    assert_eq!(t.failure_domains().quorum_size, 151);
 }
 
 prop_compose! {
@@ -224,16 +232,16 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn peer_urls_are_the_same_in_all_views_but_addresses_differ(servers in any_valid_servers()) {
+    fn peer_urls_are_the_same_on_all_servers_but_addresses_differ(servers in any_valid_servers()) {
         let t = topology(servers.clone()).unwrap();
         let mut reversed = servers.clone();
         reversed.reverse();
         prop_assert_eq!(&topology(reversed).unwrap(), &t, "the order of the servers doesn't matter");
         for viewer in &servers {
-            let view = t.peer_address_view(&viewer.name).unwrap();
+            let view = t.peer_addresses_used_by(&viewer.name).unwrap();
             prop_assert_eq!(view.addresses.len(), servers.len());
             prop_assert_eq!(view.hosts_lines.len(), servers.len());
-            prop_assert_eq!(view.initial_cluster.split(',').count(), servers.len());
+            prop_assert_eq!(view.initial_cluster_with_addresses.split(',').count(), servers.len());
             for peer in &servers {
                 let expected = if peer.network == viewer.network {
                     peer.private_address.into()
@@ -242,18 +250,18 @@ proptest! {
                 };
                 prop_assert_eq!(&view.addresses[&peer.name], &expected);
                 // The name that the hosts line makes resolve is the name in the peer URL that everybody shares.
-                let url = t.peer_url(&peer.name).unwrap();
+                let url = t.stable_peer_url(&peer.name).unwrap();
                 let host = url.trim_start_matches("https://").trim_end_matches(":2380");
                 let line = format!("{expected} {host}");
                 prop_assert!(view.hosts_lines.contains(&line));
                 let entry = format!("{}={url}", peer.name);
-                prop_assert!(t.initial_cluster_with_names().split(',').any(|e| e == entry));
+                prop_assert!(t.initial_cluster_with_stable_names().split(',').any(|e| e == entry));
             }
         }
     }
 
     #[test]
-    fn no_two_servers_share_an_endpoint_in_any_accepted_view(
+    fn no_server_dials_two_peers_at_one_endpoint_in_a_valid_topology(
         addresses in prop::collection::vec((0u8..3, 1u8..4, prop::option::of(1u8..4), 2378u16..2382), 1..6)
     ) {
         let servers: Vec<Server> = addresses.iter().enumerate().map(|(i, (network, private, public, port))| {
@@ -264,7 +272,7 @@ proptest! {
         }).collect();
         let unique = |viewer: &Server| {
             let mut observation = std::collections::BTreeSet::new();
-            servers.iter().all(|peer| match peer_address(viewer, peer) {
+            servers.iter().all(|peer| match peer_address_dialed_by(viewer, peer) {
                 Err(_) => false,
                 Ok(a) => observation.insert((a.clone(), peer.peer_port)) & observation.insert((a, peer.client_port)),
             })

@@ -7,7 +7,7 @@ use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserA
 
 use super::rejection_reason::RejectionReason;
 use super::{ApiError, MemberApi, response_limits};
-use crate::core::access::{AccessLevel, AuthCall, KeyRange, Permissions};
+use crate::core::access::{AccessLevel, AuthApiRequest, KeyRange, Permissions};
 use crate::host::Secret;
 
 fn access_level_from_proto(kind: i32) -> AccessLevel {
@@ -36,7 +36,7 @@ impl MemberApi {
         if !self.is_cluster_newer_than_3_4(timeout).await? {
             return self.probe_auth_with_empty_login(timeout).await;
         }
-        let mut client = tonic::client::Grpc::new(response_limits::limited_channel(
+        let mut client = tonic::client::Grpc::new(response_limits::with_size_limits_and_auth_retries(
             self.channel.clone(),
             response_limits::MAX_RESPONSE_BYTES,
         ));
@@ -57,7 +57,7 @@ impl MemberApi {
     /// Returns whether authentication is enabled, by a login with an empty name, which works on etcd 3.4 too. The
     /// member logs that as a failed login.
     async fn probe_auth_with_empty_login(&self, timeout: Duration) -> Result<bool, ApiError> {
-        let mut client = self.client().auth_client();
+        let mut client = self.raw_client().auth_client();
         match self
             .call_with_timeout(
                 "auth status",
@@ -67,7 +67,7 @@ impl MemberApi {
             .await
         {
             Ok(_) => Ok(true),
-            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationOff) => Ok(false),
+            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationNotEnabled) => Ok(false),
             Err(error) if error.is_rejected_for(RejectionReason::AuthenticationFailed) => Ok(true),
             Err(error) => Err(error),
         }
@@ -79,7 +79,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn auth_disable(&self, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("auth disable", timeout, client.auth_disable())
             .await
             .map(drop)
@@ -90,7 +90,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn role_permissions(&self, name: &str, timeout: Duration) -> Result<Option<Permissions>, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         match self.call_with_timeout("role get", timeout, client.role_get(name)).await {
             Ok(response) => {
                 let permissions = response.permissions();
@@ -113,7 +113,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn user_roles(&self, name: &str, timeout: Duration) -> Result<Option<BTreeSet<String>>, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         match self.call_with_timeout("user get", timeout, client.user_get(name)).await {
             Ok(response) => Ok(Some(response.roles().iter().cloned().collect())),
             Err(error) if error.is_rejected_for(RejectionReason::NoSuchUser) => Ok(None),
@@ -129,22 +129,22 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn perform_auth_call(
         &self,
-        call: &AuthCall,
+        call: &AuthApiRequest,
         password: Option<&Secret>,
         timeout: Duration,
     ) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let password = password.map_or(String::new(), |secret| secret.expose().to_owned());
         match call {
-            AuthCall::AddRole(role) => {
+            AuthApiRequest::AddRole(role) => {
                 let queried = client.role_add(role.as_str());
                 self.call_with_timeout("role add", timeout, queried).await.map(drop)
             }
-            AuthCall::DeleteRole(role) => {
+            AuthApiRequest::DeleteRole(role) => {
                 let queried = client.role_delete(role.as_str());
                 self.call_with_timeout("role delete", timeout, queried).await.map(drop)
             }
-            AuthCall::GrantPermission(role, range, access) => {
+            AuthApiRequest::GrantPermission(role, range, access) => {
                 let kind = match access {
                     AccessLevel::Read => PermissionType::Read,
                     AccessLevel::Write => PermissionType::Write,
@@ -156,14 +156,14 @@ impl MemberApi {
                     .await
                     .map(drop)
             }
-            AuthCall::RevokePermission(role, range) => {
+            AuthApiRequest::RevokePermission(role, range) => {
                 let options = RoleRevokePermissionOptions::new().with_range_end(range.end());
                 let queried = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
                 self.call_with_timeout("role revoke-permission", timeout, queried)
                     .await
                     .map(drop)
             }
-            AuthCall::AddUser {
+            AuthApiRequest::AddUser {
                 user,
                 has_password: false,
             } => {
@@ -171,34 +171,34 @@ impl MemberApi {
                 let queried = client.user_add(user.as_str(), "", Some(options));
                 self.call_with_timeout("user add", timeout, queried).await.map(drop)
             }
-            AuthCall::AddUser {
+            AuthApiRequest::AddUser {
                 user,
                 has_password: true,
             } => {
                 let queried = client.user_add(user.as_str(), password, None);
                 self.call_with_timeout("user add", timeout, queried).await.map(drop)
             }
-            AuthCall::DeleteUser(user) => {
+            AuthApiRequest::DeleteUser(user) => {
                 let queried = client.user_delete(user.as_str());
                 self.call_with_timeout("user delete", timeout, queried).await.map(drop)
             }
-            AuthCall::ChangePassword(user) => {
+            AuthApiRequest::ChangePassword(user) => {
                 let queried = client.user_change_password(user.as_str(), password);
                 self.call_with_timeout("user passwd", timeout, queried).await.map(drop)
             }
-            AuthCall::GrantRole(user, role) => {
+            AuthApiRequest::GrantRole(user, role) => {
                 let queried = client.user_grant_role(user.as_str(), role.as_str());
                 self.call_with_timeout("user grant-role", timeout, queried)
                     .await
                     .map(drop)
             }
-            AuthCall::RevokeRole(user, role) => {
+            AuthApiRequest::RevokeRole(user, role) => {
                 let queried = client.user_revoke_role(user.as_str(), role.as_str());
                 self.call_with_timeout("user revoke-role", timeout, queried)
                     .await
                     .map(drop)
             }
-            AuthCall::EnableAuth => self
+            AuthApiRequest::EnableAuth => self
                 .call_with_timeout("auth enable", timeout, client.auth_enable())
                 .await
                 .map(drop),

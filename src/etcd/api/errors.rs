@@ -7,7 +7,7 @@ use etcd_client::Error;
 use super::rejection_reason::RejectionReason;
 use super::response_limits;
 use super::transport::{LastTlsError, tls_error_message};
-use crate::host::remote_text;
+use crate::host::server_text_sanitizing;
 
 /// Why a call to a member's API failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,13 +64,13 @@ pub enum ApiError {
         /// The size limit that was exceeded. `None` if it differs from call to call.
         limit_bytes: Option<usize>,
     },
-    #[error("{member}: etcd refused \"{call}\": {message} ({code})")]
+    #[error("{member}: etcd refused \"{call}\": {message} ({grpc_or_http_status})")]
     Rejected {
         /// The member's name in its certificate.
         member: String,
         call: String,
         /// The gRPC code, or the HTTP status.
-        code: String,
+        grpc_or_http_status: String,
         /// etcd's message, `etcdserver: …`.
         message: String,
     },
@@ -101,8 +101,8 @@ impl ApiError {
     }
 
     /// Whether the requested revision is already compacted.
-    pub fn is_compacted(&self) -> bool {
-        self.is_rejected_for(RejectionReason::Compacted)
+    pub fn is_revision_compacted(&self) -> bool {
+        self.is_rejected_for(RejectionReason::RevisionCompacted)
     }
 }
 
@@ -112,7 +112,7 @@ fn root_cause_message(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(source) = cause.source() {
         cause = source;
     }
-    remote_text::to_single_line(&cause.to_string())
+    server_text_sanitizing::to_single_line(&cause.to_string())
 }
 
 /// Converts tonic's error from connecting to a member into an [`ApiError`].
@@ -138,7 +138,7 @@ pub(super) fn classify_call_error(
     let Error::GRpcStatus(status) = error else {
         return ApiError::Unreachable {
             member,
-            detail: remote_text::to_single_line(&error.to_string()),
+            detail: server_text_sanitizing::to_single_line(&error.to_string()),
         };
     };
     if response_limits::is_size_limit_error(status) {
@@ -148,7 +148,7 @@ pub(super) fn classify_call_error(
             limit_bytes: None,
         };
     }
-    let message = remote_text::to_single_line(status.message());
+    let message = server_text_sanitizing::to_single_line(status.message());
     let reason = RejectionReason::from_message(&message);
     if reason == Some(RejectionReason::NoLeader) {
         return ApiError::NoLeader { member };
@@ -180,7 +180,7 @@ pub(super) fn classify_call_error(
     ApiError::Rejected {
         member,
         call: call.to_owned(),
-        code: format!("{:?}", status.code()),
+        grpc_or_http_status: format!("{:?}", status.code()),
         message,
     }
 }

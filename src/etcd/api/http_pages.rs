@@ -14,16 +14,16 @@ use tokio::sync::Mutex;
 
 use super::ApiError;
 use super::response_limits::{self, MAX_HTTP_PAGE_BYTES};
-use super::transport::{AlpnProtocol, ApiTarget, Dialer, tls_error_message};
-use crate::host::{Host, remote_text};
+use super::transport::{AlpnProtocol, ApiTarget, MemberDialer, tls_error_message};
+use crate::host::{Host, server_text_sanitizing};
 
-type Sender = SendRequest<Empty<Bytes>>;
+type HttpRequestSender = SendRequest<Empty<Bytes>>;
 
 /// Fetches a member's HTTP pages, and reuses one connection for them.
 pub struct HttpPageClient {
-    dialer: Dialer,
+    dialer: MemberDialer,
     member_name: String,
-    connection: Mutex<Option<Sender>>,
+    connection: Mutex<Option<HttpRequestSender>>,
 }
 
 impl HttpPageClient {
@@ -34,12 +34,12 @@ impl HttpPageClient {
     /// If the certificates can't be used.
     pub fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
         Ok(Self::from_dialer(
-            Dialer::new(host, target)?,
-            target.server_name.clone(),
+            MemberDialer::new(host, target)?,
+            target.tls_server_name.clone(),
         ))
     }
 
-    pub(super) fn from_dialer(dialer: Dialer, member_name: String) -> Self {
+    pub(super) fn from_dialer(dialer: MemberDialer, member_name: String) -> Self {
         let connection = Mutex::default();
         Self {
             dialer,
@@ -56,7 +56,7 @@ impl HttpPageClient {
     pub async fn connect(&self, timeout: Duration) -> Result<(), ApiError> {
         let connecting = async {
             let mut open = self.connection.lock().await;
-            if open.as_ref().is_none_or(Sender::is_closed) {
+            if open.as_ref().is_none_or(HttpRequestSender::is_closed) {
                 *open = Some(self.dial().await?);
             }
             Ok(())
@@ -95,7 +95,7 @@ impl HttpPageClient {
         Ok(text)
     }
 
-    async fn dial(&self) -> Result<Sender, ApiError> {
+    async fn dial(&self) -> Result<HttpRequestSender, ApiError> {
         let stream = TokioIo::new(self.dialer.dial(AlpnProtocol::Http).await?);
         let (sender, connection) = handshake(stream).await.map_err(|error| self.connection_error(&error))?;
         // It ends with the sender, or when the member closes it.
@@ -103,7 +103,12 @@ impl HttpPageClient {
         Ok(sender)
     }
 
-    async fn send_get_request(&self, sender: &mut Sender, path: &str, call: &str) -> Result<String, ApiError> {
+    async fn send_get_request(
+        &self,
+        sender: &mut HttpRequestSender,
+        path: &str,
+        call: &str,
+    ) -> Result<String, ApiError> {
         let request = http::Request::get(path)
             .header(http::header::HOST, &self.member_name)
             .header(http::header::ACCEPT_ENCODING, "gzip")
@@ -137,7 +142,8 @@ impl HttpPageClient {
         if bytes.len() > MAX_HTTP_PAGE_BYTES {
             return Err(too_much());
         }
-        let text = String::from_utf8(bytes).unwrap_or_else(|error| remote_text::decode_lossy(error.as_bytes()));
+        let text =
+            String::from_utf8(bytes).unwrap_or_else(|error| server_text_sanitizing::decode_lossy(error.as_bytes()));
         if status.is_success() {
             Ok(text)
         } else {
@@ -153,7 +159,7 @@ impl HttpPageClient {
             },
             None => ApiError::Unreachable {
                 member: self.member_name.clone(),
-                detail: remote_text::to_single_line(&error.to_string()),
+                detail: server_text_sanitizing::to_single_line(&error.to_string()),
             },
         }
     }
@@ -162,8 +168,8 @@ impl HttpPageClient {
         ApiError::Rejected {
             member: self.member_name.clone(),
             call: call.to_owned(),
-            code: code.to_owned(),
-            message: remote_text::to_single_line(message),
+            grpc_or_http_status: code.to_owned(),
+            message: server_text_sanitizing::to_single_line(message),
         }
     }
 

@@ -25,7 +25,7 @@ pub struct KeyValue {
 
 /// The value and revision of one key that was read by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyEntry {
+pub struct ValueAndRevision {
     /// The key's value. `None` if key and value together exceed [`MAX_LISTING_BYTES`].
     pub value: Option<Vec<u8>>,
     /// The revision of the key's last change.
@@ -43,7 +43,7 @@ pub enum KeyListing {
 impl MemberApi {
     async fn client_for_large_values(&self) -> Result<Client, ApiError> {
         let client = Client::from_channel(
-            response_limits::limited_channel(self.channel.clone(), MAX_LISTING_BYTES + (256 << 10)),
+            response_limits::with_size_limits_and_auth_retries(self.channel.clone(), MAX_LISTING_BYTES + (256 << 10)),
             None,
         );
         client.await.map_err(|error| ApiError::Unreachable {
@@ -110,9 +110,9 @@ impl MemberApi {
     /// # Errors
     ///
     /// [`ApiError`].
-    pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<KeyEntry>, ApiError> {
+    pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<ValueAndRevision>, ApiError> {
         if let KeyListing::Complete { mut keys, .. } = self.list_keys(key.as_bytes(), &[], timeout).await? {
-            return Ok(keys.pop().map(|stored| KeyEntry {
+            return Ok(keys.pop().map(|stored| ValueAndRevision {
                 value: Some(stored.value),
                 mod_revision: stored.mod_revision,
             }));
@@ -120,13 +120,13 @@ impl MemberApi {
         let mut client = self.client_for_large_values().await?;
         let queried = client.get(key, Some(GetOptions::new().with_keys_only()));
         let response = self.call_with_timeout("get", timeout, queried).await?;
-        Ok(response.kvs().first().map(|pair| KeyEntry {
+        Ok(response.kvs().first().map(|pair| ValueAndRevision {
             value: None,
             mod_revision: pair.mod_revision(),
         }))
     }
 
-    /// Applies all `changes` in one transaction, if each key in the first list was last modified at the given revision.
+    /// Applies all `changes` in one transaction, if each key in `observed` was last modified at the given revision.
     /// A missing key has the revision 0. A change without a value deletes its key. Returns the cluster's revision, or
     /// `None` if a comparison failed.
     ///
@@ -147,7 +147,7 @@ impl MemberApi {
         let txn = Txn::new()
             .when(observed.iter().map(unchanged).collect::<Vec<_>>())
             .and_then(changes.iter().map(change).collect::<Vec<_>>());
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
         Ok(response
             .header()

@@ -23,7 +23,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn lease_grant(&self, ttl: Duration, timeout: Duration) -> Result<i64, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let queried = client.lease_grant(seconds, None);
         Ok(self.call_with_timeout("lease grant", timeout, queried).await?.id())
@@ -35,7 +35,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn lease_keep_alive(&self, lease: i64, timeout: Duration) -> Result<bool, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let queried = async {
             match client.lease_keep_alive(lease).await {
                 Ok(_) => Ok(true),
@@ -52,7 +52,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn lease_revoke(&self, lease: i64, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let queried = client.lease_revoke(lease);
         self.call_with_timeout("lease revoke", timeout, queried).await.map(drop)
     }
@@ -69,7 +69,7 @@ impl MemberApi {
         lease: i64,
         timeout: Duration,
     ) -> Result<CreateKeyOutcome, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
         let txn = Txn::new()
             .when([Compare::create_revision(key, CompareOp::Equal, 0)])

@@ -20,7 +20,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn revision(&self, timeout: Duration) -> Result<i64, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self
             .call_with_timeout(
                 "get",
@@ -38,7 +38,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn hash_kv(&self, revision: i64, timeout: Duration) -> Result<HashKvResult, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let response = self
             .call_with_timeout("endpoint hashkv", timeout, client.hash_kv(revision))
             .await?;
@@ -54,7 +54,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn force_backend_commit(&self, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("hash", timeout, client.hash()).await.map(drop)
     }
 
@@ -64,7 +64,7 @@ impl MemberApi {
     /// # Errors
     /// [`ApiError`].
     pub async fn compact(&self, revision: i64, physical: bool, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let options = CompactionOptions::new();
         let options = if physical { options.with_physical() } else { options };
         let queried = client.compact(revision, Some(options));
@@ -78,7 +78,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn defragment(&self, timeout: Duration) -> Result<(), ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         self.call_with_timeout("defrag", timeout, client.defragment())
             .await
             .map(drop)
@@ -96,7 +96,7 @@ impl MemberApi {
         };
         let mut options = AlarmOptions::new();
         options.with_member(member);
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let queried = client.alarm(AlarmAction::Deactivate, kind, Some(options));
         self.call_with_timeout("alarm disarm", timeout, queried).await.map(drop)
     }

@@ -10,11 +10,11 @@ pub(super) enum RejectionReason {
     AlarmRaised,
     AuthenticationFailed,
     InvalidToken,
-    AuthenticationOff,
+    AuthenticationNotEnabled,
     OldAuthRevision,
     NoSuchRole,
     NoSuchUser,
-    Compacted,
+    RevisionCompacted,
     RequestTooLarge,
 }
 
@@ -28,11 +28,11 @@ impl RejectionReason {
             _ if has("database space exceeded") || has("corrupt cluster") => Self::AlarmRaised,
             _ if has("authentication failed") => Self::AuthenticationFailed,
             _ if has("invalid auth token") => Self::InvalidToken,
-            _ if has("authentication is not enabled") => Self::AuthenticationOff,
+            _ if has("authentication is not enabled") => Self::AuthenticationNotEnabled,
             _ if has("revision of auth store is old") => Self::OldAuthRevision,
             _ if has("role name not found") => Self::NoSuchRole,
             _ if has("user name not found") => Self::NoSuchUser,
-            _ if has("has been compacted") => Self::Compacted,
+            _ if has("has been compacted") => Self::RevisionCompacted,
             // gRPC refuses a request that is far above etcd's limit.
             _ if has("request is too large") || has("received message larger than max") => Self::RequestTooLarge,
             _ => return None,
@@ -67,11 +67,17 @@ mod tests {
                 RejectionReason::AuthenticationFailed,
             ),
             ("invalid auth token", RejectionReason::InvalidToken),
-            ("authentication is not enabled", RejectionReason::AuthenticationOff),
+            (
+                "authentication is not enabled",
+                RejectionReason::AuthenticationNotEnabled,
+            ),
             ("revision of auth store is old", RejectionReason::OldAuthRevision),
             ("role name not found", RejectionReason::NoSuchRole),
             ("user name not found", RejectionReason::NoSuchUser),
-            ("mvcc: required revision has been compacted", RejectionReason::Compacted),
+            (
+                "mvcc: required revision has been compacted",
+                RejectionReason::RevisionCompacted,
+            ),
             ("request is too large", RejectionReason::RequestTooLarge),
         ] {
             assert_eq!(

@@ -9,7 +9,7 @@ use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service as _, ServiceExt as _};
 
-use super::auth_revision::retry_on_old_auth_revision;
+use super::auth_revision_retry::retry_on_old_auth_revision;
 
 /// The size limit of an ordinary API response. A list of nine members is about 2 kB.
 pub(super) const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -24,7 +24,7 @@ const SNAPSHOT_METHOD_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Wraps a channel so that its responses are limited in size, and calls that race with a change of users or roles are
 /// retried.
-pub(super) fn limited_channel(channel: tonic::transport::Channel, largest: usize) -> Channel {
+pub(super) fn with_size_limits_and_auth_retries(channel: tonic::transport::Channel, largest: usize) -> Channel {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let channel = channel.clone();
         retry_on_old_auth_revision(request, move |request| {

@@ -23,7 +23,7 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn snapshot(&self, chunk_timeout: Duration) -> Result<SnapshotStream, ApiError> {
-        let mut client = self.client();
+        let mut client = self.raw_client();
         let stream = self
             .call_with_timeout(SNAPSHOT_CALL_NAME, chunk_timeout, client.snapshot())
             .await?;

@@ -15,31 +15,31 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::{ApiError, PreviousPortLookup};
-use crate::etcd::verifier::{CustomNameVerifier, NameCheck, VerifyForName};
+use super::{ApiError, RunningClientPortLookup};
+use crate::etcd::tls_name_verifier::{CustomNameVerifier, NameCheck, VerifyCertificateForName};
 use crate::host::{Host, Secret, Tunnel, TunnelError};
 
 /// Where a member listens for clients, as seen from its own server.
 #[derive(Clone, Debug)]
 pub struct ApiTarget {
     /// The member's address on its server, usually the loopback address.
-    pub address: IpAddr,
+    pub listen_address: IpAddr,
     /// Port of the client URL.
     pub port: u16,
     /// Finds the port at which the member still listens, if it has not restarted since `port` changed.
-    pub previous_port_lookup: Option<PreviousPortLookup>,
+    pub running_port_lookup: Option<RunningClientPortLookup>,
     /// The trusted CA and the client certificate. `None` if the member has no TLS.
-    pub tls: Option<TlsMaterial>,
+    pub tls: Option<ClientTlsCredentials>,
     /// The name that the member's certificate must carry. Messages call the member by it.
-    pub server_name: String,
+    pub tls_server_name: String,
     /// Further addresses of the same server, for a member that the provider did not set up. The member may listen at
     /// one of them instead, and its certificate may carry one in place of the name.
-    pub other_addresses: Vec<IpAddr>,
+    pub fallback_addresses: Vec<IpAddr>,
 }
 
 /// The trusted CA, and the client's certificate and key, in PEM.
 #[derive(Clone, Debug)]
-pub struct TlsMaterial {
+pub struct ClientTlsCredentials {
     /// The CA, or bundle of CAs, that must have signed the member's certificate.
     pub ca_pem: String,
     /// The provider's client certificate, with any intermediates.
@@ -74,12 +74,12 @@ impl LastTlsError {
 }
 
 /// A TLS stream that records its TLS errors in a [`LastTlsError`].
-struct ErrorRecordingStream {
+struct TlsErrorRecordingStream {
     stream: TlsStream<Tunnel>,
     last_tls_error: LastTlsError,
 }
 
-impl AsyncRead for ErrorRecordingStream {
+impl AsyncRead for TlsErrorRecordingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -95,7 +95,7 @@ impl AsyncRead for ErrorRecordingStream {
     }
 }
 
-impl AsyncWrite for ErrorRecordingStream {
+impl AsyncWrite for TlsErrorRecordingStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -111,11 +111,11 @@ impl AsyncWrite for ErrorRecordingStream {
 
 /// Opens connections to one member's client port, as often as needed.
 #[derive(Clone)]
-pub(super) struct Dialer {
+pub(super) struct MemberDialer {
     host: Host,
-    addresses: Vec<String>,
+    candidate_addresses: Vec<String>,
     port: u16,
-    previous_port_lookup: Option<PreviousPortLookup>,
+    running_port_lookup: Option<RunningClientPortLookup>,
     member_name: String,
     tls: Option<TlsConfigs>,
     pub(super) last_tls_error: LastTlsError,
@@ -128,17 +128,17 @@ struct TlsConfigs {
     http_config: Arc<rustls::ClientConfig>,
 }
 
-impl Dialer {
+impl MemberDialer {
     pub(super) fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
         let unusable = |reason: String| ApiError::Tls {
-            member: target.server_name.clone(),
+            member: target.tls_server_name.clone(),
             reason,
         };
         let tls = match &target.tls {
             None => None,
             Some(material) => {
-                let server_name =
-                    ServerName::try_from(target.server_name.clone()).map_err(|error| unusable(error.to_string()))?;
+                let server_name = ServerName::try_from(target.tls_server_name.clone())
+                    .map_err(|error| unusable(error.to_string()))?;
                 let grpc =
                     tls_client_config(material, b"h2", &target.alternative_certificate_names()).map_err(unusable)?;
                 let http = tls_client_config(material, b"http/1.1", &target.alternative_certificate_names())
@@ -152,14 +152,14 @@ impl Dialer {
         };
         Ok(Self {
             host: host.clone(),
-            addresses: [target.address]
+            candidate_addresses: [target.listen_address]
                 .iter()
-                .chain(&target.other_addresses)
+                .chain(&target.fallback_addresses)
                 .map(IpAddr::to_string)
                 .collect(),
             port: target.port,
-            previous_port_lookup: target.previous_port_lookup.clone(),
-            member_name: target.server_name.clone(),
+            running_port_lookup: target.running_port_lookup.clone(),
+            member_name: target.tls_server_name.clone(),
             tls,
             last_tls_error: LastTlsError::default(),
         })
@@ -167,8 +167,8 @@ impl Dialer {
 
     async fn open_tunnel(&self) -> Result<Tunnel, TunnelError> {
         let outcome = self.open_tunnel_to_port(self.port).await;
-        if let (Err(TunnelError::Refused { .. }), Some(elsewhere)) = (&outcome, &self.previous_port_lookup)
-            && let Some(port) = elsewhere.previous_port(&self.host, self.port).await
+        if let (Err(TunnelError::Refused { .. }), Some(elsewhere)) = (&outcome, &self.running_port_lookup)
+            && let Some(port) = elsewhere.running_port_if_different(&self.host, self.port).await
         {
             return self.open_tunnel_to_port(port).await.or(outcome);
         }
@@ -178,7 +178,7 @@ impl Dialer {
     /// Opens a tunnel to `port` at the first of the member's addresses that accepts the connection.
     async fn open_tunnel_to_port(&self, port: u16) -> Result<Tunnel, TunnelError> {
         let (first, others) = self
-            .addresses
+            .candidate_addresses
             .split_first()
             .map_or(("", &[][..]), |(one, all)| (one.as_str(), all));
         let mut outcome = self.host.open_tunnel(first, port).await;
@@ -214,7 +214,7 @@ impl Dialer {
         };
         let connector = TlsConnector::from(Arc::clone(configuration));
         match connector.connect(tls.server_name.clone(), tunnel).await {
-            Ok(stream) => Ok(Box::new(ErrorRecordingStream {
+            Ok(stream) => Ok(Box::new(TlsErrorRecordingStream {
                 stream,
                 last_tls_error: self.last_tls_error.clone(),
             })),
@@ -235,10 +235,12 @@ impl Dialer {
 
 impl ApiTarget {
     fn alternative_certificate_names(&self) -> Vec<ServerName<'static>> {
-        if self.other_addresses.is_empty() {
+        if self.fallback_addresses.is_empty() {
             return Vec::new();
         }
-        let addresses = [self.address].into_iter().chain(self.other_addresses.iter().copied());
+        let addresses = [self.listen_address]
+            .into_iter()
+            .chain(self.fallback_addresses.iter().copied());
         let localhost = ServerName::try_from("localhost").ok();
         addresses
             .map(|address| ServerName::IpAddress(address.into()))
@@ -248,13 +250,13 @@ impl ApiTarget {
 }
 
 /// A name check that also accepts a certificate for any of these other names of the server.
-struct AlternativeNames(Vec<ServerName<'static>>);
+struct AlternativeNamesCheck(Vec<ServerName<'static>>);
 
-impl NameCheck for AlternativeNames {
-    fn accept_or_reject(
+impl NameCheck for AlternativeNamesCheck {
+    fn check_certificate_name(
         &self,
         name: &ServerName<'_>,
-        is_for: &VerifyForName<'_>,
+        is_for: &VerifyCertificateForName<'_>,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let usual = is_for(name);
         if usual.is_err() && self.0.iter().any(|other| is_for(other).is_ok()) {
@@ -265,7 +267,7 @@ impl NameCheck for AlternativeNames {
 }
 
 fn tls_client_config(
-    material: &TlsMaterial,
+    material: &ClientTlsCredentials,
     protocol: &[u8],
     other_names: &[ServerName<'static>],
 ) -> Result<rustls::ClientConfig, String> {
@@ -287,7 +289,7 @@ fn tls_client_config(
     let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()
         .map_err(|error| error.to_string())?;
-    let name_check = AlternativeNames(other_names.to_vec());
+    let name_check = AlternativeNamesCheck(other_names.to_vec());
     let verifier = CustomNameVerifier {
         webpki_verifier,
         name_check,

@@ -55,7 +55,7 @@ pub fn find_ca_problem(cert_pem: &str, requests: &[LeafRequest], now: OffsetDate
             },
         })
     };
-    find_problem_that_go_rejects(&cert_pem, now).or_else(|| requests.iter().find_map(rejected))
+    find_ca_problem_only_etcd_checks(&cert_pem, now).or_else(|| requests.iter().find_map(rejected))
 }
 
 fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
@@ -67,7 +67,7 @@ fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
 
 /// Checks the validity start, key usages and critical extensions of a CA. Go, and so etcd, checks these in a trusted
 /// certificate, and rustls does not.
-fn find_problem_that_go_rejects(cert_pem: &str, now: OffsetDateTime) -> Option<UnsuitableCaError> {
+fn find_ca_problem_only_etcd_checks(cert_pem: &str, now: OffsetDateTime) -> Option<UnsuitableCaError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).ok()?;
     let ca = block.parse_x509().ok()?;
     let begins = ca.validity().not_before.to_datetime();

@@ -12,7 +12,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
 use super::{CertificateError, Serial};
-use crate::input::{diagnose_key_text, normalize_whitespace};
+use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -28,13 +28,13 @@ pub struct CertificateInfo {
     /// The IP addresses that the certificate is valid for; sorted.
     pub ip_addresses: Vec<IpAddr>,
     /// Whether a TLS server may present the certificate (extended key usage `serverAuth`).
-    pub server_auth: bool,
+    pub allows_server_auth: bool,
     /// Whether a TLS client may present the certificate (extended key usage `clientAuth`).
-    pub client_auth: bool,
+    pub allows_client_auth: bool,
     /// Whether the certificate is a CA's, and so may sign others.
     pub is_ca: bool,
     /// How many intermediate CAs there may be between this CA and a leaf certificate. `None` if there is no limit.
-    pub path_length: Option<u32>,
+    pub max_intermediate_cas: Option<u32>,
     pub not_before: OffsetDateTime,
     pub not_after: OffsetDateTime,
     /// The subject key identifier, if the certificate has that extension.
@@ -51,7 +51,7 @@ impl CertificateInfo {
     /// Whether this certificate names `ca` as its issuer, by name and, if both have one, by key identifier. The
     /// signature isn't verified: the TLS peer does that.
     #[must_use]
-    pub fn was_signed_by(&self, ca: &Self) -> bool {
+    pub fn names_as_issuer(&self, ca: &Self) -> bool {
         let same_key = match (&self.authority_key_id, &ca.subject_key_id) {
             (Some(ours), Some(theirs)) => ours == theirs,
             _ => true,
@@ -87,7 +87,7 @@ pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     Ok(all)
 }
 
-/// Whether one of the CAs in the second argument signed the first certificate of `pem`. The signature is verified if
+/// Whether one of the CAs in `cas` signed the first certificate of `pem`. The signature is verified if
 /// its algorithm is supported.
 #[must_use]
 pub(super) fn is_signed_by_any(pem: &str, cas: &str) -> bool {
@@ -118,7 +118,7 @@ pub fn are_all_expired(pem: &str, now: OffsetDateTime) -> bool {
 
 /// The purpose and expiry time of each expired certificate among these.
 #[must_use]
-pub fn expired_by_purpose<'p>(
+pub fn expiry_of_expired_by_purpose<'p>(
     certificates: impl IntoIterator<Item = (&'static str, Option<&'p str>)>,
     now: OffsetDateTime,
 ) -> BTreeMap<&'static str, OffsetDateTime> {
@@ -140,7 +140,9 @@ pub fn count_certificates(pem: &str) -> usize {
 /// The error for a PEM text that can't be parsed. It names a common mistake if one is recognized, which helps more than
 /// the parser's message, `otherwise`.
 fn diagnose_parse_error(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
-    not_a_certificate_error(diagnose_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()))
+    not_a_certificate_error(
+        find_common_mistake_in_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()),
+    )
 }
 
 fn not_a_certificate_error(why: String) -> CertificateError {
@@ -165,7 +167,7 @@ fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
         .unwrap_or_default()
         .to_owned();
     let constraints = certificate.basic_constraints().ok().flatten();
-    let path_length = constraints.and_then(|constraints| constraints.value.path_len_constraint);
+    let max_intermediate_cas = constraints.and_then(|constraints| constraints.value.path_len_constraint);
     let (mut subject_key_id, mut authority_key_id) = (None, None);
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
@@ -184,10 +186,10 @@ fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
         issuer: certificate.issuer().to_string(),
         dns_names,
         ip_addresses,
-        server_auth: usage.is_some_and(|u| u.server_auth),
-        client_auth: usage.is_some_and(|u| u.client_auth),
+        allows_server_auth: usage.is_some_and(|u| u.server_auth),
+        allows_client_auth: usage.is_some_and(|u| u.client_auth),
         is_ca: certificate.is_ca(),
-        path_length,
+        max_intermediate_cas,
         not_before: time(certificate.validity().not_before)?,
         not_after: time(certificate.validity().not_after)?,
         subject_key_id,

@@ -74,7 +74,7 @@ impl fmt::Display for Serial {
 /// # Errors
 ///
 /// [`CertificateError::GenerationFailed`].
-pub fn revocation_list(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
+pub fn build_crl_der(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
     const CRL_ISSUER_NAME: &str = "etcd revoked certificates";
     let failed = |why: rcgen::Error| generation_error(CRL_ISSUER_NAME, &why);
     let began = datetime!(2020-01-01 0:00 UTC);
@@ -120,8 +120,8 @@ mod tests {
     #[test]
     fn the_same_serials_give_the_same_crl() {
         let serials: BTreeSet<Serial> = ["a0b1c", "ff00", "1"].map(|text| Serial::parse(text).unwrap()).into();
-        let list = revocation_list("token", &serials).unwrap();
-        assert_eq!(list, revocation_list("token", &serials).unwrap());
+        let list = build_crl_der("token", &serials).unwrap();
+        assert_eq!(list, build_crl_der("token", &serials).unwrap());
         let (_, parsed) = x509_parser::parse_x509_crl(&list).unwrap();
         let listed = parsed
             .iter_revoked_certificates()

@@ -23,7 +23,7 @@ fn server() -> Server {
         public_address: Some("2001:db8::11".parse().unwrap()),
         egress_addresses: vec!["203.0.113.99".parse().unwrap()],
         outbound_only: false,
-        link_forwards_ssh: false,
+        ssh_link_forwards_own_sshd: false,
         peer_port: 2380,
         client_port: 2379,
     }
@@ -109,7 +109,7 @@ fn an_issued_certificate_matches_its_request() {
         let leaf = ca.issue(&request, now).unwrap();
         let info = parse(&leaf.cert_pem).unwrap();
         assert_eq!(
-            needs_renewal(&info, &request, &ca.info, now, RENEWAL_WINDOW),
+            renewal_reason(&info, &request, &ca.info, now, RENEWAL_WINDOW),
             None,
             "{request:?}"
         );
@@ -131,28 +131,28 @@ fn each_renewal_reason_is_detected() {
     let ca = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
     let request = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_6);
     let info = parse(&ca.issue(&request, now).unwrap().cert_pem).unwrap();
-    let at = |days: i64| needs_renewal(&info, &request, &ca.info, now + Duration::days(days), RENEWAL_WINDOW);
+    let at = |days: i64| renewal_reason(&info, &request, &ca.info, now + Duration::days(days), RENEWAL_WINDOW);
     assert_eq!(at(300), None);
     assert!(matches!(at(340), Some(RenewalReason::Expiring { .. })));
     assert!(matches!(at(365), Some(RenewalReason::Expired { .. })));
     let other = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
     assert!(matches!(
-        needs_renewal(&info, &request, &other.info, now, RENEWAL_WINDOW),
+        renewal_reason(&info, &request, &other.info, now, RENEWAL_WINDOW),
         Some(RenewalReason::SignedByOtherCa { .. })
     ));
     let older = LeafRequest::for_incoming_peers(&server(), &domain(), MinorVersion::V3_4);
     assert_eq!(
-        needs_renewal(&info, &older, &ca.info, now, RENEWAL_WINDOW),
+        renewal_reason(&info, &older, &ca.info, now, RENEWAL_WINDOW),
         Some(RenewalReason::NamesOrUsagesDiffer)
     );
     // A short life isn't renewed at once, and one that expires with its CA isn't renewed early.
     let short = request.clone().with_lifetime(Duration::days(10));
     let info = parse(&ca.issue(&short, now).unwrap().cert_pem).unwrap();
-    assert_eq!(needs_renewal(&info, &short, &ca.info, now, RENEWAL_WINDOW), None);
+    assert_eq!(renewal_reason(&info, &short, &ca.info, now, RENEWAL_WINDOW), None);
     let late = now + Duration::days(3640);
     let info = parse(&ca.issue(&request, late).unwrap().cert_pem).unwrap();
     assert_eq!(info.not_after, ca.info.not_after);
-    assert_eq!(needs_renewal(&info, &request, &ca.info, late, RENEWAL_WINDOW), None);
+    assert_eq!(renewal_reason(&info, &request, &ca.info, late, RENEWAL_WINDOW), None);
     assert!(matches!(
         ca.issue(&request, late + Duration::days(20)),
         Err(CertificateError::ExpiredCa { .. })
@@ -201,7 +201,7 @@ fn a_borrowed_certificate_must_be_signed_by_the_ca() {
             Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap().cert_pem(),
             ca.cert_pem()
         );
-        Ca::has_signed_and_key_matches(&bundle, certificate, key.expose())
+        Ca::is_issued_by_cas_for_key(&bundle, certificate, key.expose())
     };
     assert!(good(&leaf.cert_pem, &leaf.key_pem));
     assert!(!good(&forged.cert_pem, &forged.key_pem), "signed by another one");
@@ -250,7 +250,7 @@ fn a_ca_from_openssl_is_accepted() {
             .unwrap();
         assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stderr));
         let info = parse(&leaf.cert_pem).unwrap();
-        assert_eq!(needs_renewal(&info, &request, &ca.info, now, RENEWAL_WINDOW), None);
+        assert_eq!(renewal_reason(&info, &request, &ca.info, now, RENEWAL_WINDOW), None);
     }
 }
 

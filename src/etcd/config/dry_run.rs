@@ -5,20 +5,20 @@
 //! impossible data directory, and free loopback ports. Then etcd exits, and its last log lines show whether the
 //! configuration was at fault.
 
-use crate::host::{Fragment, Output, PRIVILEGE_FUNCTIONS};
+use crate::host::{PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment};
 
 /// A directory that even root can't create, so that a dry run of etcd exits there.
-const IMPOSSIBLE_DATA_DIR: &str = "/proc/etcd-is-only-asked";
+const UNCREATABLE_DATA_DIR: &str = "/proc/etcd-is-only-asked";
 
 /// The shell functions that run etcd on a configuration for a dry run. They need `host/privilege.sh`.
-pub const DRY_RUN_FUNCTIONS: Fragment = Fragment::functions(include_str!("check.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const DRY_RUN_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("check.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// Rewrites a configuration with an impossible data directory and free loopback ports, so that etcd validates it and
 /// exits before it changes anything.
 #[must_use]
 pub fn to_dry_run_configuration(configuration: &str) -> String {
     let line = |line: &str| match line.split_once(':') {
-        Some(("data-dir", _)) => format!("data-dir: \"{IMPOSSIBLE_DATA_DIR}\"\n"),
+        Some(("data-dir", _)) => format!("data-dir: \"{UNCREATABLE_DATA_DIR}\"\n"),
         Some((key, value)) if key.starts_with("listen-") => {
             let scheme = if value.contains("https://") { "https" } else { "http" };
             format!("{key}: \"{scheme}://127.0.0.1:0\"\n")
@@ -29,13 +29,13 @@ pub fn to_dry_run_configuration(configuration: &str) -> String {
 }
 
 #[must_use]
-pub fn execution_error(output: &Output) -> Option<String> {
+pub fn error_if_etcd_could_not_run(output: &ScriptOutput) -> Option<String> {
     output.multiline_value("not-run").map(str::to_owned)
 }
 
 /// etcd's error message, if it refused the configuration.
 #[must_use]
-pub fn configuration_error(output: &Output) -> Option<String> {
+pub fn error_if_etcd_refused_config(output: &ScriptOutput) -> Option<String> {
     output.multiline_value("refused-configuration").map(str::to_owned)
 }
 

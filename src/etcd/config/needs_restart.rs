@@ -1,7 +1,7 @@
 //! Whether a running member has to be restarted for a changed configuration. PURE.
 
 use super::super::yaml::{self, Options};
-use super::option_table::find_option;
+use super::known_options_table::find_option;
 
 /// Whether a member that was started with the file `before` has to be restarted to apply `after`. Comments, notation,
 /// and options that only a member without data reads don't count. A file that can't be parsed counts as different.

@@ -12,14 +12,14 @@ pub(crate) fn sample_member_config() -> MemberConfig {
         initial_cluster: "a1=https://10.0.0.11:2380,b1=https://203.0.113.21:2380".into(),
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: "main-6f1c".into(),
-        peer_tls: Some(PeerTls {
+        peer_tls: Some(PeerTlsFiles {
             cert_file: pki.join("peer.crt"),
             key_file: pki.join("peer.key"),
-            client_cert_file: pki.join("peer-client.crt"),
-            client_key_file: pki.join("peer-client.key"),
+            outgoing_cert_file: pki.join("peer-client.crt"),
+            outgoing_key_file: pki.join("peer-client.key"),
             trusted_ca_file: pki.join("peer-ca.crt"),
         }),
-        client_tls: Some(ClientTls {
+        client_tls: Some(ClientTlsFiles {
             cert_file: pki.join("server.crt"),
             key_file: pki.join("server.key"),
             trusted_ca_file: pki.join("client-ca.crt"),
@@ -38,7 +38,7 @@ fn render_with_options(version: &str, extra: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn each_minor_version_has_its_own_file() {
+fn each_minor_version_renders_its_own_config_file() {
     for version in ["3.4.23", "3.5.33", "3.6.14", "3.7.1"] {
         insta::assert_snapshot!(format!("etcd-{}", &version[..3]), render_with_options(version, &[]));
     }
@@ -48,21 +48,21 @@ fn each_minor_version_has_its_own_file() {
 #[test]
 fn every_option_renders_as_in_the_snapshots() {
     for version in ["3.4.23", "3.5.33", "3.6.14", "3.7.1"] {
-        let minor = Version::parse(version).unwrap().minor();
+        let minor = Version::parse(version).unwrap().nearest_known_minor();
         let mut config = sample_member_config();
         config.name = "näme \"'\\\t\u{1f600}\u{7f}\u{2028}".into();
         config.crl_file = Some("/etc/etcd/main/pki/revoked.crl".into());
-        let read = option_table::OPTIONS
+        let read = known_options_table::OPTIONS
             .iter()
             .filter(|option| option.is_user_settable_in(minor));
         let given = read.map(|option| {
-            let value = match option.kind {
-                option_table::OptionKind::Bool => "false",
-                option_table::OptionKind::Integer => "18446744073709551615",
-                option_table::OptionKind::Text => "it's a: \"text\" # no",
-                option_table::OptionKind::Duration => "1h30m0.5s",
-                option_table::OptionKind::List => "one, \"two\",,- three",
-                option_table::OptionKind::Section => unreachable!("users set no section"),
+            let value = match option.value_type {
+                known_options_table::OptionValueType::Bool => "false",
+                known_options_table::OptionValueType::Integer => "18446744073709551615",
+                known_options_table::OptionValueType::Text => "it's a: \"text\" # no",
+                known_options_table::OptionValueType::Duration => "1h30m0.5s",
+                known_options_table::OptionValueType::List => "one, \"two\",,- three",
+                known_options_table::OptionValueType::Section => unreachable!("users set no section"),
             };
             (option.key.to_owned(), value.to_owned())
         });
@@ -75,7 +75,7 @@ fn every_option_renders_as_in_the_snapshots() {
 }
 
 #[test]
-fn the_users_options_win_and_gates_are_merged() {
+fn user_options_override_defaults_and_feature_gates_are_merged() {
     let file = render_with_options(
         "3.6.14",
         &[
@@ -115,7 +115,7 @@ fn options_that_etcd_refuses_are_refused_here() {
 }
 
 #[test]
-fn texts_stay_texts_for_a_reader_of_yaml_1_1() {
+fn strings_stay_strings_for_a_yaml_1_1_parser() {
     for name in ["no", "on", "2001-01-01", "0b1", "a\"b\\c: #"] {
         let mut config = sample_member_config();
         config.name = name.to_owned();
@@ -146,9 +146,12 @@ fn the_users_options_are_read_back() {
             ));
         }
         let file = render_with_options(version, &given);
-        let read = extra_options(&file, &Version::parse(version).unwrap());
+        let read = user_options_in_config_file(&file, &Version::parse(version).unwrap());
         let given = given.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(read, given.collect(), "{file}");
-        assert!(extra_options(&render_with_options(version, &[]), &Version::parse(version).unwrap()).is_empty());
+        assert!(
+            user_options_in_config_file(&render_with_options(version, &[]), &Version::parse(version).unwrap())
+                .is_empty()
+        );
     }
 }

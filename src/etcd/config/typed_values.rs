@@ -2,28 +2,28 @@
 
 use serde_json::Value;
 
-use super::option_table::OptionKind;
+use super::known_options_table::OptionValueType;
 
 /// Converts the value to the option's type. The error describes the valid values.
-pub(super) fn to_typed_value(kind: OptionKind, value: &str) -> Result<Value, &'static str> {
+pub(super) fn to_typed_value(kind: OptionValueType, value: &str) -> Result<Value, &'static str> {
     match kind {
-        OptionKind::Bool => match value {
+        OptionValueType::Bool => match value {
             "true" => Ok(true.into()),
             "false" => Ok(false.into()),
             _ => Err("true or false"),
         },
-        OptionKind::Integer => value
+        OptionValueType::Integer => value
             .parse::<u64>()
             .map(Value::from)
             .map_err(|_| "a whole number, 0 or more"),
-        OptionKind::Text => Ok(value.into()),
-        OptionKind::Duration => parse_go_duration_nanos(value)
+        OptionValueType::Text => Ok(value.into()),
+        OptionValueType::Duration => parse_go_duration_nanos(value)
             .map(Value::from)
             .ok_or("a duration with a unit, like 500ms, 30s, 5m or 1h30m"),
-        OptionKind::List => Ok(Value::Array(
+        OptionValueType::List => Ok(Value::Array(
             value.split(',').map(|entry| entry.trim().into()).collect(),
         )),
-        OptionKind::Section => Err("left to the provider"),
+        OptionValueType::Section => Err("left to the provider"),
     }
 }
 

@@ -2,19 +2,20 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::etcd::unit::assert_exposure_at_most;
+use crate::etcd::service_unit::assert_exposure_at_most;
 
-fn sample_service() -> DesiredReconnect {
-    let watched = WatchedConnections::to_ports(&[2380, 2390].into(), [2380, 2379], "etcd-main".to_owned(), 7000);
-    DesiredReconnect {
-        name: "main".to_owned(),
-        watched: Some(watched),
+fn sample_service() -> DesiredReconnectService {
+    let watched =
+        WatchedConnections::from_user_to_peer_ports(&[2380, 2390].into(), [2380, 2379], "etcd-main".to_owned(), 7000);
+    DesiredReconnectService {
+        unit_instance_name: "main".to_owned(),
+        watched_connections: Some(watched),
     }
 }
 
 fn sample_script_and_unit() -> [String; 2] {
     let service = sample_service();
-    service.render_script_and_unit(service.watched.as_ref().unwrap())
+    service.render_script_and_unit(service.watched_connections.as_ref().unwrap())
 }
 
 /// Whether the awk program classifies this connection as silent; all test shells must agree. `queues`, `timer` and
@@ -23,9 +24,9 @@ fn is_silent(queues: &str, timer: &str, details: &str) -> bool {
     let sockets =
         format!("{queues} 10.0.0.11:40000 203.0.113.21:2380 {timer}\n\t bbr rto:204 {details} pacing_rate 1bps\n");
     let program = format!(
-        "{IS_SILENT_AWK_FUNCTIONS}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'"
+        "{SILENT_CONNECTION_AWK_CODE}awk -v limit=7000 \"$silence\"'is_silent_stream() || is_unanswered() {{ print far }}'"
     );
-    let results: BTreeSet<bool> = crate::host::test_shells()
+    let results: BTreeSet<bool> = crate::host::installed_shells_for_tests()
         .map(|shell| {
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &program]);
@@ -86,21 +87,24 @@ fn a_service_that_cannot_work_has_a_failure_and_no_drift() {
     let judged = |state: &str, more: &str| {
         let responses =
             format!("reconnect-sum={sum}  -\nreconnect.ActiveState={state}\nreconnect.UnitFileState=enabled\n{more}");
-        let observed = ObservedReconnect::from_output(&Output::from_reported_lines(&responses));
-        (sample_service().drift(&observed), sample_service().failure(&observed))
+        let observed = ObservedReconnectService::from_output(&ScriptOutput::from_reported_lines(&responses));
+        (
+            sample_service().drift(&observed),
+            sample_service().failure_that_apply_cannot_fix(&observed),
+        )
     };
-    let failed = (None, Some(ReconnectFailure::ServiceFailed));
+    let failed = (None, Some(ReconnectServiceFailure::ServiceFailed));
     assert_eq!(judged("active", ""), (None, None));
     assert_eq!(judged("activating", "reconnect.NRestarts=1\n"), (None, None));
     assert_eq!(judged("activating", "reconnect.NRestarts=9\n"), failed);
     assert_eq!(judged("failed", ""), failed);
     assert_eq!(
         judged("active", "lacks-ss=yes\n"),
-        (None, Some(ReconnectFailure::SsNotInstalled))
+        (None, Some(ReconnectServiceFailure::SsCommandNotInstalled))
     );
     assert_eq!(
         judged("inactive", "lacks-ss=yes\n"),
-        (Some(ReconnectDrift::Stopped), None)
+        (Some(ReconnectServiceDrift::Stopped), None)
     );
 }
 
@@ -111,6 +115,6 @@ fn systemd_rates_the_service_as_well_sandboxed() {
 }
 
 #[test]
-fn the_script_and_the_unit_are_as_reviewed() {
+fn the_script_and_the_unit_match_their_snapshots() {
     insta::assert_snapshot!(sample_script_and_unit().concat() + "(end)");
 }

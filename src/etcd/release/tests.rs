@@ -29,7 +29,7 @@ fn official_releases_have_the_expected_urls() {
     let url = official_url(&version, Arch::Amd64);
     let official = |sha256| {
         let url = url.clone();
-        fetch_arguments(
+        fetch_etcd_shell_arguments(
             &Archive { url, sha256 },
             &version,
             &crate::etcd::layout::binaries_dir(&version),
@@ -175,7 +175,7 @@ impl FakeFileServer {
     }
 
     /// Creates a temporary directory with the CA file and the `wgetrc` that make curl and wget trust this server.
-    fn create_trust_dir(&self) -> tempfile::TempDir {
+    fn create_dir_with_ca_and_wgetrc(&self) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let ca = dir.path().join("ca.crt");
         fs::write(&ca, self.certificate.as_deref().unwrap_or_default()).unwrap();
@@ -265,9 +265,9 @@ fn stderr_of_failure(output: &Output, status: u8) -> String {
 const ALL_BINARIES: &[&str] = &["etcd", "etcdctl", "etcdutl"];
 
 #[test]
-fn a_server_fetches_checks_and_unpacks() {
+fn a_server_downloads_verifies_and_unpacks_an_archive() {
     let files = FakeFileServer::start_with_tls();
-    let trust = files.create_trust_dir();
+    let trust = files.create_dir_with_ca_and_wgetrc();
     let fetch = |path, dir: &Path, url: &str, sum: &str, programs: &[&str]| {
         run_fetch_etcd_with_ca(Some(trust.path()), path, dir, url, sum, programs)
     };
@@ -414,7 +414,7 @@ fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn a_download_over_tls_never_continues_without_it() {
     let (plain, secure) = (FakeFileServer::start(), FakeFileServer::start_with_tls());
-    let trust = secure.create_trust_dir();
+    let trust = secure.create_dir_with_ca_and_wgetrc();
     let good = build_fake_archive(ALL_BINARIES);
     let sums = format!("{}  etcd.tar.gz\n", sha256_hex(&good));
     for files in [&plain, &secure] {
@@ -480,7 +480,7 @@ fn a_download_over_tls_never_continues_without_it() {
 #[test]
 fn downloads_are_limited_in_size() {
     let files = FakeFileServer::start_with_tls();
-    let trust = files.create_trust_dir();
+    let trust = files.create_dir_with_ca_and_wgetrc();
     files.set_response("/long/etcd.tar.gz", FakeResponse::OversizedBody(300 << 20));
     files.set_file("/v/etcd.tar.gz", &build_fake_archive(ALL_BINARIES));
     files.set_response("/v/SHA256SUMS", FakeResponse::OversizedBody(4 << 20));

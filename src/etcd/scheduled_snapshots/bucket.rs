@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use super::{MIN_FREE_SPACE_MIB, SnapshotSchedule};
+use super::{MIN_FREE_MIB_AFTER_SNAPSHOT, ScheduledSnapshotSettings};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile_metrics;
 use crate::host::sandbox::Sandbox;
-use crate::host::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 use crate::host::{PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 
 /// The shell functions that write and delete objects in the bucket.
@@ -17,7 +17,7 @@ pub const S3_FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), incl
 const COPY_SCRIPT: &str = include_str!("copy.sh");
 /// Records, for the copy service, which snapshot is the newest. The names alone would mislead after the clock was
 /// wrong.
-pub(super) const RECORD_NEWEST_SCRIPT: &str =
+pub(super) const RECORD_NEWEST_SNAPSHOT_SCRIPT: &str =
     "printf '%s\\n' \"${file##*/}\" >\"$draft\" && mv -T \"$draft\" \"$directory/.$cluster.newest\" || exit 1\n";
 
 /// The bucket that a server copies its snapshots to, with the settings for the copies. The secret key is in a separate
@@ -44,7 +44,7 @@ pub struct Bucket {
 
 /// A setting of a [`Bucket`] that a user writes, and that must be validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BucketSetting {
+pub enum BucketSettingKind {
     Endpoint,
     Region,
     BucketName,
@@ -52,7 +52,7 @@ pub enum BucketSetting {
     AccessKey,
 }
 
-impl BucketSetting {
+impl BucketSettingKind {
     /// Validates the text of this setting. A valid one has only characters that are not special to a shell and need no
     /// encoding in a URL.
     ///
@@ -113,32 +113,32 @@ pub fn ca_file(layout: &Layout) -> String {
 
 /// The name of the service that copies snapshots to the bucket.
 #[must_use]
-pub fn service_name(cluster: &ClusterName) -> String {
+pub fn copy_service_name(cluster: &ClusterName) -> String {
     format!("etcd-snapshot-copy@{cluster}.service")
 }
 
 #[must_use]
-pub fn service_file(cluster: &ClusterName) -> String {
-    unit_path(&service_name(cluster))
+pub fn copy_service_file(cluster: &ClusterName) -> String {
+    unit_path(&copy_service_name(cluster))
 }
 
 /// The path of the copy service's script: `root`, 0700.
 #[must_use]
-pub fn script_file(layout: &Layout) -> String {
+pub fn copy_script_file(layout: &Layout) -> String {
     format!("{}/s3-copy", layout.etc_dir())
 }
 
 /// The text of the copy service's unit. It runs as root, without any capabilities. Each request has a time limit, so
 /// the service needs none.
 #[must_use]
-pub fn render_service(layout: &Layout, what: &SnapshotSchedule) -> String {
+pub fn render_copy_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
     let (cluster, writable) = (layout.cluster(), what.writable_dirs());
     let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
-    Unit::service(description, StartedWhen::Finished)
+    Unit::service(description, StartedWhen::Exited)
         .after(&[&super::service_name(cluster)])
         .requires_mounts_for(&what.directory)
         .without_start_limit()
-        .exec_start(format!("/bin/sh {}", script_file(layout)))
+        .exec_start(format!("/bin/sh {}", copy_script_file(layout)))
         .syslog_identifier("etcd-snapshot-copy")
         .low_priority()
         .sandbox(&Sandbox {
@@ -166,7 +166,7 @@ impl Bucket {
     }
 
     #[must_use]
-    pub fn render_copy_script(&self, layout: &Layout, what: &SnapshotSchedule) -> String {
+    pub fn render_copy_script(&self, layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
         let settings = self
             .shell_variables()
             .map(|(name, value)| format!("{name}={value}\n"))
@@ -177,7 +177,7 @@ impl Bucket {
             .as_ref()
             .map(|_| format!("$(cat {})", secret_key_file(layout)));
         let publish = if what.publishes_metrics {
-            textfile_metrics::PUBLISH_FUNCTIONS
+            textfile_metrics::SNAPSHOT_METRICS_SHELL_FUNCTIONS
         } else {
             "publish_time() { :; }\n"
         };
@@ -187,7 +187,7 @@ impl Bucket {
 cluster={}
 taker={}
 directory={}
-reserve={MIN_FREE_SPACE_MIB}
+reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 {settings}s3_secret_key={}
 s3_authority={}
 {PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{S3_FUNCTIONS}{publish}{COPY_SCRIPT}",
@@ -205,12 +205,12 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::test_shells;
+    use crate::host::installed_shells_for_tests;
 
     fn run_in_all_shells(program: &str) -> String {
         let text = format!("set -eu\n{S3_FUNCTIONS}{program}");
         let mut reported = Vec::new();
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             let output = Command::new(shell[0])
                 .args(&shell[1..])
                 .args(["-c", &text])
@@ -256,33 +256,33 @@ mod tests {
     #[test]
     fn special_characters_of_shells_and_urls_are_refused() {
         for (part, good) in [
-            (BucketSetting::Endpoint, "https://s3.eu-central-1.amazonaws.com"),
-            (BucketSetting::Endpoint, "https://10.0.0.5:9000"),
-            (BucketSetting::Endpoint, "https://[2001:db8::5]:9000"),
-            (BucketSetting::Endpoint, "https://[2001:db8::5]"),
-            (BucketSetting::BucketName, "my.backups_1"),
-            (BucketSetting::Directory, "etcd/main"),
-            (BucketSetting::AccessKey, "AKIAIOSFODNN7EXAMPLE"),
+            (BucketSettingKind::Endpoint, "https://s3.eu-central-1.amazonaws.com"),
+            (BucketSettingKind::Endpoint, "https://10.0.0.5:9000"),
+            (BucketSettingKind::Endpoint, "https://[2001:db8::5]:9000"),
+            (BucketSettingKind::Endpoint, "https://[2001:db8::5]"),
+            (BucketSettingKind::BucketName, "my.backups_1"),
+            (BucketSettingKind::Directory, "etcd/main"),
+            (BucketSettingKind::AccessKey, "AKIAIOSFODNN7EXAMPLE"),
         ] {
             assert_eq!(part.check(good), Ok(()), "{good}");
         }
         for (part, bad) in [
-            (BucketSetting::Endpoint, "http://s3.example.com"),
-            (BucketSetting::Endpoint, "s3.example.com"),
-            (BucketSetting::Endpoint, "https://s3.example.com/backups"),
-            (BucketSetting::Endpoint, "https://s3.example.com:443"),
-            (BucketSetting::Endpoint, "https://s3.example.com:"),
-            (BucketSetting::Endpoint, "https://user@s3.example.com"),
-            (BucketSetting::Endpoint, "https://$(id)"),
-            (BucketSetting::BucketName, "my backups"),
-            (BucketSetting::BucketName, ""),
-            (BucketSetting::BucketName, "-rf"),
-            (BucketSetting::Directory, "etcd//main"),
-            (BucketSetting::Directory, "/etcd"),
-            (BucketSetting::Directory, "etcd/../other"),
-            (BucketSetting::Region, "eu;id"),
-            (BucketSetting::AccessKey, "a b"),
-            (BucketSetting::AccessKey, "a\nb"),
+            (BucketSettingKind::Endpoint, "http://s3.example.com"),
+            (BucketSettingKind::Endpoint, "s3.example.com"),
+            (BucketSettingKind::Endpoint, "https://s3.example.com/backups"),
+            (BucketSettingKind::Endpoint, "https://s3.example.com:443"),
+            (BucketSettingKind::Endpoint, "https://s3.example.com:"),
+            (BucketSettingKind::Endpoint, "https://user@s3.example.com"),
+            (BucketSettingKind::Endpoint, "https://$(id)"),
+            (BucketSettingKind::BucketName, "my backups"),
+            (BucketSettingKind::BucketName, ""),
+            (BucketSettingKind::BucketName, "-rf"),
+            (BucketSettingKind::Directory, "etcd//main"),
+            (BucketSettingKind::Directory, "/etcd"),
+            (BucketSettingKind::Directory, "etcd/../other"),
+            (BucketSettingKind::Region, "eu;id"),
+            (BucketSettingKind::AccessKey, "a b"),
+            (BucketSettingKind::AccessKey, "a\nb"),
         ] {
             assert!(part.check(bad).is_err(), "{bad:?}");
         }

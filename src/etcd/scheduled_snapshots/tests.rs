@@ -9,15 +9,15 @@ use super::*;
 
 const HEALTHY_STATUS_JSON: &str = r#"[{"Endpoint":"e","Status":{"header":{"cluster_id":7,"member_id":8,"revision":41,"raft_term":2},"version":"3.6.16","dbSize":1024,"leader":8,"raftIndex":5,"raftTerm":2,"raftAppliedIndex":5,"errors":["memberID:9 alarm:CORRUPT"]}}]"#;
 
-fn hourly_schedule(keep: u32) -> (Layout, SnapshotSchedule) {
+fn hourly_schedule(keep: u32) -> (Layout, ScheduledSnapshotSettings) {
     let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
-    let what = SnapshotSchedule {
-        schedule: "hourly".into(),
+    let what = ScheduledSnapshotSettings {
+        calendar_expression: "hourly".into(),
         keep,
         directory: ServerPath::parse("/snapshots").unwrap(),
         etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),
-        endpoint: "https://127.0.0.1:2379".into(),
+        local_client_url: "https://127.0.0.1:2379".into(),
         uses_tls: true,
         bucket: None,
         publishes_metrics: false,
@@ -28,14 +28,14 @@ fn hourly_schedule(keep: u32) -> (Layout, SnapshotSchedule) {
 #[test]
 fn systemd_rates_the_snapshot_services_as_well_sandboxed() {
     let (layout, what) = hourly_schedule(3);
-    crate::etcd::unit::assert_exposure_at_most(2.0, &render_service(&layout, &what));
-    crate::etcd::unit::assert_exposure_at_most(2.0, &bucket::render_service(&layout, &what));
+    crate::etcd::service_unit::assert_exposure_at_most(2.0, &render_service(&layout, &what));
+    crate::etcd::service_unit::assert_exposure_at_most(2.0, &bucket::render_copy_service(&layout, &what));
 }
 
 #[test]
-fn the_units_keep_their_bytes() {
+fn the_unit_files_match_their_snapshots() {
     let (layout, plain) = hourly_schedule(3);
-    let copied = SnapshotSchedule {
+    let copied = ScheduledSnapshotSettings {
         publishes_metrics: true,
         bucket: Some(Bucket {
             endpoint: "https://s3.example.com".into(),
@@ -51,10 +51,10 @@ fn the_units_keep_their_bytes() {
         ..plain.clone()
     };
     let units = [
-        render_timer(layout.cluster(), &plain.schedule),
+        render_timer(layout.cluster(), &plain.calendar_expression),
         render_service(&layout, &plain),
         render_service(&layout, &copied),
-        bucket::render_service(&layout, &copied),
+        bucket::render_copy_service(&layout, &copied),
     ];
     insta::assert_snapshot!(units.concat() + "(end)");
 }
@@ -100,14 +100,14 @@ impl FakeServer {
                 "case $* in +%s) n=$(cat {root}/now 2>/dev/null || echo 0); echo $((n + 60)) | tee {root}/now ;; *) cat {root}/stamp ;; esac"
             ),
         );
-        server.set_timestamp("20260101T000000Z");
+        server.set_fake_current_time("20260101T000000Z");
         let (layout, what) = hourly_schedule(keep);
         let text = render_script(&layout, &what)
             .replace("directory=/", &format!("directory={root}/"))
             // The test's directories are below one that all users can write to.
             .replace("loose=$(", "loose=$(: ")
             .replace("tools=/", &format!("tools={root}/"))
-            .replace(&format!("reserve={MIN_FREE_SPACE_MIB}"), "reserve=0");
+            .replace(&format!("reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}"), "reserve=0");
         fs::write(server.path("script"), text).unwrap();
         server
     }
@@ -126,7 +126,7 @@ impl FakeServer {
         fs::write(self.path("status"), status).unwrap();
     }
 
-    fn set_timestamp(&self, stamp: &str) {
+    fn set_fake_current_time(&self, stamp: &str) {
         fs::write(self.path("stamp"), stamp).unwrap();
     }
 
@@ -178,7 +178,7 @@ impl FakeServer {
 }
 
 #[test]
-fn a_snapshot_has_its_name_its_mode_and_its_contents() {
+fn a_snapshot_has_the_expected_name_mode_and_contents() {
     let server = FakeServer::new(3);
     server.add_snapshot_file(".main.scheduled.partial.part");
     let reported = server.run_expecting_snapshot();
@@ -203,12 +203,12 @@ fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
     ];
     others.iter().for_each(|name| server.add_snapshot_file(name));
     for day in 1..=4 {
-        server.set_timestamp(&format!("2026010{day}T000000Z"));
+        server.set_fake_current_time(&format!("2026010{day}T000000Z"));
         server.run_expecting_snapshot();
     }
     // A clock that was ahead does not have the new ones deleted.
     server.add_snapshot_file("main-20990101T000000Z-r1.db");
-    server.set_timestamp("20260105T000000Z");
+    server.set_fake_current_time("20260105T000000Z");
     let reported = server.run_expecting_snapshot();
     assert!(
         reported.contains("main-20260103T000000Z-r42.db") && reported.matches("deleted").count() == 2,
@@ -220,7 +220,7 @@ fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
     assert_eq!(server.snapshot_file_names().len(), 2 + others.len());
     let one = FakeServer::new(1);
     one.run_expecting_snapshot();
-    one.set_timestamp("20260102T000000Z");
+    one.set_fake_current_time("20260102T000000Z");
     one.run_expecting_snapshot();
     assert_eq!(one.snapshot_file_names(), ["main-20260102T000000Z-r42.db"]);
 }
@@ -329,17 +329,17 @@ fn directories_that_are_removed_with_the_member_are_refused() {
 
 /// The test runs only if systemd is installed.
 #[test]
-fn systemd_reads_the_units() {
+fn systemd_accepts_the_unit_files() {
     let dir = tempfile::tempdir().unwrap();
     let main = ClusterName::parse("main").unwrap();
     let layout = Layout::new(&main, None).unwrap();
-    let what = SnapshotSchedule {
-        schedule: "*-*-* 03:30 UTC".into(),
+    let what = ScheduledSnapshotSettings {
+        calendar_expression: "*-*-* 03:30 UTC".into(),
         keep: 3,
         directory: ServerPath::parse("/var/lib/etcd-snapshots/main").unwrap(),
         etcd_binary: ServerPath::parse("/usr/local/lib/etcd/3.6.16/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),
-        endpoint: "https://127.0.0.1:2379".into(),
+        local_client_url: "https://127.0.0.1:2379".into(),
         uses_tls: true,
         bucket: None,
         publishes_metrics: false,
@@ -351,7 +351,7 @@ fn systemd_reads_the_units() {
     };
     let files = [
         write(service_name(&main), render_service(&layout, &what)),
-        write(timer_name(&main), render_timer(&main, &what.schedule)),
+        write(timer_name(&main), render_timer(&main, &what.calendar_expression)),
     ];
     let verify = Command::new("systemd-analyze")
         .arg("verify")

@@ -50,7 +50,7 @@ fn parse_recipient(text: &str) -> Option<Box<dyn Recipient>> {
 
 /// Whether a text is a valid age public key. Such a key has only letters and digits.
 #[must_use]
-pub fn is_recipient(text: &str) -> bool {
+pub fn is_valid_age_public_key(text: &str) -> bool {
     text.starts_with("age1") && parse_recipient(text).is_some()
 }
 
@@ -87,7 +87,7 @@ pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Resu
 /// [`DecryptionError`]. `into` may have a part of the contents then.
 pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
     let identity = identity.ok_or(DecryptionError::NoIdentityConfigured)?.expose();
-    if let Some(flaw) = input::diagnose_key_text(identity) {
+    if let Some(flaw) = input::find_common_mistake_in_key_text(identity) {
         return Err(DecryptionError::DamagedIdentityText(flaw));
     }
     let keys = IdentityFile::from_buffer(io::Cursor::new(input::normalize_whitespace(identity)));
@@ -141,6 +141,6 @@ mod tests {
                 "{length}"
             );
         }
-        assert!(!is_recipient(key.to_string().expose_secret()));
+        assert!(!is_valid_age_public_key(key.to_string().expose_secret()));
     }
 }

@@ -1,6 +1,6 @@
 //! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, with `.age` appended if it is encrypted.
 
-use crate::host::Fragment;
+use crate::host::ShellFragment;
 use std::fmt;
 
 use time::format_description::BorrowedFormatItem;
@@ -9,7 +9,7 @@ use time::{OffsetDateTime, PrimitiveDateTime};
 
 /// The shell functions with which scripts on servers recognize snapshot file names, by the same rules as
 /// [`SnapshotName`].
-pub const SNAPSHOT_NAME_FUNCTIONS: Fragment = Fragment::functions(include_str!("name.sh"), &[]);
+pub const SNAPSHOT_NAME_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("name.sh"), &[]);
 
 const TIMESTAMP_FORMAT: &[BorrowedFormatItem<'_>] =
     time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     fn output_in_each_shell(call: &str, name: &str) -> Vec<String> {
-        let reported = crate::host::test_shells().map(|shell| {
+        let reported = crate::host::installed_shells_for_tests().map(|shell| {
             let ran = std::process::Command::new(shell[0])
                 .args(&shell[1..])
                 .args(["-c", &format!("set -eu\n{SNAPSHOT_NAME_FUNCTIONS}{call}"), "sh", name])
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_and_provider_agree_on_names() {
+    fn shell_and_rust_parse_snapshot_names_the_same_way() {
         for name in [
             "main-20260131T235959Z-r4711.db",
             "main-20260131T235959Z-r0.db.age",

@@ -85,7 +85,7 @@ fn a_snapshots_content_is_read() {
     assert_eq!((facts.size, facts.revision), (complete.len() as u64, 7));
     assert_eq!(facts.storage_version.as_deref(), Some("3.6.0"));
     assert_eq!(
-        (facts.cluster_version.as_deref(), facts.min_minor_version()),
+        (facts.cluster_version.as_deref(), facts.min_etcd_minor_version()),
         (Some("3.6.0"), Some(6))
     );
     assert_eq!(facts.sha256, HEXLOWER.encode(&Sha256::digest(&complete)));
@@ -153,7 +153,7 @@ proptest! {
             rest = after;
         }
         checking.update(rest);
-        let (size, sha256) = checking.finish("it").unwrap();
+        let (size, sha256) = checking.verify_into_size_and_sha256("it").unwrap();
         prop_assert_eq!((size, sha256), (complete.len() as u64, HEXLOWER.encode(&Sha256::digest(&complete))));
     }
 }

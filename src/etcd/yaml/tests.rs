@@ -53,14 +53,14 @@ fn values_have_the_types_of_the_core_schema() {
 }
 
 #[test]
-fn a_file_without_options_has_none() {
+fn an_empty_file_has_no_options() {
     for text in ["", "# nothing\n", "---\n", "~", "{}", "\u{feff}"] {
         assert_eq!(parse_options(text).unwrap(), Options::new(), "{text:?}");
     }
 }
 
 #[test]
-fn only_a_file_of_options_is_accepted() {
+fn only_a_mapping_of_options_is_accepted() {
     for (text, why) in [
         ("just a text", "not a map of options"),
         ("- a", "not a map of options"),

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::etcd_client::{BorrowedCertificate, EtcdClient};
+use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
-use crate::fleet::scripts::LEND_CERTIFICATE_FUNCTION;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
 use crate::host::Script;
 
 /// Creates a client for the cluster with the certificate of whichever server first provides a valid one.
@@ -64,7 +64,7 @@ pub async fn borrow_from_server(
     cluster: &ClusterModel,
     name: &str,
     time_limit: Duration,
-) -> Result<BorrowedCertificate, String> {
+) -> Result<BorrowedClientCertificate, String> {
     let server = cluster.server(name).map_err(|error| error.to_string())?;
     let host = connections
         .connect(server, time_limit, false)
@@ -72,9 +72,9 @@ pub async fn borrow_from_server(
         .map_err(|error| error.to_string())?;
     let script = Script::new("reading a certificate to talk to the members with")
         .set("pki", format!("/etc/etcd/{}/pki", cluster.name))
-        .include(LEND_CERTIFICATE_FUNCTION)
+        .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .line("lend \"$pki\"");
     let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    BorrowedCertificate::from_output(&output)
+    BorrowedClientCertificate::from_output(&output)
         .ok_or_else(|| format!("server {name} has no client certificate for the cluster"))
 }

@@ -1,17 +1,17 @@
-//! Reads the revisions and hashes by which [`crate::core::membership::consistency`] compares the voters' data.
+//! Reads the revisions and hashes by which [`crate::core::membership::data_consistency`] compares the voters' data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::agreement::is_voter_with_leader;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
-use crate::config::distribution::Distribution;
-use crate::core::membership::consistency::{
-    ComparedCluster, DataDivergence, KeyValueHash, MemberProgress, TRUSTED_MEMBER_VARIABLE, VoterDataSample,
-    find_divergence,
+use super::voter_majority::is_voter_with_leader;
+use crate::config::distribution_wording::Distribution;
+use crate::core::membership::data_consistency::{
+    AppliedIndexAndRevision, ClusterUnderDataComparison, DataDivergence, KeyValueHash, TRUSTED_MEMBER_VARIABLE,
+    VoterDataSample, find_divergence,
 };
 use crate::etcd::api::{MemberApi, Status};
 
@@ -21,21 +21,21 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(45);
 /// A server's name, with its member's API and status.
 pub type RespondingMember = (String, MemberApi, Status);
 
-pub fn progress_from_status(status: &Status) -> MemberProgress {
-    MemberProgress {
+pub fn progress_from_status(status: &Status) -> AppliedIndexAndRevision {
+    AppliedIndexAndRevision {
         applied_index: status.raft_applied_index,
         revision: status.revision,
     }
 }
 
-fn compared_cluster(cluster: &str, kind: Distribution, voter_count: usize) -> ComparedCluster {
+fn cluster_info_for_comparison(cluster: &str, kind: Distribution, voter_count: usize) -> ClusterUnderDataComparison {
     let trusted = std::env::var(TRUSTED_MEMBER_VARIABLE).unwrap_or_default();
     let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
-    ComparedCluster {
+    ClusterUnderDataComparison {
         name: cluster.to_owned(),
         is_k3s: matches!(kind, Distribution::K3s),
         voter_count,
-        trusted_server: trusted.map(|(_, server)| server.to_owned()),
+        server_with_trusted_data: trusted.map(|(_, server)| server.to_owned()),
     }
 }
 
@@ -53,14 +53,17 @@ async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<Voter
     let readings = pairs().map(|((server, _, status), read)| VoterDataSample {
         member_id: status.member_id,
         server: server.clone(),
-        stale_revision: read.filter(|revision| *revision < reported),
+        stale_read_revision: read.filter(|revision| *revision < reported),
         hash: None,
     });
     let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
     (readings.collect(), current.collect())
 }
 
-async fn compare_hashes_once(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
+async fn compare_hashes_once(
+    subject: &ClusterUnderDataComparison,
+    voters: &[&RespondingMember],
+) -> Option<DataDivergence> {
     let hash_all = |revision| {
         join_all(
             voters
@@ -91,7 +94,10 @@ async fn compare_hashes_once(subject: &ComparedCluster, voters: &[&RespondingMem
 
 /// Compares the voters' revisions and hashes. A difference counts only if a second reading shows one too, since a
 /// compaction may run during the first.
-async fn compare_hashes_and_confirm(subject: &ComparedCluster, voters: &[&RespondingMember]) -> Option<DataDivergence> {
+async fn compare_hashes_twice_if_different(
+    subject: &ClusterUnderDataComparison,
+    voters: &[&RespondingMember],
+) -> Option<DataDivergence> {
     if voters.len() < 2 {
         return None;
     }
@@ -110,11 +116,11 @@ pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Opt
         .iter()
         .filter(|(.., status)| is_voter_with_leader(status))
         .collect();
-    compare_hashes_and_confirm(
-        &compared_cluster(
-            &survey.voter_servers.cluster_name,
+    compare_hashes_twice_if_different(
+        &cluster_info_for_comparison(
+            &survey.voter_servers_for_fallback_lock.cluster_name,
             kind,
-            survey.voter_servers.voter_count,
+            survey.voter_servers_for_fallback_lock.voter_count,
         ),
         &voters,
     )
@@ -128,8 +134,8 @@ pub async fn compare_responding_voters(
     kind: Distribution,
     servers: usize,
 ) -> Option<DataDivergence> {
-    compare_hashes_and_confirm(
-        &compared_cluster(cluster, kind, servers),
+    compare_hashes_twice_if_different(
+        &cluster_info_for_comparison(cluster, kind, servers),
         &voters_with_same_leader(responses),
     )
     .await
@@ -161,7 +167,7 @@ pub async fn compare_revisions_only(
         return None;
     }
     find_divergence(
-        compared_cluster(cluster, kind, servers),
+        cluster_info_for_comparison(cluster, kind, servers),
         &read_linearizable_revisions(&voters).await.0,
     )
 }

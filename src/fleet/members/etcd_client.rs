@@ -13,48 +13,48 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::ambient::clock;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::leadership::LeaderPreference;
-use crate::core::topology::{AddressTranslation, Topology, ViewError};
+use crate::core::topology::{K3sAddressTranslation, PeerAddressError, Topology};
 use crate::etcd::api::{
-    ApiError, ApiTarget, HttpPageClient, Member, MemberApi, PreviousPortLookup, Status, TlsMaterial,
+    ApiError, ApiTarget, ClientTlsCredentials, HttpPageClient, Member, MemberApi, RunningClientPortLookup, Status,
 };
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
-use crate::fleet::servers::clock::SevereClockSkew;
+use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::host::{Host, Output, Secret};
+use crate::host::{Host, ScriptOutput, Secret};
 
 /// How long a member may take from listening to serving before it is dialed again.
-const EARLY_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const STARTING_MEMBER_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between connection attempts while the member does not listen yet.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdClientError {
     #[error(transparent)]
-    SshConnection(#[from] ConnectionError),
+    SshConnectionFailed(#[from] ConnectionError),
     /// The member did not respond, or rejected the call.
     #[error(transparent)]
-    Api(#[from] ApiError),
+    EtcdApiFailed(#[from] ApiError),
     /// TLS failed, and the clock of the member's server is so far off that it explains the failure.
     #[error("{0}")]
     ClockSkew(SevereClockSkew),
     /// The cluster has no server of that name.
     #[error(transparent)]
-    UnknownServer(#[from] ViewError),
+    UnknownServer(#[from] PeerAddressError),
 }
 
 /// A client certificate and its key, borrowed from a server. Normally it is `operator.crt`, whose user may do
 /// everything. If that has expired or is missing, it is the member's own, which works only without etcd's
 /// authentication.
 #[derive(Clone, Debug)]
-pub struct BorrowedCertificate {
+pub struct BorrowedClientCertificate {
     pub certificate: String,
     pub key: Secret,
 }
 
-impl BorrowedCertificate {
+impl BorrowedClientCertificate {
     /// Parses what a script with `lend.sh` reports, and chooses the certificate to use. `None` if the server has none.
-    pub fn from_output(output: &Output) -> Option<Self> {
+    pub fn from_output(output: &ScriptOutput) -> Option<Self> {
         let borrowed = |whose: &str| {
             let decoded = |what: &str| {
                 output
@@ -79,7 +79,7 @@ impl BorrowedCertificate {
 
 /// How the member list and the certificates identify the member of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum MemberIdentity {
+enum MemberIdentificationMethod {
     /// The member is identified by the stable name that the provider gave it.
     StableName,
     /// The member is identified by its stable name once it is adopted. Until then it has the addresses and the
@@ -110,21 +110,21 @@ pub struct EtcdClient<'a> {
     pub(super) connections: &'a Connections,
     pub(super) cluster: &'a ClusterModel,
     topology: &'a Topology,
-    tls: Option<TlsMaterial>,
+    tls: Option<ClientTlsCredentials>,
     connections_by_server: Mutex<BTreeMap<String, Arc<MemberConnections>>>,
-    identity: MemberIdentity,
+    identification_method: MemberIdentificationMethod,
     /// The names of the servers by the peer URLs of their members.
     servers_by_peer_url: BTreeMap<String, String>,
-    /// The member ID with which each server's member last responded.
-    last_member_ids: Mutex<BTreeMap<String, u64>>,
-    member_list_in_doubt: AtomicBool,
+    /// The member ID with which each server's member last responded, by server name.
+    last_member_id_by_server: Mutex<BTreeMap<String, u64>>,
+    member_list_lacks_majority: AtomicBool,
 }
 
 /// The open connections to one member. A caller waits for a connection that another one is making.
 struct MemberConnections {
-    previous_port_lookup: PreviousPortLookup,
-    api: tokio::sync::Mutex<Option<MemberApi>>,
-    pages: tokio::sync::OnceCell<HttpPageClient>,
+    running_port_lookup: RunningClientPortLookup,
+    grpc_api: tokio::sync::Mutex<Option<MemberApi>>,
+    http_client: tokio::sync::OnceCell<HttpPageClient>,
 }
 
 impl<'a> EtcdClient<'a> {
@@ -133,21 +133,21 @@ impl<'a> EtcdClient<'a> {
         connections: &'a Connections,
         cluster: &'a ClusterModel,
         topology: &'a Topology,
-        tls: Option<TlsMaterial>,
+        tls: Option<ClientTlsCredentials>,
     ) -> Self {
         Self {
             connections,
             cluster,
             topology,
             tls,
-            identity: match cluster.adopted_from {
-                Some(_) => MemberIdentity::StableNameOnceAdopted,
-                None => MemberIdentity::StableName,
+            identification_method: match cluster.adopted_from {
+                Some(_) => MemberIdentificationMethod::StableNameOnceAdopted,
+                None => MemberIdentificationMethod::StableName,
             },
             servers_by_peer_url: servers_by_peer_url(topology),
             connections_by_server: Mutex::default(),
-            last_member_ids: Mutex::default(),
-            member_list_in_doubt: AtomicBool::new(false),
+            last_member_id_by_server: Mutex::default(),
+            member_list_lacks_majority: AtomicBool::new(false),
         }
     }
 
@@ -160,20 +160,20 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// Records whether a quorum responds, but no majority of the members reports the same member list.
-    pub fn set_member_list_in_doubt(&self, in_doubt: bool) {
-        self.member_list_in_doubt.store(in_doubt, Ordering::Relaxed);
+    pub fn set_member_list_lacks_majority(&self, in_doubt: bool) {
+        self.member_list_lacks_majority.store(in_doubt, Ordering::Relaxed);
     }
 
     /// Whether, at the last survey, a quorum responded without a majority for one member list. Unlike after a lost
     /// quorum, no member may then start before the list is checked.
-    pub fn is_member_list_in_doubt(&self) -> bool {
-        self.member_list_in_doubt.load(Ordering::Relaxed)
+    pub fn member_list_lacks_majority(&self) -> bool {
+        self.member_list_lacks_majority.load(Ordering::Relaxed)
     }
 
     /// Makes the client identify members by the translated addresses in their peer URLs, as k3s needs.
     #[must_use]
-    pub fn with_address_translation(mut self, translation: &AddressTranslation) -> Self {
-        self.identity = MemberIdentity::Address;
+    pub fn with_address_translation(mut self, translation: &K3sAddressTranslation) -> Self {
+        self.identification_method = MemberIdentificationMethod::Address;
         self.servers_by_peer_url = translation.servers_by_peer_url();
         self
     }
@@ -184,17 +184,17 @@ impl<'a> EtcdClient<'a> {
         connections: &'a Connections,
         cluster: &'a ClusterModel,
         topology: &'a Topology,
-        borrowed: Option<BorrowedCertificate>,
+        borrowed: Option<BorrowedClientCertificate>,
     ) -> Option<Self> {
         let tls = match &cluster.certificate_authorities {
             None => None,
             Some(cas) => {
-                let trusted = cas.client.trusted_pem();
-                let good = |borrowed: &BorrowedCertificate| {
-                    Ca::has_signed_and_key_matches(trusted, &borrowed.certificate, borrowed.key.expose())
+                let trusted = cas.client.trusted_certificates_pem();
+                let good = |borrowed: &BorrowedClientCertificate| {
+                    Ca::is_issued_by_cas_for_key(trusted, &borrowed.certificate, borrowed.key.expose())
                 };
-                let BorrowedCertificate { certificate, key } = borrowed.filter(good)?;
-                Some(TlsMaterial {
+                let BorrowedClientCertificate { certificate, key } = borrowed.filter(good)?;
+                Some(ClientTlsCredentials {
                     ca_pem: trusted.to_owned(),
                     cert_pem: certificate,
                     key_pem: key,
@@ -210,7 +210,7 @@ impl<'a> EtcdClient<'a> {
     ///
     /// If the member does not respond in time.
     pub async fn member_api(&self, name: &str, time_limit: Duration) -> Result<MemberApi, EtcdClientError> {
-        self.member_connections(name).previous_port_lookup.enable();
+        self.member_connections(name).running_port_lookup.enable();
         self.connect(name, time_limit).boxed().await
     }
 
@@ -256,14 +256,14 @@ impl<'a> EtcdClient<'a> {
         let queried = async {
             let api = self.member_api(name, time_limit.remaining()).await?;
             let status = api.status(time_limit.remaining()).await?;
-            self.last_member_ids
+            self.last_member_id_by_server
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(name.to_owned(), status.member_id);
             Ok((api, status))
         };
         match queried.await {
-            Err(error @ EtcdClientError::Api(ApiError::Tls { .. })) => {
+            Err(error @ EtcdClientError::EtcdApiFailed(ApiError::Tls { .. })) => {
                 let clock_skew = timeout(time_limit.remaining(), self.detect_clock_skew(name).boxed()).await;
                 Err(clock_skew.ok().flatten().map_or(error, EtcdClientError::ClockSkew))
             }
@@ -272,7 +272,10 @@ impl<'a> EtcdClient<'a> {
     }
 
     async fn detect_clock_skew(&self, name: &str) -> Option<SevereClockSkew> {
-        let host = self.connect_to_server(name, EARLY_CONNECT_TIMEOUT).await.ok()?;
+        let host = self
+            .connect_to_server(name, STARTING_MEMBER_CONNECT_TIMEOUT)
+            .await
+            .ok()?;
         if host.clock_offset().is_none() {
             host.measure_clock_offset().await.ok()?;
         }
@@ -287,13 +290,13 @@ impl<'a> EtcdClient<'a> {
         };
         let began = Instant::now();
         let open_apis = self.member_connections(name);
-        let mut cached = timeout(time_limit, open_apis.api.lock()).await.map_err(late)?;
+        let mut cached = timeout(time_limit, open_apis.grpc_api.lock()).await.map_err(late)?;
         if let Some(api) = &*cached {
             return Ok(api.clone());
         }
         let time_limit = time_limit.saturating_sub(began.elapsed());
         let (host, target) = self
-            .host_and_api_target(name, time_limit, open_apis.previous_port_lookup.clone())
+            .host_and_api_target(name, time_limit, open_apis.running_port_lookup.clone())
             .await?;
         let api = MemberApi::connect(&host, &target, time_limit).await?;
         *cached = Some(api.clone());
@@ -307,9 +310,9 @@ impl<'a> EtcdClient<'a> {
             .unwrap_or_else(PoisonError::into_inner);
         let fresh = || {
             Arc::new(MemberConnections {
-                previous_port_lookup: PreviousPortLookup::for_cluster(&self.cluster.name),
-                api: tokio::sync::Mutex::default(),
-                pages: tokio::sync::OnceCell::default(),
+                running_port_lookup: RunningClientPortLookup::for_cluster(&self.cluster.name),
+                grpc_api: tokio::sync::Mutex::default(),
+                http_client: tokio::sync::OnceCell::default(),
             })
         };
         Arc::clone(open.entry(name.to_owned()).or_insert_with(fresh))
@@ -317,16 +320,16 @@ impl<'a> EtcdClient<'a> {
 
     /// Connects to a member as soon as its client port is open, and retries until canceled. The handshake ends when the
     /// member serves, so the first query takes only one more round trip. `api` selects gRPC, and else the HTTP pages.
-    pub async fn connect_early(&self, name: &str, api: bool) {
+    pub async fn connect_as_soon_as_member_listens(&self, name: &str, api: bool) {
         loop {
             let connected = async {
                 if api {
-                    self.connect(name, EARLY_CONNECT_TIMEOUT).await?;
+                    self.connect(name, STARTING_MEMBER_CONNECT_TIMEOUT).await?;
                 } else {
                     let open_apis = self.member_connections(name);
-                    self.http_page_client(&open_apis, name, EARLY_CONNECT_TIMEOUT)
+                    self.http_page_client(&open_apis, name, STARTING_MEMBER_CONNECT_TIMEOUT)
                         .await?
-                        .connect(EARLY_CONNECT_TIMEOUT)
+                        .connect(STARTING_MEMBER_CONNECT_TIMEOUT)
                         .await?;
                 }
                 Ok::<_, EtcdClientError>(())
@@ -354,19 +357,21 @@ impl<'a> EtcdClient<'a> {
         &self,
         name: &str,
         time_limit: Duration,
-        elsewhere: PreviousPortLookup,
+        elsewhere: RunningClientPortLookup,
     ) -> Result<(Host, ApiTarget), EtcdClientError> {
         let (server, place) = self.topology.find_server(name)?;
         let host = self.connect_to_server(name, time_limit).await?;
         let target = ApiTarget {
-            address: place.loopback_address(),
+            listen_address: place.loopback_address(),
             port: place.client_port,
-            previous_port_lookup: Some(elsewhere),
+            running_port_lookup: Some(elsewhere),
             tls: self.tls.clone(),
-            server_name: self.topology.domain().stable_name(server),
-            other_addresses: match self.identity {
-                MemberIdentity::StableName => Vec::new(),
-                MemberIdentity::StableNameOnceAdopted | MemberIdentity::Address => vec![place.private_address],
+            tls_server_name: self.topology.domain().stable_dns_name_of(server),
+            fallback_addresses: match self.identification_method {
+                MemberIdentificationMethod::StableName => Vec::new(),
+                MemberIdentificationMethod::StableNameOnceAdopted | MemberIdentificationMethod::Address => {
+                    vec![place.private_address]
+                }
             },
         };
         Ok((host, target))
@@ -380,11 +385,11 @@ impl<'a> EtcdClient<'a> {
     ) -> Result<&'c HttpPageClient, EtcdClientError> {
         let making = async {
             let (host, target) = self
-                .host_and_api_target(name, time_limit, open_apis.previous_port_lookup.clone())
+                .host_and_api_target(name, time_limit, open_apis.running_port_lookup.clone())
                 .await?;
             Ok(HttpPageClient::new(&host, &target)?)
         };
-        open_apis.pages.get_or_try_init(|| making).await
+        open_apis.http_client.get_or_try_init(|| making).await
     }
 
     /// The metrics of the member on this server. They use a separate connection, which responds even if the API does
@@ -396,13 +401,13 @@ impl<'a> EtcdClient<'a> {
     pub async fn metrics(&self, name: &str, time_limit: Duration) -> Result<Metrics, EtcdClientError> {
         let began = Instant::now();
         let open_apis = self.member_connections(name);
-        open_apis.previous_port_lookup.enable();
+        open_apis.running_port_lookup.enable();
         let pages = self.http_page_client(&open_apis, name, time_limit).await?;
         let left = time_limit.saturating_sub(began.elapsed());
         Ok(Metrics::parse(&pages.get("/metrics", left).await?))
     }
 
-    /// The metrics of each of these members that responds in time.
+    /// The metrics of each of these members that responds in time, by server name.
     pub async fn metrics_by_server(&self, members: &[String], time_limit: Duration) -> BTreeMap<String, Metrics> {
         let queried = members
             .iter()
@@ -415,7 +420,10 @@ impl<'a> EtcdClient<'a> {
     /// its name.
     pub fn servers_by_member_id(&self, members: &[Member]) -> BTreeMap<u64, String> {
         let mut names = match_members_by_peer_url(&self.servers_by_peer_url, members);
-        let known = self.last_member_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self
+            .last_member_id_by_server
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
         let by_name = members
             .iter()
@@ -430,8 +438,8 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// Whether the members of this cluster dial each other by the provider's names alone.
-    pub(super) fn dials_by_name(&self) -> bool {
-        self.identity == MemberIdentity::StableName
+    pub(super) fn members_dial_peers_by_name(&self) -> bool {
+        self.identification_method == MemberIdentificationMethod::StableName
     }
 }
 
@@ -442,7 +450,7 @@ pub fn servers_by_member_id(topology: &Topology, members: &[Member]) -> BTreeMap
 
 fn servers_by_peer_url(topology: &Topology) -> BTreeMap<String, String> {
     let servers = topology.servers().keys();
-    let urls = servers.filter_map(|server| Some((topology.peer_url(server).ok()?, server.to_string())));
+    let urls = servers.filter_map(|server| Some((topology.stable_peer_url(server).ok()?, server.to_string())));
     urls.collect()
 }
 
@@ -491,8 +499,8 @@ mod tests {
                 let pem = STANDARD.encode(pem);
                 format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
             });
-            let output = Output::new(&responses.concat(), String::new(), 0, "mark-");
-            parse(&BorrowedCertificate::from_output(&output).unwrap().certificate)
+            let output = ScriptOutput::new(&responses.concat(), String::new(), 0, "mark-");
+            parse(&BorrowedClientCertificate::from_output(&output).unwrap().certificate)
                 .unwrap()
                 .common_name
         };

@@ -7,23 +7,23 @@ use std::time::Duration;
 use futures::future::join_all;
 use time::OffsetDateTime;
 
-use super::closed_ports;
+use super::closed_peer_ports;
 use super::data_comparison;
 use super::etcd_client::EtcdClient;
 use super::member_states::{MemberStates, format_as_lines, observe_member_states};
 use super::observe_service;
-use super::survey::{Survey, survey_for_member};
+use super::survey::{Survey, survey_cluster_for_member};
 use super::warnings::MemberWarning;
 use super::write_probe::{BackgroundWriteProbe, WriteProbeError, probe_write};
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::consistency::progress_suggests_divergence;
-use crate::core::membership::damage::DataDamage;
+use crate::core::membership::data_consistency::revisions_suggest_data_divergence;
+use crate::core::membership::data_damage::DataDamage;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::remedy::Remedy;
-use crate::core::topology::Address;
+use crate::core::topology::IpOrDnsName;
 use crate::etcd::api::{Member, MemberApi, Status};
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
@@ -36,21 +36,27 @@ pub struct ClusterHealthChecks<'a> {
     /// The cluster's model, in the form that the etcd client uses.
     pub cluster: &'a ClusterModel,
     /// The cluster's name as the user wrote it, for messages.
-    pub configured_name: &'a str,
+    pub configured_cluster_name: &'a str,
     pub etcd_client: &'a EtcdClient<'a>,
     /// The service that runs the member on each server.
-    pub unit_name: String,
+    pub member_unit_name: String,
     pub distribution: Distribution,
 }
 
 impl ClusterHealthChecks<'_> {
     pub async fn observe_member_states(&self) -> MemberStates {
-        observe_member_states(Some(self.etcd_client), self.connections, self.cluster, &self.unit_name).await
+        observe_member_states(
+            Some(self.etcd_client),
+            self.connections,
+            self.cluster,
+            &self.member_unit_name,
+        )
+        .await
     }
 
     /// Surveys the cluster for a member that does not run, and may have been the leader a moment ago.
-    pub async fn survey_after_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
-        let survey = || survey_for_member(self.etcd_client, server, id, self.etcd_client.topology());
+    pub async fn survey_allowing_for_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
+        let survey = || survey_cluster_for_member(self.etcd_client, server, id, self.etcd_client.topology());
         match survey().await {
             None if self.observe_member_states().await.has_quorum() == Some(true) => survey().await,
             found => found,
@@ -64,25 +70,25 @@ impl ClusterHealthChecks<'_> {
 
     /// A warning if these member states prove that the cluster has no quorum. Given once for each cluster and run.
     pub async fn no_quorum_warning(&self, standing: &MemberStates) -> Option<Diagnostic> {
-        if standing.has_quorum() != Some(false) || !self.is_first_report("quorum") {
+        if standing.has_quorum() != Some(false) || !self.is_first_report_in_run("quorum") {
             return None;
         }
         self.connections
-            .session(self.cluster.token())
-            .observations
+            .cluster_session(self.cluster.token())
+            .cluster_observations
             .record_no_quorum();
-        let (voters, healthy_voters) = standing.voter_counts();
+        let (voters, healthy_voters) = standing.total_and_healthy_voter_counts();
         let runs = |server: &str| {
             standing
                 .down_members
                 .iter()
                 .all(|one| one.server != server || one.state.is_running())
         };
-        let closed = closed_ports::find_closed_ports(self.etcd_client, |from, to| runs(from) && runs(to)).await;
+        let closed = closed_peer_ports::find_closed_ports(self.etcd_client, |from, to| runs(from) && runs(to)).await;
         let down_members_text = format_as_lines(&standing.down_members)
-            + &closed_ports::describe_with_advice(&closed)
-            + &self.dns_name_advice();
-        let (distribution, cluster_name) = (self.distribution, self.configured_name);
+            + &closed_peer_ports::describe_closed_ports_with_advice(&closed)
+            + &self.advice_for_peers_with_dns_names();
+        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
         Some(
             SharedWarning::NoQuorum {
                 distribution,
@@ -101,14 +107,15 @@ impl ClusterHealthChecks<'_> {
     pub async fn closed_peer_port_warning(&self, server: &str, members: &[Member]) -> Option<Diagnostic> {
         let listed: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
         let closed_ports =
-            closed_ports::find_closed_ports(self.etcd_client, |from, to| to == server && listed.contains(from)).await;
+            closed_peer_ports::find_closed_ports(self.etcd_client, |from, to| to == server && listed.contains(from))
+                .await;
         (!closed_ports.is_empty()).then(|| MemberWarning::PeerPortClosed { server, closed_ports }.into())
     }
 
     /// A paragraph of advice for each server that the others reach by a DNS name.
-    fn dns_name_advice(&self) -> String {
+    fn advice_for_peers_with_dns_names(&self) -> String {
         let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
-            Ok(Address::Name(name)) => Some(format!(
+            Ok(IpOrDnsName::Name(name)) => Some(format!(
                 "\n\nThe other servers reach {} by the name {name}. If that name resolves to a wrong address, they cannot connect to that member. Check on \
                  those servers that all A records of that name are right: `getent ahostsv4 {name}`.",
                 server.name
@@ -119,7 +126,7 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// The warnings that follow from a responding member's status: no leader, differing data, or alarms.
-    pub async fn warnings_for_status(&self, server: &str, api: &MemberApi, status: &Status) -> Diagnostics {
+    pub async fn warnings_from_member_status(&self, server: &str, api: &MemberApi, status: &Status) -> Diagnostics {
         if !status.has_leader() {
             let standing = self.observe_member_states().await;
             // The second observation leaves out a member that lacked a leader only during an election.
@@ -158,17 +165,18 @@ impl ClusterHealthChecks<'_> {
             return None;
         }
         let standing = self.observe_member_states().await;
-        let (voters, _) = standing.voter_counts();
-        let (_, healthy_followers) = standing.voter_counts_without(leader_server.as_deref().unwrap_or_default());
+        let (voters, _) = standing.total_and_healthy_voter_counts();
+        let (_, healthy_followers) =
+            standing.total_and_healthy_voters_without(leader_server.as_deref().unwrap_or_default());
         let stall = WriteStall {
             leader_server,
-            stop_command: self.distribution.stop_member_command(self.configured_name),
+            stop_leader_command: self.distribution.stop_member_command(self.configured_cluster_name),
             voters,
             healthy_followers,
         };
         Some(
             MemberWarning::WritesStalled {
-                cluster_name: self.configured_name,
+                cluster_name: self.configured_cluster_name,
                 stall,
             }
             .into(),
@@ -178,26 +186,26 @@ impl ClusterHealthChecks<'_> {
     /// A warning if this member and one that was refreshed earlier have different revisions for the same log. Given
     /// once for each cluster and run.
     async fn diverging_data_warning(&self, server: &str, status: &Status) -> Option<Diagnostic> {
-        let session = self.connections.session(self.cluster.token());
+        let session = self.connections.cluster_session(self.cluster.token());
         let positions = session
-            .observations
-            .record_member_progress(server, data_comparison::progress_from_status(status));
-        if !progress_suggests_divergence(&positions) {
+            .cluster_observations
+            .record_progress_and_return_all(server, data_comparison::progress_from_status(status));
+        if !revisions_suggest_data_divergence(&positions) {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
         let found = data_comparison::query_and_compare_revisions(
             self.etcd_client,
             &servers,
-            self.configured_name,
+            self.configured_cluster_name,
             self.distribution,
         )
         .await?;
-        let (cluster_name, found) = (self.configured_name, found.to_string());
-        self.is_first_report("different data").then(|| {
+        let (cluster_name, found) = (self.configured_cluster_name, found.to_string());
+        self.is_first_report_in_run("different data").then(|| {
             MemberWarning::MemberDataDiffers {
                 cluster_name,
-                divergence: found,
+                divergence_description: found,
             }
             .into()
         })
@@ -205,21 +213,21 @@ impl ClusterHealthChecks<'_> {
 
     /// A warning if the member list has voters or learners that belong to none of the cluster's `servers`. Given once
     /// for each cluster and run.
-    pub fn unknown_members_warning(&self, members: &[Member]) -> Option<Diagnostic> {
+    pub fn members_not_in_config_warning(&self, members: &[Member]) -> Option<Diagnostic> {
         let servers = self
             .connections
-            .session(self.cluster.token())
-            .observations
-            .cluster_servers()?;
+            .cluster_session(self.cluster.token())
+            .cluster_observations
+            .servers_in_cluster_state_and_plan()?;
         let known = self.etcd_client.servers_by_member_id(members);
         let domain = self.etcd_client.topology().domain().as_ref();
         let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
         if let Some(voter) = unstarted
             .find(|one| !known.contains_key(&one.id) && super::survey::server_name_from_peer_url(one, domain).is_none())
         {
-            let (cluster_name, member_id) = (self.configured_name, voter.id);
-            return self.is_first_report("unstarted voter").then(|| {
-                MemberWarning::MemberUnstartedVoter {
+            let (cluster_name, member_id) = (self.configured_cluster_name, voter.id);
+            return self.is_first_report_in_run("unstarted voter").then(|| {
+                MemberWarning::VoterNeverStarted {
                     cluster_name,
                     member_id,
                 }
@@ -254,17 +262,17 @@ impl ClusterHealthChecks<'_> {
             voters.as_slice(),
             self.distribution,
         ) {
-            return self.is_first_report("unknown learner").then(|| {
-                MemberWarning::UnknownLearner {
-                    cluster_name: self.configured_name,
+            return self.is_first_report_in_run("unknown learner").then(|| {
+                MemberWarning::LearnerNotInConfiguration {
+                    cluster_name: self.configured_cluster_name,
                     learner,
                 }
                 .into()
             });
         }
-        (!voters.is_empty() && self.is_first_report("unknown voters")).then(|| {
-            MemberWarning::UnknownVoters {
-                cluster_name: self.configured_name,
+        (!voters.is_empty() && self.is_first_report_in_run("unknown voters")).then(|| {
+            MemberWarning::VotersNotInConfiguration {
+                cluster_name: self.configured_cluster_name,
                 voters,
             }
             .into()
@@ -278,8 +286,13 @@ impl ClusterHealthChecks<'_> {
         if members.is_empty() {
             return None;
         }
-        let first_group: BTreeSet<String> = self.etcd_client.servers_by_member_id(members).into_values().collect();
-        let unlisted = self.cluster.servers.keys().filter(|name| !first_group.contains(*name));
+        let first_partition_members: BTreeSet<String> =
+            self.etcd_client.servers_by_member_id(members).into_values().collect();
+        let unlisted = self
+            .cluster
+            .servers
+            .keys()
+            .filter(|name| !first_partition_members.contains(*name));
         let queried = unlisted.map(|name| async move {
             let response = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
             let (other, status) = response.filter(|(_, status)| status.has_leader())?;
@@ -292,17 +305,17 @@ impl ClusterHealthChecks<'_> {
                 .all(|one| one.id != status.leader_id)
                 .then_some(name.as_str())
         });
-        let second_group: Vec<&str> = join_all(queried).await.into_iter().flatten().collect();
-        if second_group.is_empty() || !self.is_first_report("split") {
+        let second_partition_members: Vec<&str> = join_all(queried).await.into_iter().flatten().collect();
+        if second_partition_members.is_empty() || !self.is_first_report_in_run("split") {
             return None;
         }
-        let (distribution, cluster_name) = (self.distribution, self.configured_name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
         Some(
             SharedWarning::SplitBrain {
                 distribution,
                 cluster_name,
-                first_group,
-                second_group,
+                first_partition_members,
+                second_partition_members,
             }
             .into(),
         )
@@ -312,17 +325,17 @@ impl ClusterHealthChecks<'_> {
     async fn alarms_warning(&self, api: &MemberApi) -> Option<Diagnostic> {
         let (alarms, members) = tokio::join!(api.alarms(QUERY_TIMEOUT), api.members(QUERY_TIMEOUT));
         let alarms = alarms.ok().filter(|alarms| !alarms.is_empty())?;
-        if !self.is_first_report("alarms") {
+        if !self.is_first_report_in_run("alarms") {
             return None;
         }
         let member_names: BTreeMap<u64, String> = self.etcd_client.servers_by_member_id(&members.unwrap_or_default());
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
-        let (distribution, cluster_name) = (self.distribution, self.configured_name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
         Some(
             SharedWarning::AlarmRaised {
                 distribution,
                 cluster_name,
-                alarms: raised,
+                member_ids_and_alarms: raised,
                 member_names,
             }
             .into(),
@@ -335,10 +348,10 @@ impl ClusterHealthChecks<'_> {
         server: &str,
         expiry_by_purpose: &BTreeMap<&'static str, OffsetDateTime>,
     ) -> Option<Diagnostic> {
-        if expiry_by_purpose.is_empty() || !self.is_first_report("expired") {
+        if expiry_by_purpose.is_empty() || !self.is_first_report_in_run("expired") {
             return None;
         }
-        let (distribution, cluster_name) = (self.distribution, self.configured_name);
+        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
         Some(
             SharedWarning::CertificatesExpired {
                 distribution,
@@ -353,8 +366,8 @@ impl ClusterHealthChecks<'_> {
     /// The warning for a server whose process keeps exiting, with its last log lines, and advice if they show damaged
     /// data.
     pub async fn crash_loop_warning(&self, host: &Host, server: &str) -> Diagnostic {
-        let found = observe_service::read_start_log(host, &self.unit_name).await;
-        let advice = match found.damage {
+        let found = observe_service::read_last_start_log(host, &self.member_unit_name).await;
+        let advice = match found.data_damage {
             Some(damage) => Some(self.data_repair_advice(server, &damage).await),
             None => None,
         };
@@ -375,25 +388,25 @@ impl ClusterHealthChecks<'_> {
             server: server.to_owned(),
         };
         let advice = self.observe_member_states().await.data_repair_advice(
-            (self.distribution, self.configured_name),
+            (self.distribution, self.configured_cluster_name),
             (server, damage),
             remedy,
         );
         match (self.distribution, damage) {
-            (Distribution::K3s, DataDamage::CopyRunsElsewhere { .. }) => {
+            (Distribution::K3s, DataDamage::CopyRunsOnOtherServer { .. }) => {
                 format!("{advice} The data directory is {DEFAULT_DATA_DIR}/server/db/etcd.")
             }
-            (Distribution::K3s, DataDamage::OlderThanAcknowledged) => format!(
+            (Distribution::K3s, DataDamage::LogLacksAcknowledgedEntries) => format!(
                 "{advice} But if you have just restored a snapshot on {server}, don't replace it: stop k3s on all servers, and restore again."
             ),
             _ => advice,
         }
     }
 
-    fn is_first_report(&self, what: &'static str) -> bool {
+    fn is_first_report_in_run(&self, what: &'static str) -> bool {
         self.connections
-            .session(self.cluster.token())
+            .cluster_session(self.cluster.token())
             .once_per_run
-            .should_report(what)
+            .mark_reported_if_first_in_run(what)
     }
 }

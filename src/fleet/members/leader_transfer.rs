@@ -25,7 +25,7 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
         Some(LeaderCandidate {
             id: one.id,
             server: survey.servers_by_member_id.get(&one.id).map_or("", String::as_str),
-            applied_index: survey.healthy_statuses.get(&one.id)?.raft_applied_index,
+            applied_index: survey.healthy_statuses_by_member_id.get(&one.id)?.raft_applied_index,
         })
     });
     let Some(successor) = etcd_client.leader_preference().choose_successor(fit.collect()) else {

@@ -6,15 +6,16 @@ use serde::Deserialize;
 
 use super::etcd_client::EtcdClient;
 use super::survey::QUERY_TIMEOUT;
-use crate::core::membership::voters::MembershipReport;
+use crate::core::membership::voters_without_leader::MembersOwnVoterReport;
 use crate::etcd::api::{Member, MemberApi, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
-use crate::host::{Fragment, Script, remote_text};
+use crate::host::{Script, ShellFragment, server_text_sanitizing};
 
-const LIST_VIA_PEER_PORT_SCRIPT: Fragment = Fragment::commands(include_str!("own_list.sh"), &[READ_CONFIG_FUNCTIONS]);
+const LIST_VIA_PEER_PORT_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("own_list.sh"), &[READ_CONFIG_FUNCTIONS]);
 
 pub(crate) struct LocalMemberList {
-    pub report: MembershipReport,
+    pub membership_report: MembersOwnVoterReport,
     /// The peer port of each voter in the member's list, by server.
     pub voter_peer_ports: BTreeMap<String, u16>,
 }
@@ -26,20 +27,20 @@ pub(crate) async fn query_local_member_list(
     server: &str,
     responses: &[(String, MemberApi, Status)],
 ) -> Option<LocalMemberList> {
-    let without_list = |report| {
+    let without_list = |membership_report| {
         Some(LocalMemberList {
-            report,
+            membership_report,
             voter_peer_ports: BTreeMap::new(),
         })
     };
     let members = match responses.iter().find(|(name, ..)| name == server) {
-        Some((.., status)) if status.is_learner => return without_list(MembershipReport::IsLearner),
+        Some((.., status)) if status.is_learner => return without_list(MembersOwnVoterReport::IsLearner),
         Some((_, api, _)) => api.members(QUERY_TIMEOUT).await.ok()?,
         None => query_members_at_peer_port(etcd_client, server).await?,
     };
     // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
     if members.iter().all(|one| one.client_urls.is_empty()) {
-        return without_list(MembershipReport::NoEntryApplied);
+        return without_list(MembersOwnVoterReport::NoLogEntryApplied);
     }
     let (names, mut voter_peer_ports) = (etcd_client.servers_by_member_id(&members), BTreeMap::new());
     for one in &members {
@@ -52,12 +53,12 @@ pub(crate) async fn query_local_member_list(
                 .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
             voter_peer_ports.insert(name, port.unwrap_or_default());
         } else if name == server {
-            return without_list(MembershipReport::IsLearner);
+            return without_list(MembersOwnVoterReport::IsLearner);
         }
     }
-    let report = MembershipReport::Voters(voter_peer_ports.keys().cloned().collect());
+    let membership_report = MembersOwnVoterReport::Voters(voter_peer_ports.keys().cloned().collect());
     (!voter_peer_ports.is_empty()).then_some(LocalMemberList {
-        report,
+        membership_report,
         voter_peer_ports,
     })
 }
@@ -76,7 +77,7 @@ async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) 
         client_urls: Vec<String>,
         is_learner: bool,
     }
-    let script = Script::new("asking the member for its own member list").timeout(QUERY_TIMEOUT * 2);
+    let script = Script::new("asking the member for its own member list").with_fixed_timeout(QUERY_TIMEOUT * 2);
     let script = script
         .set("cluster", &etcd_client.cluster.name)
         .include(LIST_VIA_PEER_PORT_SCRIPT);
@@ -90,7 +91,7 @@ async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) 
     let listed: Vec<MemberJson> = serde_json::from_str(output.multiline_value("members")?).ok()?;
     let members = listed.into_iter().map(|one| Member {
         id: one.id,
-        name: remote_text::sanitize_name(&one.name),
+        name: server_text_sanitizing::sanitize_name(&one.name),
         peer_urls: one.peer_urls,
         client_urls: one.client_urls,
         is_learner: one.is_learner,

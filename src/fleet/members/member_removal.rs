@@ -1,5 +1,5 @@
-//! Performs the steps of a member's removal that are the same for etcd and k3s. [`crate::core::reconcile::leave`]
-//! decides which, and when.
+//! Performs the steps of a member's removal that are the same for etcd and k3s.
+//! [`crate::core::reconcile::member_removal`] decides which, and when.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -9,31 +9,33 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::cluster_turn::take_cluster_lock;
 use super::etcd_client::EtcdClient;
-use super::list_changes::change_list_until_confirmed;
+use super::member_list_changes::retry_member_change_until_confirmed;
 use super::member_states::{observe_member_states, unhealthy_members_paragraph};
 use super::removal_outcome::{
     RemovalOutcome, RemovalStepError, delete_error, error_code, error_message, still_running_warning,
-    try_to_transfer_leadership, warnings_for_superseded_delete,
+    try_to_transfer_leadership, warnings_if_left_for_newer_owner,
 };
-use super::survey::{QUERY_TIMEOUT, Survey, survey_for_member};
-use super::turn::take_cluster_lock;
-use crate::config::distribution::Distribution;
+use super::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals::SharedRefusal;
-use crate::core::membership::consistency::DataDivergence;
-use crate::core::membership::leaving::{ClusterPlan, DeleteReason, LeaveDecision, LeavingRefusal};
+use crate::core::membership::data_consistency::DataDivergence;
+use crate::core::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::object_id::TerraformObjectId;
 use crate::core::membership::quorum;
-use crate::core::reconcile::leave::{self, Backend, RemovalRequest, RemoveMemberError};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember, UnusedServers};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::reconcile::backend_traits::{
+    ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember,
+};
+use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::member_removal::{self, Backend, RemovalRequest, RemoveMemberError};
 use crate::core::topology::Topology;
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::data_comparison;
-use crate::fleet::members::ownership_claim::ClaimInEtcd;
+use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::fleet::servers::unreachable;
 use crate::host::{Host, RunError};
@@ -53,44 +55,44 @@ pub(crate) struct LeavingMember<'a> {
     /// etcd's ID of the member, for when the member list may not have its name.
     pub member_id: Option<u64>,
     /// The member's key in this process's record of the newest Terraform objects.
-    pub resource_key: String,
+    pub key_in_process: String,
     pub unit_name: String,
     /// Whether the server runs an etcd member. False for a k3s with an external datastore, which is in no member list.
-    pub has_etcd: bool,
+    pub runs_etcd_member: bool,
 }
 
 /// Whether another server of the cluster still has a member, as observed during a delete.
-pub(crate) struct OtherServerUsage {
+pub(crate) struct MemberPresenceOnOtherServer {
     /// Whether the server has a member that a Terraform object owns.
-    pub has_owned_member: bool,
+    pub has_terraform_owned_member: bool,
     pub has_stopped_member: bool,
 }
 
 /// The steps of a member's removal that differ between etcd and k3s. The default methods do nothing.
 #[async_trait]
-pub(crate) trait RemovalSteps: Sync {
+pub(crate) trait DistributionRemovalSteps: Sync {
     fn leaving_member(&self) -> LeavingMember<'_>;
     /// Creates a client for the members, with a borrowed certificate. `host` is the leaving member's own server, if it
     /// was reached.
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
-    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError>;
+    async fn observe_other_server(&self, host: &Host) -> Result<MemberPresenceOnOtherServer, RunError>;
     /// Checks, before any change, that the member's files can be removed from its server.
-    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError>;
-    async fn disconnect_member(&self, survey: &Survey);
-    async fn before_removal(&self, _host: &Host) {}
+    async fn check_removable_from_server(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError>;
+    async fn disconnect_peers_from_silent_member(&self, survey: &Survey);
+    async fn before_member_list_removal(&self, _host: &Host) {}
     /// Closes silent connections between members. Runs while the member list does not yet show the removal.
     async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
     async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
     /// The last step of a removal. It also runs if the server was not reached, or if its script failed.
-    async fn after_leaving(&self, _how: &LeaveDecision) {}
+    async fn after_member_has_left(&self, _how: &LeaveDecision) {}
 }
 
 /// Terraform's request to delete a member.
 pub(crate) struct DeleteRequest {
     pub reason: DeleteReason,
-    pub cluster_plan: ClusterPlan,
+    pub planned_cluster_outcome: PlannedClusterOutcome,
     pub plan_allows_unreachable: bool,
-    pub object_id: Option<TerraformObjectId>,
+    pub terraform_object_id: Option<TerraformObjectId>,
     pub timeout: Duration,
 }
 
@@ -99,56 +101,70 @@ impl DeleteRequest {
     /// renders the outcomes whose messages differ between etcd and k3s.
     pub(crate) async fn run(
         self,
-        steps: &dyn RemovalSteps,
+        distribution_steps: &dyn DistributionRemovalSteps,
         of_departed: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
     ) -> Diagnostics {
-        let member = steps.leaving_member();
+        let member = distribution_steps.leaving_member();
         let (kind, cluster, name, server) = (
             member.distribution,
             member.cluster,
             member.configured_cluster_name,
             member.server,
         );
-        let limits = match member.connections.call_limits(Instant::now() + self.timeout) {
+        let limits = match member
+            .connections
+            .deadline_and_cancellation(Instant::now() + self.timeout)
+        {
             Ok(limits) => limits,
             Err(error) => return Diagnostic::error(error.to_string(), "This step changed nothing.").into(),
         };
         if member.topology.find_server(server).is_err() {
             return Diagnostics::new();
         }
-        let session = member.connections.session(cluster.token());
+        let session = member.connections.cluster_session(cluster.token());
         let desired = RemovalRequest {
             server: server.to_owned(),
             cluster_servers: cluster.servers.keys().cloned().collect(),
             delete_reason: self.reason,
-            cluster_plan: self.cluster_plan,
+            planned_cluster_outcome: self.planned_cluster_outcome,
         };
         let backend = RemovalBackend {
-            steps,
+            distribution_steps,
             member,
-            object_id: self.object_id,
-            limits,
+            terraform_object_id: self.terraform_object_id,
+            deadline_and_cancellation: limits,
             host_connection: OnceLock::new(),
             etcd_client: Mutex::default(),
         };
         let allowed = self.plan_allows_unreachable || backend.member.connections.allows_unreachable();
-        if (self.reason, self.cluster_plan) == (DeleteReason::PermanentRemoval, ClusterPlan::MayBeDestroyed)
+        if (self.reason, self.planned_cluster_outcome)
+            == (DeleteReason::PermanentRemoval, PlannedClusterOutcome::MayBeDestroyed)
             && !allowed
-            && let Some(refusal) = backend.refuse_if_quorum_is_unreachable().await
+            && let Some(refusal) = backend.refuse_if_unreachable_servers_are_quorum().await
         {
             return refusal.into();
         }
-        let outcome = match backend.member.has_etcd {
-            true => leave::remove_member(&backend, &session, &desired, &backend.limits).await,
-            false => leave::remove_node_without_etcd(&backend, &session, &desired, &backend.limits).await,
+        let outcome = match backend.member.runs_etcd_member {
+            true => {
+                member_removal::remove_member(&backend, &session, &desired, &backend.deadline_and_cancellation).await
+            }
+            false => {
+                member_removal::remove_k3s_node_without_etcd(
+                    &backend,
+                    &session,
+                    &desired,
+                    &backend.deadline_and_cancellation,
+                )
+                .await
+            }
         };
         match outcome {
             Ok(RemovalOutcome::LeftRunning) => still_running_warning(&session, kind.binary_name(), server, name)
                 .into_iter()
                 .collect(),
             Ok(departed) => of_departed(departed).into_iter().collect(),
-            Err(RemoveMemberError::Superseded) => {
-                warnings_for_superseded_delete(kind.member_noun(), server, backend.host().is_some())
+            Err(RemoveMemberError::OwnedByNewerTerraformObject) => {
+                warnings_if_left_for_newer_owner(kind.member_noun(), server, backend.host().is_some())
             }
             Err(error) => {
                 let detail = error_message(&error) + &backend.describe_unhealthy_members(&error).await;
@@ -159,25 +175,25 @@ impl DeleteRequest {
 }
 
 struct RemovalBackend<'a> {
-    steps: &'a dyn RemovalSteps,
+    distribution_steps: &'a dyn DistributionRemovalSteps,
     member: LeavingMember<'a>,
-    object_id: Option<TerraformObjectId>,
-    limits: CallLimits,
+    terraform_object_id: Option<TerraformObjectId>,
+    deadline_and_cancellation: DeadlineAndCancellation,
     host_connection: OnceLock<Result<Host, ConnectionError>>,
     etcd_client: Mutex<Option<Arc<EtcdClient<'a>>>>,
 }
 
 #[async_trait]
 impl EtcdAdmin for RemovalBackend<'_> {
-    type Survey = Survey;
+    type MemberSurvey = Survey;
     type Lock = Lock;
     type Error = RemovalStepError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
         let (leaving_member, Some(etcd_client)) = (&self.member, self.etcd_client().await) else {
             return Ok(None);
         };
-        Ok(survey_for_member(
+        Ok(survey_cluster_for_member(
             &etcd_client,
             own.unwrap_or_default(),
             leaving_member.member_id,
@@ -190,33 +206,37 @@ impl EtcdAdmin for RemovalBackend<'_> {
         survey.member_list.clone()
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, RemovalStepError> {
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &Survey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<Lock, RemovalStepError> {
         take_cluster_lock(survey, limits.deadline, self.member.distribution)
             .await
-            .map_err(RemovalStepError::ClusterLock)
+            .map_err(RemovalStepError::ClusterLockNotAcquired)
     }
 
-    async fn compare_voter_data(&self, survey: &Survey) -> Option<DataDivergence> {
+    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
         data_comparison::compare_surveyed_voters(survey, self.member.distribution).await
     }
 
-    async fn move_leader(&self, survey: &Survey) {
+    async fn move_leader_away_from_own_member(&self, survey: &Survey) {
         try_to_transfer_leadership(self.etcd_client().await.as_deref(), survey).await;
     }
 }
 
 #[async_trait]
 impl RemoveMember for RemovalBackend<'_> {
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), RemovalStepError> {
+    async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), RemovalStepError> {
         if let Some(host) = self.host() {
-            self.steps.before_removal(host).await;
+            self.distribution_steps.before_member_list_removal(host).await;
         }
         let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
-        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
+        let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
         let close_stale = || self.close_stale_connections(Some(survey));
-        let (connections, in_cluster) = (self.member.connections, self.claim_in_etcd());
-        let deadline = self.limits.deadline;
-        let removed = change_list_until_confirmed(
+        let (connections, in_cluster) = (self.member.connections, self.ownership_claim_in_etcd());
+        let deadline = self.deadline_and_cancellation.deadline;
+        let removed = retry_member_change_until_confirmed(
             connections,
             deadline,
             survey.other_voter_apis(),
@@ -224,23 +244,27 @@ impl RemoveMember for RemovalBackend<'_> {
             remove,
             close_stale,
         );
-        let (outcome, ()) = tokio::join!(removed, in_cluster.delete(&survey.api, id));
+        let (outcome, ()) = tokio::join!(removed, in_cluster.delete(&survey.responding_voter_api, id));
         outcome.map_err(RemovalStepError::RemovalNotConfirmed)
     }
 }
 
 #[async_trait]
-impl Fleet for RemovalBackend<'_> {
+impl ClusterServerScripts for RemovalBackend<'_> {
     async fn close_stale_connections(&self, survey: Option<&Survey>) {
         let etcd_client = self.etcd_client().await;
-        self.steps.close_stale_connections(survey, etcd_client.as_deref()).await;
+        self.distribution_steps
+            .close_stale_connections(survey, etcd_client.as_deref())
+            .await;
     }
 
-    async fn disconnect_member(&self, survey: &Survey) {
-        self.steps.disconnect_member(survey).await;
+    async fn disconnect_peers_from_silent_member(&self, survey: &Survey) {
+        self.distribution_steps
+            .disconnect_peers_from_silent_member(survey)
+            .await;
     }
 
-    async fn unused_servers(&self, servers: &BTreeSet<String>) -> UnusedServers {
+    async fn find_servers_without_needed_member(&self, servers: &BTreeSet<String>) -> ServersWithoutNeededMember {
         let leaving_member = &self.member;
         let queried = leaving_member
             .cluster
@@ -253,73 +277,75 @@ impl Fleet for RemovalBackend<'_> {
                 .connect(server, QUERY_TIMEOUT, false)
                 .await
                 .ok()?;
-            let occupant = self.steps.observe_other_server(&host).await.ok()?;
-            (!occupant.has_owned_member).then(|| (name.clone(), occupant.has_stopped_member))
+            let occupant = self.distribution_steps.observe_other_server(&host).await.ok()?;
+            (!occupant.has_terraform_owned_member).then(|| (name.clone(), occupant.has_stopped_member))
         });
         let (servers, rest): (_, Vec<bool>) = join_all(queried).await.into_iter().flatten().unzip();
-        UnusedServers {
+        ServersWithoutNeededMember {
             servers,
-            has_stopped_member: rest.contains(&true),
+            any_member_is_stopped_with_data: rest.contains(&true),
         }
     }
 }
 
 #[async_trait]
 impl Backend for RemovalBackend<'_> {
-    type Outcome = RemovalOutcome;
+    type ServerRemovalOutcome = RemovalOutcome;
 
-    async fn connect(&self) -> Result<(), RemovalStepError> {
+    async fn connect_to_server_if_reachable(&self) -> Result<(), RemovalStepError> {
         let Some(server) = self.member.cluster.servers.get(self.member.server) else {
             return Ok(());
         };
         let (connections, time_limit) = (
             self.member.connections,
-            self.limits.time_remaining().min(CONNECT_TIMEOUT),
+            self.deadline_and_cancellation.time_remaining().min(CONNECT_TIMEOUT),
         );
         match connections.connect(server, time_limit, false).await {
-            Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::Connect(_)) => {
-                Err(RemovalStepError::SshConnection(error))
+            Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::SshConnectFailed(_)) => {
+                Err(RemovalStepError::SshConnectionFailed(error))
             }
             reached => {
                 self.host_connection
-                    .get_or_init(|| reached.map(|host| host.with_deadline(self.limits.deadline)));
+                    .get_or_init(|| reached.map(|host| host.with_deadline(self.deadline_and_cancellation.deadline)));
                 Ok(())
             }
         }
     }
 
-    fn report_wait(&self, refusal: &LeavingRefusal) {
+    fn report_waiting_on_refusal(&self, refusal: &LeavingRefusal) {
         tracing::info!(server = self.member.server, %refusal, "waiting to leave");
     }
 
-    async fn has_successor(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
-        let (leaving_member, in_cluster) = (&self.member, self.claim_in_etcd());
+    async fn is_owned_by_newer_terraform_object(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
+        let (leaving_member, in_cluster) = (&self.member, self.ownership_claim_in_etcd());
         let survey = survey.filter(|_| self.host().is_none());
-        let known = in_cluster.is_superseded(
+        let known = in_cluster.is_owned_by_other_terraform_object(
             leaving_member.connections,
-            &leaving_member.resource_key,
-            self.object_id.as_ref(),
+            &leaving_member.key_in_process,
+            self.terraform_object_id.as_ref(),
             survey,
         );
         known.await.map_err(RemovalStepError::OwnerLookupFailed)
     }
 
-    async fn check_removable(&self, must_rename: bool) -> Result<(), RemovalStepError> {
+    async fn check_removable_from_server(&self, must_rename: bool) -> Result<(), RemovalStepError> {
         let Some(host) = self.host() else { return Ok(()) };
-        self.steps.check_removable(host, must_rename).await
+        self.distribution_steps
+            .check_removable_from_server(host, must_rename)
+            .await
     }
 
     async fn remove_from_server(&self, how: &LeaveDecision) -> Result<RemovalOutcome, RemovalStepError> {
         let outcome = match self.host_connection.get() {
             Some(Ok(host)) => self
-                .steps
+                .distribution_steps
                 .remove_from_server(host, how)
                 .await
                 .map_err(RemovalStepError::ScriptFailed),
             Some(Err(error)) => Ok(RemovalOutcome::server_unreachable(how, error)),
             None => Ok(RemovalOutcome::Removed),
         };
-        self.steps.after_leaving(how).await;
+        self.distribution_steps.after_member_has_left(how).await;
         outcome
     }
 }
@@ -335,14 +361,14 @@ impl<'a> RemovalBackend<'a> {
         if let Some(etcd_client) = known().clone() {
             return Some(etcd_client);
         }
-        let etcd_client = self.steps.etcd_client(self.host()).await.map(Arc::new);
+        let etcd_client = self.distribution_steps.etcd_client(self.host()).await.map(Arc::new);
         known().clone_from(&etcd_client);
         etcd_client
     }
 
     /// Refuses a destroy if the cluster has a quorum, and the unreachable servers could form one. Dead servers don't
     /// block a destroy, but these are evidently alive.
-    async fn refuse_if_quorum_is_unreachable(&self) -> Option<Diagnostic> {
+    async fn refuse_if_unreachable_servers_are_quorum(&self) -> Option<Diagnostic> {
         let leaving_member = &self.member;
         let unreachable = unreachable::connection_errors_by_server(
             leaving_member.connections,
@@ -350,8 +376,8 @@ impl<'a> RemovalBackend<'a> {
             QUERY_TIMEOUT,
         )
         .await;
-        let mut servers: Vec<&str> = unreachable.into_keys().collect();
-        if servers.len() < 2 {
+        let mut unreachable_servers: Vec<&str> = unreachable.into_keys().collect();
+        if unreachable_servers.len() < 2 {
             return None;
         }
         let etcd_client = self.etcd_client().await?;
@@ -365,13 +391,18 @@ impl<'a> RemovalBackend<'a> {
             leaving_member.configured_cluster_name,
             etcd_client.servers_by_member_id(&voters),
         );
-        servers.retain(|server| names.values().any(|name| name == server));
-        (servers.len() >= quorum(voters.len()))
-            .then(|| SharedRefusal::UnreachableServersKeepQuorum { cluster, servers }.into())
+        unreachable_servers.retain(|server| names.values().any(|name| name == server));
+        (unreachable_servers.len() >= quorum(voters.len())).then(|| {
+            SharedRefusal::DestroyWouldLeaveQuorumRunning {
+                cluster,
+                unreachable_servers,
+            }
+            .into()
+        })
     }
 
-    fn claim_in_etcd(&self) -> ClaimInEtcd<'_> {
-        ClaimInEtcd {
+    fn ownership_claim_in_etcd(&self) -> OwnershipClaimInEtcd<'_> {
+        OwnershipClaimInEtcd {
             cluster: self.member.configured_cluster_name,
             server: self.member.server,
         }
@@ -380,7 +411,7 @@ impl<'a> RemovalBackend<'a> {
     /// For a refusal that waits for other members, a closing paragraph that lists the unhealthy ones with their
     /// reasons. Empty for other errors.
     async fn describe_unhealthy_members(&self, error: &RemoveMemberError<RemovalStepError>) -> String {
-        if !matches!(error, RemoveMemberError::Refused(refusal) if refusal.needs_healthy_peers()) {
+        if !matches!(error, RemoveMemberError::Refused(refusal) if refusal.is_resolved_by_healthy_peers()) {
             return String::new();
         }
         let (leaving_member, etcd_client) = (&self.member, self.etcd_client().await);

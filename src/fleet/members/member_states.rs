@@ -9,16 +9,16 @@ use tokio::time::Instant;
 
 use super::etcd_client::{EtcdClient, EtcdClientError};
 use super::{local_member_list, observe_service};
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::damage::{DataDamage, detect_copied_data};
+use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member_state::{MemberState, StartFailure};
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::voters::{self, MembershipReport};
-use crate::core::membership::{ObservedVoters, quorum};
+use crate::core::membership::voters_without_leader::{self, MembersOwnVoterReport};
+use crate::core::membership::{ObservedVoterCounts, quorum};
 use crate::etcd::api::{Alarm, MemberApi, Status};
-use crate::fleet::servers::clock::SevereClockSkew;
+use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::manual_commands;
 
@@ -69,13 +69,13 @@ impl DownMember {
     /// the members on the given servers.
     pub fn will_stay_down(&self, coming: &BTreeSet<String>) -> bool {
         match &self.state {
-            MemberState::Unreachable | MemberState::OtherCluster(_) => true,
+            MemberState::Unreachable | MemberState::BelongsToOtherCluster(_) => true,
             MemberState::CannotStart(
                 StartFailure::DataDamaged(DataDamage::CorruptFiles | DataDamage::CopiedFromOtherServer { .. })
                 | StartFailure::ClockSkew,
             ) => true,
             MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => !coming.contains(&self.server),
-            MemberState::Serving | MemberState::RunningWithoutLeader => false,
+            MemberState::RunningWithLeader | MemberState::RunningWithoutLeader => false,
         }
     }
 }
@@ -105,11 +105,11 @@ pub struct MemberStates {
     /// The members that don't take part in the cluster.
     pub down_members: Vec<DownMember>,
     /// The server of each voter; `None` for a voter that is not in the configuration.
-    voter_servers: Vec<Option<String>>,
+    server_of_each_voter: Vec<Option<String>>,
     /// Whether any responding member knows a leader.
     has_leader: bool,
     /// The server of the member for which the CORRUPT alarm is raised.
-    corrupt_server: Option<String>,
+    server_with_corrupt_alarm: Option<String>,
 }
 
 impl MemberStates {
@@ -121,10 +121,10 @@ impl MemberStates {
         mut down_members: Vec<DownMember>,
     ) -> Self {
         let Some(listed) = listed else {
-            let voter_servers = servers.into_iter().map(Some).collect();
+            let server_of_each_voter = servers.into_iter().map(Some).collect();
             return Self {
                 down_members,
-                voter_servers,
+                server_of_each_voter,
                 ..Self::default()
             };
         };
@@ -135,16 +135,16 @@ impl MemberStates {
         let voters = voters.collect();
         Self {
             down_members,
-            voter_servers: voters,
+            server_of_each_voter: voters,
             ..Self::default()
         }
     }
 
     /// Whether the cluster has a quorum. `None` if too few members were reached to know.
     pub fn has_quorum(&self) -> Option<bool> {
-        let (total, healthy) = self.voter_counts();
+        let (total, healthy) = self.total_and_healthy_voter_counts();
         let leaderless = self.down_members.iter().any(|one| one.responds_without_leader);
-        let voters = ObservedVoters {
+        let voters = ObservedVoterCounts {
             total,
             healthy,
             unreachable: self.unreachable_voter_count(),
@@ -159,7 +159,11 @@ impl MemberStates {
             .iter()
             .filter(|one| one.state == MemberState::Unreachable);
         unreachable
-            .filter(|one| self.voter_servers.iter().any(|name| name.as_ref() == Some(&one.server)))
+            .filter(|one| {
+                self.server_of_each_voter
+                    .iter()
+                    .any(|name| name.as_ref() == Some(&one.server))
+            })
             .count()
     }
 
@@ -168,15 +172,15 @@ impl MemberStates {
         let answering = self
             .down_members
             .iter()
-            .filter(|one| one.responds_without_leader && self.voter_servers.contains(&Some(one.server.clone())));
-        !self.has_leader && answering.count() >= quorum(self.voter_servers.len())
+            .filter(|one| one.responds_without_leader && self.server_of_each_voter.contains(&Some(one.server.clone())));
+        !self.has_leader && answering.count() >= quorum(self.server_of_each_voter.len())
     }
 
     /// The member states of a cluster in which no member knows a leader. The voters are inferred from the members' own
     /// lists.
     fn leaderless(
         servers: BTreeSet<String>,
-        reported: &BTreeMap<String, MembershipReport>,
+        reported: &BTreeMap<String, MembersOwnVoterReport>,
         mut down_members: Vec<DownMember>,
     ) -> Self {
         let has_data = |name: &&String| {
@@ -184,7 +188,7 @@ impl MemberStates {
                 .iter()
                 .all(|one| one.server != **name || one.state.has_data_to_vote_with())
         };
-        let voters = voters::voters_for_quorum_check(
+        let voters = voters_without_leader::voter_set_most_favorable_to_quorum(
             servers.clone(),
             &servers.iter().filter(has_data).cloned().collect(),
             reported,
@@ -200,19 +204,22 @@ impl MemberStates {
         }));
         Self {
             down_members,
-            voter_servers: voters.into_iter().map(Some).collect(),
+            server_of_each_voter: voters.into_iter().map(Some).collect(),
             ..Self::default()
         }
     }
 
     /// The number of voters, and the number of those that are healthy.
-    pub fn voter_counts(&self) -> (usize, usize) {
-        self.voter_counts_without("")
+    pub fn total_and_healthy_voter_counts(&self) -> (usize, usize) {
+        self.total_and_healthy_voters_without("")
     }
 
     /// The number of voters and of healthy voters, not counting the member on this server.
-    pub fn voter_counts_without(&self, server: &str) -> (usize, usize) {
-        let others = self.voter_servers.iter().filter(|name| name.as_deref() != Some(server));
+    pub fn total_and_healthy_voters_without(&self, server: &str) -> (usize, usize) {
+        let others = self
+            .server_of_each_voter
+            .iter()
+            .filter(|name| name.as_deref() != Some(server));
         let healthy = |name: &&Option<String>| {
             name.as_ref()
                 .is_some_and(|name| self.down_members.iter().all(|one| one.server != *name))
@@ -226,19 +233,19 @@ impl MemberStates {
             let down = self.down_members.iter().find(|one| one.server == *name);
             match damaged.filter(|(server, _)| server == name) {
                 Some((_, damage)) => MemberState::CannotStart(StartFailure::DataDamaged(damage.clone())),
-                None => down.map_or(MemberState::Serving, |one| one.state.clone()),
+                None => down.map_or(MemberState::RunningWithLeader, |one| one.state.clone()),
             }
         };
-        let voters = self.voter_servers.iter().flatten();
+        let voters = self.server_of_each_voter.iter().flatten();
         let voters: BTreeMap<String, MemberState> = voters.map(|name| (name.clone(), standing(name))).collect();
         let mut damaged_first = self
             .down_members
             .iter()
-            .filter(|one| one.state.has_damaged_files())
+            .filter(|one| one.state.start_failed_on_corrupt_files())
             .chain(&self.down_members);
         let dir = damaged_first.find_map(|one| one.data_dir.clone());
         let dir = dir.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
-        Remedy::to_regain_quorum(cluster, &dir, &voters)
+        Remedy::choose_to_regain_quorum(cluster, &dir, &voters)
     }
 
     /// Advice on how to restore a quorum, as text for a message. `damaged` is a member whose damage the caller has
@@ -255,10 +262,10 @@ impl MemberStates {
             .any(|one| one.state == MemberState::Unreachable);
         match self.remedy_to_regain_quorum(cluster, damaged) {
             remedy if remedy.creates_new_cluster() && kind == Distribution::K3s => {
-                kind.permanent_loss_advice().to_owned()
+                kind.lost_servers_advice().to_owned()
             }
             remedy if !remedy.creates_new_cluster() && has_unreached => {
-                format!("{remedy} {}", kind.permanent_loss_advice())
+                format!("{remedy} {}", kind.lost_servers_advice())
             }
             remedy => remedy.to_string(),
         }
@@ -272,21 +279,21 @@ impl MemberStates {
         (server, damage): (&str, &DataDamage),
         remedy: Remedy,
     ) -> String {
-        let remedy = match &self.corrupt_server {
+        let remedy = match &self.server_with_corrupt_alarm {
             Some(suspect)
                 if *damage == DataDamage::InconsistentWithPeers && suspect != server && kind == Distribution::Etcd =>
             {
                 Remedy::StopCorruptMember {
                     cluster: cluster.to_owned(),
                     corrupt_server: suspect.clone(),
-                    stop_command: manual_commands::stop_member(&format!("etcd-{cluster}")),
+                    stop_command: manual_commands::stop_on_any_init_system(&format!("etcd-{cluster}")),
                     intact_server: server.to_owned(),
                 }
             }
             _ => remedy,
         };
         let first = self.advice_to_regain_quorum(kind, cluster, Some((server, damage)));
-        damage.repair_advice(&remedy, self.voter_counts_without(server), &first)
+        damage.repair_advice(&remedy, self.total_and_healthy_voters_without(server), &first)
     }
 }
 
@@ -294,7 +301,7 @@ impl MemberStates {
 enum MemberProbeResult {
     Responds(String, Box<(MemberApi, Status)>),
     /// The member's service runs, and there was no client to query it with.
-    RunningNotQueried,
+    ServiceRunsButNotQueried,
     Down(DownMember),
 }
 
@@ -318,7 +325,7 @@ async fn probe_member(
     };
     let status_error = match responded {
         Some(Ok(response)) => return MemberProbeResult::Responds(name.to_owned(), Box::new(response)),
-        Some(Err(EtcdClientError::SshConnection(error @ ConnectionError::Connect(_)))) => {
+        Some(Err(EtcdClientError::SshConnectionFailed(error @ ConnectionError::SshConnectFailed(_)))) => {
             return MemberProbeResult::Down(DownMember::unreachable(name, error));
         }
         Some(Err(EtcdClientError::ClockSkew(clock_skew))) => return of_clock(clock_skew),
@@ -341,14 +348,14 @@ async fn probe_member(
         Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
     };
     let (standing, service) = (
-        observed.member.member_state(&[cluster.token()]),
+        observed.member_observation.member_state(&[cluster.token()]),
         &observed.service_state,
     );
     let words = match (&standing, status_error) {
-        (MemberState::Serving | MemberState::RunningWithoutLeader, None) => {
-            return MemberProbeResult::RunningNotQueried;
+        (MemberState::RunningWithLeader | MemberState::RunningWithoutLeader, None) => {
+            return MemberProbeResult::ServiceRunsButNotQueried;
         }
-        (MemberState::Serving | MemberState::RunningWithoutLeader, Some(error)) => {
+        (MemberState::RunningWithLeader | MemberState::RunningWithoutLeader, Some(error)) => {
             format!("its etcd does not answer ({error})")
         }
         (MemberState::CannotStart(cause), _) if service == "activating" => {
@@ -356,7 +363,7 @@ async fn probe_member(
         }
         (MemberState::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
         (MemberState::NoData, _) => format!("its service is {service}, and the server has no member data"),
-        (MemberState::OtherCluster(token), _) => {
+        (MemberState::BelongsToOtherCluster(token), _) => {
             format!("the server belongs to a different cluster, with the token {token:?}")
         }
         (MemberState::Stopped | MemberState::Unreachable, _) => format!("its service is {service}"),
@@ -404,7 +411,7 @@ async fn observe_member_states_once(
         match part {
             MemberProbeResult::Responds(name, response) => responses.push((name, response.0, response.1)),
             MemberProbeResult::Down(one) => down.push(one),
-            MemberProbeResult::RunningNotQueried => {}
+            MemberProbeResult::ServiceRunsButNotQueried => {}
         }
     }
     let (responses, leaderless): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(.., status)| status.has_leader());
@@ -417,7 +424,7 @@ async fn observe_member_states_once(
                 one.server.clone(),
                 local_member_list::query_local_member_list(etcd_client?, &one.server, responses)
                     .await?
-                    .report,
+                    .membership_report,
             ))
         });
         let reported = join_all(queried).await.into_iter().flatten().collect();
@@ -432,7 +439,7 @@ async fn observe_member_states_once(
         None => BTreeSet::new(),
     };
     let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
-    let corrupt_server = corrupt.and_then(|(id, _)| names.get(id).cloned());
+    let server_with_corrupt_alarm = corrupt.and_then(|(id, _)| names.get(id).cloned());
     down.extend(responses.iter().filter_map(|(server, _, status)| {
         let DataDamage::CopiedFromOtherServer { source_server } = detect_copied_data(server, status.member_id, &names)?
         else {
@@ -449,7 +456,7 @@ async fn observe_member_states_once(
     });
     MemberStates {
         has_leader: true,
-        corrupt_server,
+        server_with_corrupt_alarm,
         ..MemberStates::new(cluster.servers.keys().cloned().collect(), listed, down)
     }
 }
@@ -474,18 +481,24 @@ mod tests {
             [stopped_member("c"), stopped_member("d")],
             "e has no member"
         );
-        assert_eq!(standing.voter_counts(), (3, 2));
+        assert_eq!(standing.total_and_healthy_voter_counts(), (3, 2));
         assert_eq!(
-            [standing.voter_counts_without("c"), standing.voter_counts_without("a")],
+            [
+                standing.total_and_healthy_voters_without("c"),
+                standing.total_and_healthy_voters_without("a")
+            ],
             [(2, 2), (2, 1)]
         );
 
         // A member that can't be told from others may be the one on any server.
         let unnamed = [listed, vec![(None, true)]].concat();
         let standing = MemberStates::new(servers(), Some(unnamed), all.clone());
-        assert_eq!((standing.down_members.len(), standing.voter_counts()), (3, (4, 2)));
         assert_eq!(
-            MemberStates::new(servers(), None, all).voter_counts(),
+            (standing.down_members.len(), standing.total_and_healthy_voter_counts()),
+            (3, (4, 2))
+        );
+        assert_eq!(
+            MemberStates::new(servers(), None, all).total_and_healthy_voter_counts(),
             (5, 2),
             "without a list"
         );

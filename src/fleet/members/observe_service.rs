@@ -5,20 +5,22 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::damage::DataDamage;
-use crate::core::membership::member_state::{MemberObservation, MemberState, OtherClusterServers, StartFailure};
+use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::member_state::{
+    MemberObservation, MemberState, ServersWithOtherClusterToken, StartFailure,
+};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::fleet::scripts::TOKEN_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
-use crate::host::{Fragment, Host, Output, RunError, Script, ServiceState, missing_mount};
+use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
+use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, missing_mount};
 
-const EXIT_CAUSE_FUNCTION: Fragment = Fragment::functions(include_str!("cause.sh"), &[]);
-const OBSERVE_SCRIPT: Fragment = Fragment::commands(
+const EXIT_CAUSE_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("cause.sh"), &[]);
+const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("sight.sh"),
     &[
         EXIT_CAUSE_FUNCTION,
-        TOKEN_FUNCTIONS,
+        CLUSTER_TOKEN_FILE_FUNCTIONS,
         READ_CONFIG_FUNCTIONS,
         HAS_WAL_FUNCTION,
         missing_mount::SHELL_FUNCTIONS,
@@ -29,7 +31,7 @@ const OBSERVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct ObservedService {
     /// What the server shows of the member. `has_leader` is always false here, since only etcd can report it.
-    pub member: MemberObservation,
+    pub member_observation: MemberObservation,
     /// The state of the member's service, such as `failed`.
     pub service_state: String,
     /// The member's data directory; `None` for k3s.
@@ -37,22 +39,22 @@ pub(crate) struct ObservedService {
 }
 
 /// The log of a service's last start.
-pub(crate) struct StartLog {
+pub(crate) struct LastServiceStartLog {
     /// The most informative lines of the log, indented for a message.
     pub excerpt: String,
     /// The damage to the member's data, if that made the process exit.
-    pub damage: Option<DataDamage>,
+    pub data_damage: Option<DataDamage>,
 }
 
-async fn run_observe_script(host: &Host, cluster: &str, unit: &str) -> Result<Output, RunError> {
+async fn run_observe_script(host: &Host, cluster: &str, unit: &str) -> Result<ScriptOutput, RunError> {
     let script = Script::new("checking whether the member is running")
-        .timeout(OBSERVE_TIMEOUT)
+        .with_fixed_timeout(OBSERVE_TIMEOUT)
         .set("unit", unit)
         .set("cluster", cluster);
     host.run_checked(&script.include(OBSERVE_SCRIPT)).await
 }
 
-pub(crate) async fn read_start_log(host: &Host, unit: &str) -> StartLog {
+pub(crate) async fn read_last_start_log(host: &Host, unit: &str) -> LastServiceStartLog {
     let (text, cause) = match run_observe_script(host, "", unit).await {
         Ok(output) => (
             output.multiline_value("log").unwrap_or_default().to_owned(),
@@ -66,13 +68,16 @@ pub(crate) async fn read_start_log(host: &Host, unit: &str) -> StartLog {
         Some(cause) => (format!("{lines}{cause}\n"), None),
         None => (lines, None),
     };
-    StartLog { excerpt: lines, damage }
+    LastServiceStartLog {
+        excerpt: lines,
+        data_damage: damage,
+    }
 }
 
-fn parse_start_failure(output: &Output) -> Option<StartFailure> {
+fn parse_start_failure(output: &ScriptOutput) -> Option<StartFailure> {
     match output.value("cause") {
         Some("full") => Some(StartFailure::DiskFull),
-        Some(code) => DataDamage::from_log_code(code).map(StartFailure::DataDamaged),
+        Some(code) => DataDamage::from_code_if_detectable_in_log(code).map(StartFailure::DataDamaged),
         None => output.value("signal")?.parse().ok().map(StartFailure::KilledBySignal),
     }
 }
@@ -84,12 +89,13 @@ pub(crate) async fn observe_member_service(
 ) -> Result<ObservedService, RunError> {
     let mut observed = parse_observation(&run_observe_script(host, &cluster.name, unit).await?);
     // Until its adoption, a member has its data elsewhere.
-    observed.member.has_data |= cluster.adopted_from.is_some() && observed.member.cluster_token.is_none();
+    observed.member_observation.has_data |=
+        cluster.adopted_from.is_some() && observed.member_observation.cluster_token.is_none();
     Ok(observed)
 }
 
-fn parse_observation(output: &Output) -> ObservedService {
-    let service = ServiceState::main_unit(output);
+fn parse_observation(output: &ScriptOutput) -> ObservedService {
+    let service = UnitProperties::for_main_unit(output);
     let has_ended = !service.is_running() && (service.has_failed() || service.is_starting());
     let failure = match parse_start_failure(output) {
         // The user who stopped the service may have repaired any other cause since.
@@ -97,12 +103,12 @@ fn parse_observation(output: &Output) -> ObservedService {
         cause => has_ended.then(|| cause.unwrap_or(StartFailure::ExitsForUnknownReason)),
     };
     ObservedService {
-        member: MemberObservation {
+        member_observation: MemberObservation {
             cluster_token: output.value("token").map(str::to_owned),
             has_data: output.value("no-data").is_none(),
             is_running: service.is_running(),
             has_leader: false,
-            start_failure: missing_mount::parse(output)
+            start_failure: missing_mount::reported_missing_mount_point(output)
                 .map(StartFailure::DataDiskUnmounted)
                 .or(failure),
         },
@@ -113,14 +119,14 @@ fn parse_observation(output: &Output) -> ObservedService {
 
 /// Removes the servers that belong to another cluster from `cluster`, and returns them, so that a delete neither
 /// queries nor changes them. All deletes of a run share one observation of each server.
-pub(crate) async fn exclude_other_cluster_servers(
+pub(crate) async fn exclude_servers_of_other_clusters(
     connections: &Connections,
     cluster: &mut ClusterModel,
-) -> OtherClusterServers {
-    let Ok(shared) = connections.shared_connection(cluster.token(), None) else {
-        return OtherClusterServers::default();
+) -> ServersWithOtherClusterToken {
+    let Ok(shared) = connections.shared_etcd_connection(cluster.token(), None) else {
+        return ServersWithOtherClusterToken::default();
     };
-    let mut member_states = shared.member_states.lock().await;
+    let mut member_states = shared.member_states_at_first_delete.lock().await;
     let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
     let unknown = model
         .servers
@@ -129,11 +135,11 @@ pub(crate) async fn exclude_other_cluster_servers(
     let queried = unknown.map(|(name, server)| async move {
         let host = connections.connect(server, CONNECT_TIMEOUT, false).await.ok()?;
         let observed = observe_member_service(&host, model, unit).await.ok()?;
-        Some((name.clone(), observed.member.member_state(&[model.token()])))
+        Some((name.clone(), observed.member_observation.member_state(&[model.token()])))
     });
     let queried: Vec<Option<(String, MemberState)>> = join_all(queried).await;
     member_states.extend(queried.into_iter().flatten());
-    let outsiders = OtherClusterServers::from_member_states(&member_states);
+    let outsiders = ServersWithOtherClusterToken::from_member_states(&member_states);
     cluster.servers.retain(|name, _| !outsiders.servers.contains(name));
     outsiders
 }
@@ -143,7 +149,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::host::{REPORT_FUNCTIONS, test_shells};
+    use crate::host::{VALUE_REPORTING_SHELL_FUNCTIONS, installed_shells_for_tests};
 
     const STARTING_LOG_LINE: &str = "Starting u.service - etcd...";
     const PANIC_LOG_LINE: &str = "panic: failed to recover v3 backend from snapshot";
@@ -156,7 +162,7 @@ mod tests {
             r#"service_values() {{ printf '%s\n' MainPID=0 "ActiveState=$given" NRestarts=4; }}
             file_setting() {{ sed -n "s/^$1=//p" "$2"; }}
             service_log() {{ echo "$log"; }}
-            {REPORT_FUNCTIONS}{}{}"#,
+            {VALUE_REPORTING_SHELL_FUNCTIONS}{}{}"#,
             include_str!("cause.sh"),
             include_str!("sight.sh")
         );
@@ -192,7 +198,7 @@ mod tests {
             (
                 "activating",
                 &[set_back, STARTING_LOG_LINE, r#"{"level":"warn"}"#],
-                Some(StartFailure::DataDamaged(DataDamage::OlderThanAcknowledged)),
+                Some(StartFailure::DataDamaged(DataDamage::LogLacksAcknowledgedEntries)),
             ),
             (
                 "activating",
@@ -226,7 +232,7 @@ mod tests {
                 Some(StartFailure::ExitsForUnknownReason),
             ),
         ] {
-            for shell in test_shells() {
+            for shell in installed_shells_for_tests() {
                 let given = [
                     ("unit", "u"),
                     ("cluster", "c"),
@@ -237,9 +243,9 @@ mod tests {
                 let ran = command.args(&shell[1..]).args(["-euc", &script]).envs(given);
                 let ran = ran.output().unwrap();
                 assert!(ran.status.success(), "{shell:?}: {ran:?}");
-                let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
+                let output = ScriptOutput::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
                 assert_eq!(
-                    parse_observation(&output).member.start_failure,
+                    parse_observation(&output).member_observation.start_failure,
                     failure,
                     "{shell:?}: {state} {log:?}"
                 );

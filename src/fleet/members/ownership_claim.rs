@@ -9,22 +9,22 @@ use crate::config::model::private_state::PrivateState;
 use crate::config::model::random::random_object_id;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::core::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::parallel::root_only_file;
-use crate::host::{FileSpec, Host, RunError, Script};
+use crate::fleet::servers::parallel::root_only_one_line_file;
+use crate::host::{FileToWrite, Host, RunError, Script};
 use crate::plugin::diagnostics::Diagnostic;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The claim of the Terraform object that is being created or updated on the member on a server.
 pub struct OwnershipClaim {
-    object_id: TerraformObjectId,
+    terraform_object_id: TerraformObjectId,
     is_create: bool,
     /// Whether the claim is written even if the server records no owner yet.
-    is_always_written: bool,
+    write_even_if_no_owner_recorded: bool,
     was_written: AtomicBool,
 }
 
@@ -35,24 +35,24 @@ impl OwnershipClaim {
     ///
     /// If the operating system returns no random numbers.
     pub fn new(is_create: bool, private: &[u8]) -> Result<Self, Diagnostic> {
-        let own = PrivateState::decode(private).object_id.filter(|_| !is_create);
+        let own = PrivateState::decode(private).terraform_object_id.filter(|_| !is_create);
         Ok(Self {
             is_create,
-            is_always_written: is_create || own.is_some(),
-            object_id: own.map_or_else(random_object_id, Ok)?,
+            write_even_if_no_owner_recorded: is_create || own.is_some(),
+            terraform_object_id: own.map_or_else(random_object_id, Ok)?,
             was_written: AtomicBool::new(false),
         })
     }
 
-    pub fn object_id(&self) -> &TerraformObjectId {
-        &self.object_id
+    pub fn terraform_object_id(&self) -> &TerraformObjectId {
+        &self.terraform_object_id
     }
 
     /// The private state to store with the object. It has the object's ID, unless the object had none and the claim was
     /// not written.
     pub fn private_state(&self) -> PrivateState {
-        let known = self.is_always_written || self.was_written.load(Ordering::Relaxed);
-        PrivateState::for_object(Some(self.object_id.clone()).filter(|_| known))
+        let known = self.write_even_if_no_owner_recorded || self.was_written.load(Ordering::Relaxed);
+        PrivateState::with_only_object_id(Some(self.terraform_object_id.clone()).filter(|_| known))
     }
 
     /// The private state to store after a failed change. An update keeps the flags that `before` has.
@@ -62,17 +62,18 @@ impl OwnershipClaim {
             return now;
         }
         let mut private_state = before.clone();
-        private_state.object_id = private_state.object_id.or(now.object_id);
+        private_state.terraform_object_id = private_state.terraform_object_id.or(now.terraform_object_id);
         private_state
     }
 
     /// The claim file in this directory, for the script that installs all of a member's files, and marks the claim as
     /// written. `None` if the claim need not be written.
-    pub fn file_to_install(&self, dir: &str) -> Option<FileSpec> {
-        if self.is_always_written {
+    pub fn claim_file_and_mark_written(&self, dir: &str) -> Option<FileToWrite> {
+        if self.write_even_if_no_owner_recorded {
             self.was_written.store(true, Ordering::Relaxed);
         }
-        self.is_always_written.then(|| claim_file(dir, &self.object_id))
+        self.write_even_if_no_owner_recorded
+            .then(|| claim_file_spec(dir, &self.terraform_object_id))
     }
 
     /// Takes over what is already on the server by writing the claim file. `now` is the present owner. Returns whether
@@ -87,10 +88,10 @@ impl OwnershipClaim {
         dir: &str,
         now: Option<&TerraformObjectId>,
     ) -> Result<bool, RunError> {
-        if now == Some(&self.object_id) || !(self.is_always_written || now.is_some()) {
+        if now == Some(&self.terraform_object_id) || !(self.write_even_if_no_owner_recorded || now.is_some()) {
             return Ok(false);
         }
-        write_claim_file(host, dir, &self.object_id).await?;
+        write_claim_file(host, dir, &self.terraform_object_id).await?;
         self.was_written.store(true, Ordering::Relaxed);
         Ok(true)
     }
@@ -117,23 +118,24 @@ impl OwnershipClaim {
     }
 }
 
-fn claim_file(dir: &str, object: &TerraformObjectId) -> FileSpec {
-    root_only_file(format!("{dir}/object"), &object.to_string())
+fn claim_file_spec(dir: &str, object: &TerraformObjectId) -> FileToWrite {
+    root_only_one_line_file(format!("{dir}/object"), &object.to_string())
 }
 
 async fn write_claim_file(host: &Host, dir: &str, object: &TerraformObjectId) -> Result<(), RunError> {
-    let script = Script::new("recording which Terraform resource owns the server").write_file(&claim_file(dir, object));
+    let script =
+        Script::new("recording which Terraform resource owns the server").write_file(&claim_file_spec(dir, object));
     host.run_checked(&script).await.map(drop)
 }
 
 /// The key in the cluster that records which Terraform object owns a member. The member's server records it too, but
 /// may be down.
-pub struct ClaimInEtcd<'a> {
+pub struct OwnershipClaimInEtcd<'a> {
     pub cluster: &'a str,
     pub server: &'a str,
 }
 
-impl ClaimInEtcd<'_> {
+impl OwnershipClaimInEtcd<'_> {
     /// The etcd key of the claim on the member with this ID. A member that is added again has a new ID, so a leftover
     /// claim does not apply to it.
     fn key_for_member(&self, id: u64) -> String {
@@ -170,7 +172,7 @@ impl ClaimInEtcd<'_> {
     /// # Errors
     ///
     /// If the cluster does not respond.
-    pub async fn is_superseded(
+    pub async fn is_owned_by_other_terraform_object(
         &self,
         connections: &Connections,
         resource_key: &str,
@@ -178,52 +180,55 @@ impl ClaimInEtcd<'_> {
         survey: Option<&Survey>,
     ) -> Result<bool, ApiError> {
         let known = connections
-            .newest_objects()
-            .and_then(|newest| newest.is_superseded(resource_key, own));
+            .newest_terraform_objects()
+            .and_then(|newest| newest.has_newer_owner(resource_key, own));
         if let Some(known) = known {
             return Ok(known);
         }
         let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.member_list.own_id?))) else {
             return Ok(false);
         };
-        let now = survey.api.get(&self.key_for_member(id), QUERY_TIMEOUT).await?;
+        let now = survey
+            .responding_voter_api
+            .get(&self.key_for_member(id), QUERY_TIMEOUT)
+            .await?;
         let now = now.and_then(|now| TerraformObjectId::parse(&String::from_utf8_lossy(&now)));
         Ok(is_superseded_by_newer_object(own, now.as_ref()))
     }
 }
 
 /// Locates the claim file of a member or k3s server, to find out which Terraform object owns it.
-pub struct ClaimOnServer<'a> {
+pub struct OwnershipClaimOnServer<'a> {
     /// The key of the resource in this process's record of the newest objects.
-    pub resource_key: String,
+    pub key_in_process: String,
     pub server: &'a ServerModel,
     /// The directory on the server with the resource's configuration and its claim file.
     pub config_dir: &'a str,
     /// The name of the file in `config_dir` that identifies the cluster, and the content that it must have.
-    pub cluster_marker: (&'a str, &'a str),
+    pub cluster_id_file_name_and_contents: (&'a str, &'a str),
 }
 
 /// Which Terraform object owns a member on a server, from the view of an object that is being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum MemberOwner {
     /// The object that is being deleted owns it, or no other owner is known.
-    ThisObject,
+    ThisTerraformObject,
     /// A newer object, which this process has created or planned, owns it.
-    SuccessorInThisRun,
+    NewerObjectInThisRun,
     /// An object that only the server's claim file names. Its create may have failed while the server went down: then
     /// no state has it.
-    OtherObject,
+    OtherTerraformObject,
     /// The server has the token or ID of another cluster.
     OtherCluster,
 }
 
-impl Owner {
+impl MemberOwner {
     /// A warning for the user, if the delete of the object leaves `what` running on `server`.
-    pub fn delete_warning(self, what: &str, server: &str) -> Option<Diagnostic> {
+    pub fn left_running_warning(self, what: &str, server: &str) -> Option<Diagnostic> {
         match self {
-            Self::ThisObject | Self::SuccessorInThisRun => None,
-            Self::OtherObject => Some(
-                SharedWarning::OwnedByAnotherResource {
+            Self::ThisTerraformObject | Self::NewerObjectInThisRun => None,
+            Self::OtherTerraformObject => Some(
+                SharedWarning::DeleteSkippedMemberOfOtherOwner {
                     member_noun: what,
                     server,
                 }
@@ -232,7 +237,7 @@ impl Owner {
             Self::OtherCluster => {
                 let (what, servers) = (&format!("The {what} {server}"), &[server.to_owned()]);
                 Some(
-                    SharedWarning::NotDeletedFromOtherCluster {
+                    SharedWarning::DeleteSkippedOtherClustersServers {
                         resource_description: what,
                         servers,
                     }
@@ -243,44 +248,50 @@ impl Owner {
     }
 }
 
-impl ClaimOnServer<'_> {
+impl OwnershipClaimOnServer<'_> {
     /// Determines whether the object with this private state still owns the resource, or a newer one does. An
     /// unreachable server counts as naming no other owner.
-    pub async fn owner(&self, connections: &Connections, private: &PrivateState) -> Owner {
-        let own = private.object_id.as_ref();
+    pub async fn determine_owner(&self, connections: &Connections, private: &PrivateState) -> MemberOwner {
+        let own = private.terraform_object_id.as_ref();
         let known = connections
-            .newest_objects()
-            .and_then(|newest| newest.is_superseded(&self.resource_key, own));
+            .newest_terraform_objects()
+            .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own));
         match known {
-            Some(true) => Owner::SuccessorInThisRun,
-            Some(false) => Owner::ThisObject,
-            None => match self.read_marker_and_owner(connections).await {
+            Some(true) => MemberOwner::NewerObjectInThisRun,
+            Some(false) => MemberOwner::ThisTerraformObject,
+            None => match self.read_cluster_id_and_owner(connections).await {
                 // A power cut can leave the start of the file.
-                Some((mark, _)) if !self.cluster_marker.1.starts_with(&mark) => Owner::OtherCluster,
-                Some((mark, object))
-                    if mark == self.cluster_marker.1 && is_superseded_by_newer_object(own, object.as_ref()) =>
-                {
-                    Owner::OtherObject
+                Some((mark, _)) if !self.cluster_id_file_name_and_contents.1.starts_with(&mark) => {
+                    MemberOwner::OtherCluster
                 }
-                _ => Owner::ThisObject,
+                Some((mark, object))
+                    if mark == self.cluster_id_file_name_and_contents.1
+                        && is_superseded_by_newer_object(own, object.as_ref()) =>
+                {
+                    MemberOwner::OtherTerraformObject
+                }
+                _ => MemberOwner::ThisTerraformObject,
             },
         }
     }
 
     /// The Terraform object that the server's claim file names. `None` if there is none, or if the server is
     /// unreachable or belongs to another cluster.
-    pub async fn recorded_owner(&self, connections: &Connections) -> Option<TerraformObjectId> {
-        let (mark, object) = self.read_marker_and_owner(connections).await?;
-        object.filter(|_| mark == self.cluster_marker.1)
+    pub async fn read_recorded_owner(&self, connections: &Connections) -> Option<TerraformObjectId> {
+        let (mark, object) = self.read_cluster_id_and_owner(connections).await?;
+        object.filter(|_| mark == self.cluster_id_file_name_and_contents.1)
     }
 
     /// Reads the cluster marker and the owner's object ID from the server. `None` if it is unreachable or has no
     /// marker.
-    async fn read_marker_and_owner(&self, connections: &Connections) -> Option<(String, Option<TerraformObjectId>)> {
+    async fn read_cluster_id_and_owner(
+        &self,
+        connections: &Connections,
+    ) -> Option<(String, Option<TerraformObjectId>)> {
         let host = connections.connect(self.server, CONNECT_TIMEOUT, false).await.ok()?;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.config_dir)
-            .set("mark", self.cluster_marker.0)
+            .set("mark", self.cluster_id_file_name_and_contents.0)
             .line("tell_first_line of \"$folder/$mark\"")
             .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;

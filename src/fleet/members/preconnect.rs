@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::etcd_client::{BorrowedCertificate, EtcdClient};
+use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use super::write_probe::BackgroundWriteProbe;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::topology::Topology;
-use crate::etcd::api::{Member, MemberApi, PreviousPortLookup, Status};
+use crate::etcd::api::{Member, MemberApi, RunningClientPortLookup, Status};
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Tunnel};
 
@@ -19,10 +19,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A tunnel to a member's client port that is being opened in the background. That needs no certificate, so it runs in
 /// parallel with the script that borrows one.
-pub struct PendingTunnel(AbortOnDropHandle<Option<Tunnel>>);
+pub struct PendingClientPortTunnel(AbortOnDropHandle<Option<Tunnel>>);
 
 /// The results of a refresh's first queries to a member, with the connection.
-pub struct InitialResponses {
+pub struct FirstRefreshResponses {
     pub api: MemberApi,
     pub status: Status,
     /// The member list as this member knows it. Empty if it gives none, as a learner does.
@@ -31,7 +31,7 @@ pub struct InitialResponses {
     pub write_probe: Option<BackgroundWriteProbe>,
 }
 
-impl PendingTunnel {
+impl PendingClientPortTunnel {
     /// Starts to open a tunnel to the client port of the member on `server`. `None` if the topology has no such server.
     pub fn start(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
         let (_, place) = topology.find_server(server).ok()?;
@@ -47,7 +47,7 @@ impl PendingTunnel {
         cluster: &ClusterModel,
         topology: &Topology,
         server: &str,
-        borrowed: Option<BorrowedCertificate>,
+        borrowed: Option<BorrowedClientCertificate>,
     ) {
         let (Some(etcd_client), Ok(model)) = (
             EtcdClient::with_borrowed_certificate(connections, cluster, topology, borrowed),
@@ -59,7 +59,7 @@ impl PendingTunnel {
             .host_and_api_target(
                 server,
                 HANDSHAKE_TIMEOUT,
-                PreviousPortLookup::for_cluster(&cluster.name),
+                RunningClientPortLookup::for_cluster(&cluster.name),
             )
             .await
         else {
@@ -74,14 +74,14 @@ impl PendingTunnel {
                 .await
                 .ok()
         });
-        connections.store_preconnection(model, cluster.token(), AbortOnDropHandle::new(connecting));
+        connections.store_pending_etcd_connection(model, cluster.token(), AbortOnDropHandle::new(connecting));
     }
 }
 
-impl InitialResponses {
+impl FirstRefreshResponses {
     /// Queries a member's status and member list at once, and starts the cluster's write probe unless one has been
     /// started. `None` if the member reports no status in time.
-    pub async fn query(session: &Session, api: MemberApi, time_limit: Duration) -> Option<Self> {
+    pub async fn query(session: &ClusterSession, api: MemberApi, time_limit: Duration) -> Option<Self> {
         let write_probe = BackgroundWriteProbe::start_once_per_run(session, &api);
         let members = async { Ok(api.members(time_limit).await.unwrap_or_default()) };
         let (status, members) = tokio::try_join!(api.status(time_limit), members).ok()?;
@@ -95,11 +95,11 @@ impl InitialResponses {
 }
 
 /// The outcome of [`query_preconnected`].
-pub enum PreconnectedQuery {
+pub enum PreconnectedQueryOutcome {
     /// No usable connection was made in advance, so the caller has to connect itself.
     NoConnection,
     NoResponse,
-    Responded(Box<InitialResponses>),
+    Responded(Box<FirstRefreshResponses>),
 }
 
 /// Queries the member on this server over the connection that was made in advance. The timeout applies to connecting
@@ -109,19 +109,22 @@ pub async fn query_preconnected(
     cluster: &ClusterModel,
     server: &str,
     time_limit: Duration,
-) -> PreconnectedQuery {
+) -> PreconnectedQueryOutcome {
     let model = cluster.server(server).ok();
-    let Some(connecting) = model.and_then(|model| connections.take_preconnection(model, cluster.token())) else {
-        return PreconnectedQuery::NoConnection;
+    let Some(connecting) = model.and_then(|model| connections.take_pending_etcd_connection(model, cluster.token()))
+    else {
+        return PreconnectedQueryOutcome::NoConnection;
     };
     match timeout(time_limit, connecting).await {
-        Ok(Ok(Some(api))) => InitialResponses::query(&connections.session(cluster.token()), api, time_limit)
-            .await
-            .map_or(PreconnectedQuery::NoResponse, |response| {
-                PreconnectedQuery::Responded(Box::new(response))
-            }),
+        Ok(Ok(Some(api))) => {
+            FirstRefreshResponses::query(&connections.cluster_session(cluster.token()), api, time_limit)
+                .await
+                .map_or(PreconnectedQueryOutcome::NoResponse, |response| {
+                    PreconnectedQueryOutcome::Responded(Box::new(response))
+                })
+        }
         // A member may listen at its previous port, where only a regular connection attempt finds it.
-        Ok(_) => PreconnectedQuery::NoConnection,
-        Err(_) => PreconnectedQuery::NoResponse,
+        Ok(_) => PreconnectedQueryOutcome::NoConnection,
+        Err(_) => PreconnectedQueryOutcome::NoResponse,
     }
 }

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
+use super::cluster_turn::ClusterTurnError;
 use super::etcd_client::EtcdClient;
 use super::leader_transfer::transfer_leadership;
-use super::list_changes::{self, UnconfirmedListChange};
+use super::member_list_changes::{self, UnconfirmedMemberListChange};
 use super::survey::Survey;
-use super::turn::TurnError;
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::member::MEMBER;
 use crate::config::warnings::SharedWarning;
 use crate::core::membership::leaving::LeaveDecision;
-use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::membership::unmounted_disk;
-use crate::core::reconcile::leave::RemoveMemberError;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::core::reconcile::member_removal::RemoveMemberError;
 use crate::etcd::api::ApiError;
-use crate::fleet::members::ownership_claim::Owner;
+use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::mounts;
-use crate::host::{Output, RunError};
+use crate::host::{RunError, ScriptOutput};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// How long after the deadline a step may still return its own, more exact error.
@@ -29,9 +29,9 @@ const DEADLINE_GRACE_PERIOD: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub enum RemovalStepError {
     /// No connection to the server can be attempted, such as with an invalid SSH configuration.
-    SshConnection(ConnectionError),
+    SshConnectionFailed(ConnectionError),
     /// The cluster's lock could not be taken.
-    ClusterLock(TurnError),
+    ClusterLockNotAcquired(ClusterTurnError),
     /// A file system is mounted in a directory that would be deleted; the text names it.
     MountBlocksDeletion(String),
     /// Nothing is mounted at this mount point, which is for the member's data.
@@ -39,7 +39,7 @@ pub enum RemovalStepError {
     /// A disk is mounted at this path inside the member's data.
     MountPointInsideData(String),
     /// The member list does not show the removal.
-    RemovalNotConfirmed(UnconfirmedListChange),
+    RemovalNotConfirmed(UnconfirmedMemberListChange),
     /// The member's ownership claim could not be read from the cluster.
     OwnerLookupFailed(ApiError),
     ScriptFailed(RunError),
@@ -50,31 +50,38 @@ pub enum RemovalStepError {
 pub enum RemovalOutcome {
     /// The member was removed, and there is nothing to report.
     Removed,
-    /// The server was not reached. If `is_still_listed`, the member is still in its member list.
-    ServerUnreachable { is_still_listed: bool, error: String },
+    /// The server was not reached. `is_still_in_member_list` is true if the member was not removed from the cluster's
+    /// member list either.
+    ServerUnreachable {
+        is_still_in_member_list: bool,
+        error: String,
+    },
     /// The member's files were not deleted, because of file systems at these mount points.
-    BlockedByMounts(Vec<String>),
+    FileDeletionBlockedByMounts(Vec<String>),
     /// The member still runs, because its cluster may stay.
     LeftRunning,
     /// The last member is stopped, and its data stays.
-    StoppedWithData,
+    LastMemberStoppedWithDataKept,
 }
 
 impl RemovalOutcome {
     pub fn server_unreachable(how: &LeaveDecision, error: &ConnectionError) -> Self {
         Self::ServerUnreachable {
-            is_still_listed: matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning),
+            is_still_in_member_list: matches!(
+                how,
+                LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
+            ),
             error: error.to_string(),
         }
     }
 
     /// The outcome of the script that deletes a member's files, from what it reported.
-    pub fn from_output(output: &Output) -> Self {
+    pub fn from_output(output: &ScriptOutput) -> Self {
         let mounted = mounts::parse_blocking_mounts(output);
         if mounted.is_empty() {
             Self::Removed
         } else {
-            Self::BlockedByMounts(mounted)
+            Self::FileDeletionBlockedByMounts(mounted)
         }
     }
 }
@@ -95,37 +102,42 @@ pub async fn try_to_transfer_leadership(etcd_client: Option<&EtcdClient<'_>>, su
 
 /// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was
 /// reachable.
-pub fn warnings_for_superseded_delete(what: &str, server: &str, reached: bool) -> Diagnostics {
+pub fn warnings_if_left_for_newer_owner(what: &str, server: &str, reached: bool) -> Diagnostics {
     tracing::info!(server, "it belongs to a newer Terraform resource, and stays as it is");
     // At this late point, only this process or a server that is down can have named a successor. An object that this
     // process created is in the state.
     let owner = if reached {
-        Owner::SuccessorInThisRun
+        MemberOwner::NewerObjectInThisRun
     } else {
-        Owner::OtherObject
+        MemberOwner::OtherTerraformObject
     };
-    owner.delete_warning(what, server).into_iter().collect()
+    owner.left_running_warning(what, server).into_iter().collect()
 }
 
 /// Whether the content of a server's claim file, `object`, means that no Terraform object owns the member, because its
 /// delete left it running. `leave_running` in `remove_member.sh` and `k3s/remove.sh` writes that, as a single token. So
 /// every object treats the member as another's until it has claimed it.
-pub fn was_left_running(object: &str) -> bool {
+pub fn claim_says_left_running(object: &str) -> bool {
     object.starts_with("left")
 }
 
 /// The Terraform object ID for an imported member, from the content of its server's claim file. `None` if no object
 /// owns the member.
 pub fn object_id_for_import(object: &str) -> Option<TerraformObjectId> {
-    TerraformObjectId::parse(object).filter(|_| !was_left_running(object))
+    TerraformObjectId::parse(object).filter(|_| !claim_says_left_running(object))
 }
 
 /// A warning that `what` still runs on `server`, since its cluster may stay. `None` if this run already gave it for the
 /// cluster.
-pub fn still_running_warning(session: &Session, member_noun: &str, server: &str, cluster: &str) -> Option<Diagnostic> {
-    let first = session.once_per_run.should_report("members still run");
+pub fn still_running_warning(
+    session: &ClusterSession,
+    member_noun: &str,
+    server: &str,
+    cluster: &str,
+) -> Option<Diagnostic> {
+    let first = session.once_per_run.mark_reported_if_first_in_run("members still run");
     first.then(|| {
-        SharedWarning::LastMembersStillRun {
+        SharedWarning::DeleteLeftLastMembersRunning {
             member_noun,
             server,
             cluster,
@@ -167,7 +179,7 @@ pub fn error_code(error: &RemoveMemberError<RemovalStepError>) -> &'static str {
     match error {
         RemoveMemberError::StepFailed(
             RemovalStepError::MountBlocksDeletion(_) | RemovalStepError::MountPointInsideData(_),
-        ) => RefusalCode::ServerHasMounts.into(),
+        ) => RefusalCode::MountBlocksDeletingDirs.into(),
         RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(_)) => {
             RefusalCode::ServerDiskNotMounted.into()
         }
@@ -182,25 +194,28 @@ pub fn error_message(obstacle: &RemoveMemberError<RemovalStepError>) -> String {
     };
     match obstacle {
         RemoveMemberError::Refused(refusal) => format!("This step changed nothing: {refusal}."),
-        RemoveMemberError::TurnTimedOut(late) => turn(late),
+        RemoveMemberError::TimedOutWaitingForTurn(late) => turn(late),
         RemoveMemberError::Interrupted => ConnectionError::Interrupted.to_string(),
-        RemoveMemberError::Superseded => {
+        RemoveMemberError::OwnedByNewerTerraformObject => {
             "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
         }
-        RemoveMemberError::StepFailed(RemovalStepError::ClusterLock(error)) => turn(error),
-        RemoveMemberError::StepFailed(RemovalStepError::SshConnection(error)) => error.to_string(),
+        RemoveMemberError::StepFailed(RemovalStepError::ClusterLockNotAcquired(error)) => turn(error),
+        RemoveMemberError::StepFailed(RemovalStepError::SshConnectionFailed(error)) => error.to_string(),
         RemoveMemberError::StepFailed(RemovalStepError::MountBlocksDeletion(detail)) => detail.clone(),
         RemoveMemberError::StepFailed(RemovalStepError::MountPointInsideData(point)) => {
             format!(
                 "This step changed nothing: {}.",
-                crate::core::membership::nested_mount::advice(point)
+                crate::core::membership::mount_inside_data_dir::mount_inside_data_advice(point)
             )
         }
         RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(point)) => {
-            format!("This step changed nothing: {}.", unmounted_disk::advice(point))
+            format!(
+                "This step changed nothing: {}.",
+                unmounted_disk::unmounted_disk_advice(point)
+            )
         }
         RemoveMemberError::StepFailed(RemovalStepError::RemovalNotConfirmed(unlisted)) => {
-            list_changes::removal_error_message(unlisted)
+            member_list_changes::removal_error_message(unlisted)
         }
         RemoveMemberError::StepFailed(RemovalStepError::OwnerLookupFailed(error)) => {
             format!(
@@ -222,7 +237,10 @@ mod tests {
             String::new(),
         )));
         assert_eq!(before, "server-has-mounts");
-        assert_eq!(mounts::with_mounts_code(Diagnostic::error("", "")).code, Some(before));
+        assert_eq!(
+            mounts::with_blocking_mounts_error_code(Diagnostic::error("", "")).code,
+            Some(before)
+        );
         assert_eq!(error_code(&RemoveMemberError::Interrupted), "leaving-interrupted");
     }
 }

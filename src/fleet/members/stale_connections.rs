@@ -15,23 +15,23 @@ use tokio::time::timeout;
 use super::etcd_client::EtcdClient;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::pairs;
+use crate::core::membership::peer_connectivity;
 use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::disconnected_peers_by_member;
-use crate::etcd::reconnect::IS_SILENT_AWK_FUNCTIONS;
+use crate::etcd::reconnect::SILENT_CONNECTION_AWK_CODE;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
-use crate::host::{Fragment, Host, RunError, Script};
+use crate::host::{Host, RunError, Script, ShellFragment};
 
 /// How long a server may take to respond.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to report which peers it has lost. It is short, since other steps wait for it.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
-const CLOSE_CONNECTIONS_SCRIPT: Fragment = Fragment::commands(
+const CLOSE_CONNECTIONS_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("stale_connections.sh"),
-    &[DNS_LOOKUP_FUNCTIONS, IS_SILENT_AWK_FUNCTIONS],
+    &[DNS_LOOKUP_FUNCTIONS, SILENT_CONNECTION_AWK_CODE],
 );
 
 /// For each server, the endpoints of the peers that its etcd reports as lost.
@@ -52,10 +52,10 @@ impl StaleConnectionCloser<'_> {
     /// On all servers, closes the connections between members on which the far end acknowledges nothing or sends
     /// nothing. One that carries data stays, including a snapshot transfer. For a peer that counts as `lost`, one of
     /// the two streams from it is closed anyway, so that it is dialed again. Returns early if Terraform stops the run.
-    pub async fn close_all_unless_stopped(&self, lost: impl Future<Output = LostPeersByServer>) {
+    pub async fn close_on_all_servers_until_interrupted(&self, lost: impl Future<Output = LostPeersByServer>) {
         tokio::select! {
             () = async { self.close_on_all_servers(&lost.await).await } => {}
-            _ = self.connections.sleep_unless_stopped(SERVER_TIMEOUT * 3) => {}
+            _ = self.connections.sleep_unless_stopped(SERVER_RESPONSE_TIMEOUT * 3) => {}
         }
     }
 
@@ -63,7 +63,7 @@ impl StaleConnectionCloser<'_> {
         let closed = run_on_each_server(
             self.connections,
             self.servers,
-            SERVER_TIMEOUT,
+            SERVER_RESPONSE_TIMEOUT,
             false,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
@@ -96,7 +96,7 @@ impl StaleConnectionCloser<'_> {
             .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
             .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
             .include(CLOSE_CONNECTIONS_SCRIPT);
-        match timeout(SERVER_TIMEOUT, host.run_checked(&script)).await {
+        match timeout(SERVER_RESPONSE_TIMEOUT, host.run_checked(&script)).await {
             Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
             Err(_) => Ok(Vec::new()),
         }
@@ -116,19 +116,19 @@ pub async fn close_in_cluster(
         servers: &cluster.servers,
         unit_name: &unit_name(topology.cluster_name()),
         peer_ports: &topology.peer_ports(),
-        idle_timeout_ms: cluster.peer_idle_timeout_ms(),
+        idle_timeout_ms: cluster.silent_connection_timeout_ms(),
     };
     let lost = async {
         match etcd_client {
-            Some(etcd_client) => query_lost_peers(etcd_client, topology).await,
+            Some(etcd_client) => query_disconnected_peers(etcd_client, topology).await,
             None => LostPeersByServer::new(),
         }
     };
-    stale.close_all_unless_stopped(lost).await;
+    stale.close_on_all_servers_until_interrupted(lost).await;
 }
 
 /// The peers that the members report as lost. Members that don't respond are left out.
-async fn query_lost_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
+async fn query_disconnected_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
     let all: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let lists = all.iter().map(|name| async move {
         let api = etcd_client.member_api(name, METRICS_TIMEOUT).await.ok()?;
@@ -138,14 +138,14 @@ async fn query_lost_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> 
     let Some(members) = lists.into_iter().flatten().next() else {
         return LostPeersByServer::new();
     };
-    let lost = pairs::connected_peers_by_name(
+    let lost = peer_connectivity::connected_peers_by_name(
         &disconnected_peers_by_member(&metrics),
         &etcd_client.servers_by_member_id(&members),
     );
     let addresses = lost.into_iter().map(|(from, lost)| {
         let dialed = lost
             .iter()
-            .filter_map(|to| topology.peer_endpoint_from(&from, to).ok())
+            .filter_map(|to| topology.peer_endpoint_dialed_from(&from, to).ok())
             .collect();
         (from, dialed)
     });

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::agreement::{VoterResponse, find_majority_response, is_voter_with_leader};
 use super::etcd_client::EtcdClient;
-use crate::core::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
+use super::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
+use crate::core::membership::data_damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
 use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::topology::Topology;
 use crate::etcd::api::{Member, MemberApi, Status};
@@ -25,7 +25,7 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster with a leader and a confirmed member list, as surveyed for one member, the "own" one.
 pub struct Survey {
     /// The API of a responding voter; if possible not of the member that the survey is for.
-    pub api: MemberApi,
+    pub responding_voter_api: MemberApi,
     pub members: Vec<Member>,
     /// The names of the servers by the IDs of their members.
     pub servers_by_member_id: BTreeMap<u64, String>,
@@ -35,39 +35,44 @@ pub struct Survey {
     /// The leader's API, if the leader responds.
     pub leader_api: Option<MemberApi>,
     /// The statuses of the members that respond and follow the leader, by member ID.
-    pub healthy_statuses: BTreeMap<u64, Status>,
+    pub healthy_statuses_by_member_id: BTreeMap<u64, Status>,
     /// The server, API and status of each member that responds and follows the leader.
     pub healthy_members: Vec<(String, MemberApi, Status)>,
     /// The APIs of the responding voters. That of the member that the survey is for comes last.
-    pub voter_apis: Vec<MemberApi>,
-    /// Whether `voter_apis` includes the member that the survey is for.
-    own_member_is_responding_voter: bool,
+    pub responding_voter_apis: Vec<MemberApi>,
+    /// Whether `responding_voter_apis` includes the member that the survey is for.
+    voter_apis_include_own_member: bool,
     /// The servers that respond as the member of another server, with the member IDs that they report. They don't count
     /// as members.
-    pub servers_with_copied_data: BTreeMap<String, u64>,
+    pub copied_member_ids_by_server: BTreeMap<String, u64>,
     /// The voters' reachable servers, which hold the cluster's lock during an alarm.
-    pub voter_servers: VoterServers,
+    pub voter_servers_for_fallback_lock: VoterServers,
 }
 
 impl Survey {
     /// The APIs of the responding voters, except the member that the survey is for.
     pub fn other_voter_apis(&self) -> &[MemberApi] {
-        &self.voter_apis[..self.voter_apis.len() - usize::from(self.own_member_is_responding_voter)]
+        &self.responding_voter_apis
+            [..self.responding_voter_apis.len() - usize::from(self.voter_apis_include_own_member)]
     }
 
-    /// The size of the largest database among the healthy members, in bytes.
+    /// The size of the largest database among the healthy members, in bytes. `None` if none of them reports a size.
     pub fn largest_database_size(&self) -> Option<u64> {
-        self.healthy_statuses.values().filter_map(|status| status.db_size).max()
+        self.healthy_statuses_by_member_id
+            .values()
+            .filter_map(|status| status.db_size)
+            .max()
     }
 
-    /// The damage, if any, to the data of the member that the survey is for. `runs`: whether its process runs.
+    /// Detects damage to the data of the member that the survey is for, from the member ID in that data, `data_id`.
+    /// `runs` is whether its process runs. `None` if none is found.
     pub fn detect_own_data_damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<DataDamage> {
-        detect_damage_by_member_list(
+        detect_copied_data_by_member_list(
             (server, runs),
             data_id,
             self.member_list.own_id,
             &self.servers_by_member_id,
-            &self.servers_with_copied_data,
+            &self.copied_member_ids_by_server,
         )
     }
 }
@@ -92,11 +97,11 @@ fn member_list_entries(
         let by_url = server_name_from_peer_url(one, etcd_client.topology().domain().as_ref());
         MemberListEntry {
             id: one.id,
-            server_is_in_state: name.is_some(),
+            server_is_in_terraform_state: name.is_some(),
             // This includes a server that the state does not know: it was added by an apply that failed for this
             // member.
             server: name.or_else(|| by_url.map(str::to_owned)),
-            has_foreign_peer_url: by_url.is_none() && etcd_client.dials_by_name(),
+            has_peer_url_without_stable_name: by_url.is_none() && etcd_client.members_dial_peers_by_name(),
             is_voter: !one.is_learner,
             has_started: one.has_started(),
             is_healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
@@ -109,7 +114,7 @@ fn member_list_entries(
 /// The IDs of members that can't be queried, because the state lacks their servers, but to which all healthy members
 /// are connected. A state may be older than those members: that of a deposed object, or of a member whose updates
 /// failed.
-async fn connected_members_without_server(
+async fn connected_member_ids_not_in_state(
     etcd_client: &EtcdClient<'_>,
     members: &[Member],
     names: &BTreeMap<u64, String>,
@@ -128,7 +133,7 @@ async fn connected_members_without_server(
 
 /// Queries all members of the cluster. `None` if no voter with a leader responds, or no member list has a majority. The
 /// survey is for the member on `server`, or for no member if that is empty.
-pub async fn survey_for_member(
+pub async fn survey_cluster_for_member(
     etcd_client: &EtcdClient<'_>,
     server: &str,
     id: Option<u64>,
@@ -162,7 +167,7 @@ pub async fn survey_for_member(
     let voters = voters
         .iter()
         .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_none());
-    let own_member_is_responding_voter = voters.clone().any(|(name, ..)| *name == server);
+    let voter_apis_include_own_member = voters.clone().any(|(name, ..)| *name == server);
     let voters = voters.map(|(_, api, _)| api.clone()).collect();
     // Those that name another leader don't reach this one, or have not heard of it yet.
     let following: Vec<_> = own_answers
@@ -173,7 +178,7 @@ pub async fn survey_for_member(
         .iter()
         .map(|(_, _, status)| (status.member_id, status.clone()));
     let healthy: BTreeMap<u64, Status> = healthy.collect();
-    let connected = connected_members_without_server(etcd_client, &members, &servers_by_member_id, &healthy).await;
+    let connected = connected_member_ids_not_in_state(etcd_client, &members, &servers_by_member_id, &healthy).await;
     let own_id = servers_by_member_id
         .iter()
         .find(|(_, name)| **name == server)
@@ -194,18 +199,18 @@ pub async fn survey_for_member(
         leader_id: Some(leader_id),
     };
     Some(Survey {
-        api: api.clone(),
-        voter_servers: servers,
+        responding_voter_api: api.clone(),
+        voter_servers_for_fallback_lock: servers,
         members,
         servers_by_member_id,
         member_list,
         leader_id,
         leader_api: leading,
-        healthy_statuses: healthy,
+        healthy_statuses_by_member_id: healthy,
         healthy_members: following,
-        voter_apis: voters,
-        own_member_is_responding_voter,
-        servers_with_copied_data: copies,
+        responding_voter_apis: voters,
+        voter_apis_include_own_member,
+        copied_member_ids_by_server: copies,
     })
 }
 
@@ -216,8 +221,8 @@ async fn query_majority_member_list(
     etcd_client: &EtcdClient<'_>,
     voters: &[(String, MemberApi, Status)],
 ) -> Option<(usize, Vec<Member>)> {
-    etcd_client.set_member_list_in_doubt(false);
-    for again in 0..MAX_LIST_ATTEMPTS {
+    etcd_client.set_member_list_lacks_majority(false);
+    for again in 0..MAX_MEMBER_LIST_QUERY_ATTEMPTS {
         if again > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -228,14 +233,14 @@ async fn query_majority_member_list(
                 _ => api.status(QUERY_TIMEOUT).await.ok()?.leader_id,
             };
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
-            let has_copied_data =
+            let runs_on_another_members_data =
                 detect_copied_data(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
             Some((
                 at,
                 VoterResponse {
                     leader_id,
                     members,
-                    has_copied_data,
+                    runs_on_another_members_data,
                 },
             ))
         });
@@ -247,18 +252,18 @@ async fn query_majority_member_list(
                 return responses.remove(&at).map(|response| (at, response.members));
             }
         }
-        if responses.values().all(|response| response.has_copied_data) {
+        if responses.values().all(|response| response.runs_on_another_members_data) {
             return None;
         }
     }
-    etcd_client.set_member_list_in_doubt(true);
+    etcd_client.set_member_list_lacks_majority(true);
     None
 }
 
 /// The pause before the voters are queried again for their member lists.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How many times the voters are queried while no member list has a majority.
-const MAX_LIST_ATTEMPTS: usize = 3;
+const MAX_MEMBER_LIST_QUERY_ATTEMPTS: usize = 3;
 
 #[cfg(test)]
 mod tests {

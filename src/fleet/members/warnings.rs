@@ -1,12 +1,12 @@
 //! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists
 //! their codes.
 
-use super::closed_ports::{self, ClosedPeerPort};
-use crate::config::distribution::Distribution;
+use super::closed_peer_ports::{self, ClosedPeerPort};
+use crate::config::distribution_wording::Distribution;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
-use crate::etcd::reconnect::ReconnectFailure;
+use crate::etcd::reconnect::ReconnectServiceFailure;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -17,20 +17,23 @@ pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configu
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum MemberWarning<'a> {
-    MemberWalDeleted {
+    #[strum(serialize = "member-wal-deleted")]
+    MemberRunsWithDeletedWal {
         server: &'a str,
     },
-    MemberUnstartedVoter {
+    #[strum(serialize = "member-unstarted-voter")]
+    VoterNeverStarted {
         cluster_name: &'a str,
         member_id: u64,
     },
-    ConnectionsNotVerified {
+    #[strum(serialize = "connections-not-verified")]
+    PeerConnectionsNotVerified {
         servers: &'a [String],
     },
     #[strum(serialize = "members-differ")]
     MemberDataDiffers {
         cluster_name: &'a str,
-        divergence: String,
+        divergence_description: String,
     },
     PeerPortClosed {
         server: &'a str,
@@ -38,15 +41,17 @@ pub(crate) enum MemberWarning<'a> {
     },
     SilentConnectionsNotClosed {
         server: &'a str,
-        unit: String,
-        failure: ReconnectFailure,
+        reconnect_unit_name: String,
+        reconnect_service_failure: ReconnectServiceFailure,
         distribution: Distribution,
     },
-    UnknownLearner {
+    #[strum(serialize = "unknown-learner")]
+    LearnerNotInConfiguration {
         cluster_name: &'a str,
         learner: &'a Member,
     },
-    UnknownVoters {
+    #[strum(serialize = "unknown-voters")]
+    VotersNotInConfiguration {
         cluster_name: &'a str,
         voters: Vec<&'a str>,
     },
@@ -60,21 +65,21 @@ impl From<MemberWarning<'_>> for Diagnostic {
     fn from(finding: MemberWarning<'_>) -> Self {
         let code: &'static str = (&finding).into();
         match finding {
-            MemberWarning::MemberWalDeleted { server } => {
+            MemberWarning::MemberRunsWithDeletedWal { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
                 Diagnostic::warning(code, format!("The running member on {server} has lost its WAL"), detail)
             }
-            MemberWarning::MemberUnstartedVoter {
+            MemberWarning::VoterNeverStarted {
                 cluster_name,
                 member_id,
             } => {
                 let detail = format!(
                     "In the cluster {cluster_name}, {}.",
-                    MemberRefusal::UnstartedVoter(member_id)
+                    MemberRefusal::ManuallyAddedVoterNeverStarted(member_id)
                 );
                 Diagnostic::warning(code, "A voting member has never started", detail)
             }
-            MemberWarning::ConnectionsNotVerified { servers } => {
+            MemberWarning::PeerConnectionsNotVerified { servers } => {
                 let detail = format!(
                     "etcd gave no metrics on these servers, so the provider could not verify that it is connected to all other members: {}. Run \
                      `terraform plan`, which warns of a member that is cut off.",
@@ -84,9 +89,9 @@ impl From<MemberWarning<'_>> for Diagnostic {
             }
             MemberWarning::MemberDataDiffers {
                 cluster_name,
-                divergence,
+                divergence_description,
             } => {
-                let detail = format!("An apply neither restarts nor adds a member while {divergence}.");
+                let detail = format!("An apply neither restarts nor adds a member while {divergence_description}.");
                 Diagnostic::warning(
                     code,
                     format!("The members of the cluster {cluster_name} hold different data"),
@@ -97,7 +102,7 @@ impl From<MemberWarning<'_>> for Diagnostic {
                 let detail = format!(
                     "The member takes part in the cluster only through the connections that it opens itself. A restart of any member can't be verified \
                      until that is fixed.{}",
-                    closed_ports::describe_with_advice(&closed_ports)
+                    closed_peer_ports::describe_closed_ports_with_advice(&closed_ports)
                 );
                 Diagnostic::warning(
                     code,
@@ -107,18 +112,18 @@ impl From<MemberWarning<'_>> for Diagnostic {
             }
             MemberWarning::SilentConnectionsNotClosed {
                 server,
-                unit,
-                failure,
+                reconnect_unit_name,
+                reconnect_service_failure,
                 distribution,
             } => {
-                let cause = match failure {
-                    ReconnectFailure::SsNotInstalled => {
+                let cause = match reconnect_service_failure {
+                    ReconnectServiceFailure::SsCommandNotInstalled => {
                         "lacks `ss`. Install the package iproute2 or iproute there.".to_owned()
                     }
-                    ReconnectFailure::ServiceFailed => format!(
-                        "can't run {unit}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
+                    ReconnectServiceFailure::ServiceFailed => format!(
+                        "can't run {reconnect_unit_name}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
                          cause, run there:\n\n  {}\n\nOnce the cause is fixed, restart that service.",
-                        manual_commands::show_log(&unit)
+                        manual_commands::show_log(&reconnect_unit_name)
                     ),
                 };
                 let retries = match distribution {
@@ -132,7 +137,7 @@ impl From<MemberWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Silent connections are not closed on {server}"), detail)
             }
-            MemberWarning::UnknownLearner { cluster_name, learner } => {
+            MemberWarning::LearnerNotInConfiguration { cluster_name, learner } => {
                 let detail = format!(
                     "The learner {} is not in the cluster's `servers`. etcd allows one learner at a time, so no member can join, and a replaced member \
                      could not come back. Add the learner's server to `servers`, or remove the learner. To remove it, run as root on a server:\n\n  \
@@ -149,7 +154,7 @@ impl From<MemberWarning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            MemberWarning::UnknownVoters { cluster_name, voters } => {
+            MemberWarning::VotersNotInConfiguration { cluster_name, voters } => {
                 let detail = format!(
                     "These members are voters in the cluster, but their servers are neither in the Terraform state nor in the configuration: {}. The \
                      provider keeps their addresses on the other servers, but does not manage these members. Do not add or replace any member with this \

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::survey::QUERY_TIMEOUT;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::api::{Alarm, ApiError, MemberApi};
 
 /// Why a write probe did not succeed.
@@ -21,7 +21,7 @@ pub enum WriteProbeError {
     /// A quorum confirms reads, but commits no log entry.
     WritesStalled,
     /// A read failed too: there is no quorum, or this member is behind.
-    ReadFailedToo(ApiError),
+    WriteAndReadFailed(ApiError),
     /// The member rejected the request, as a learner does. That proves nothing about writes.
     RequestRejected,
 }
@@ -32,13 +32,13 @@ pub enum WriteProbeError {
 ///
 /// [`WriteProbeError`], at the latest when the timeout passes.
 pub async fn probe_write(api: &MemberApi, time_limit: Duration) -> Result<BTreeSet<(u64, Alarm)>, WriteProbeError> {
-    write_with_confirming_retry(|left| api.alarms(left), |left| api.confirm_quorum(left), time_limit).await
+    write_and_confirm_stall_if_slow(|left| api.alarms(left), |left| api.confirm_quorum(left), time_limit).await
 }
 
 /// Makes a write and, if it is slow, a read and a second write. One timed-out write proves no stall: etcd drops a write
 /// during a change of leader, and a follower may be behind. The read waits for a leader, and until this member has
 /// applied all that is committed.
-async fn write_with_confirming_retry<T, W, R>(
+async fn write_and_confirm_stall_if_slow<T, W, R>(
     write: impl Fn(Duration) -> W,
     read: impl Fn(Duration) -> R,
     time_limit: Duration,
@@ -55,7 +55,7 @@ where
     };
     let mut second = pin!(async {
         sleep(time_limit / 2).await;
-        read(left()).await.map_err(WriteProbeError::ReadFailedToo)?;
+        read(left()).await.map_err(WriteProbeError::WriteAndReadFailed)?;
         write(left()).await.map_err(failure)
     });
     tokio::select! {
@@ -75,12 +75,15 @@ pub struct BackgroundWriteProbe(AbortOnDropHandle<Option<WriteProbeError>>);
 impl BackgroundWriteProbe {
     /// Starts the write probe through this member. `None` if this run has already started one for the cluster. The
     /// member that is connected first is the nearest, and has time to spare.
-    pub fn start_once_per_run(session: &Session, api: &MemberApi) -> Option<Self> {
-        session.once_per_run.should_report("write probe").then(|| {
-            let api = api.clone();
-            let probing = tokio::spawn(async move { probe_write(&api, QUERY_TIMEOUT).await.err() });
-            Self(AbortOnDropHandle::new(probing))
-        })
+    pub fn start_once_per_run(session: &ClusterSession, api: &MemberApi) -> Option<Self> {
+        session
+            .once_per_run
+            .mark_reported_if_first_in_run("write probe")
+            .then(|| {
+                let api = api.clone();
+                let probing = tokio::spawn(async move { probe_write(&api, QUERY_TIMEOUT).await.err() });
+                Self(AbortOnDropHandle::new(probing))
+            })
     }
 
     /// Waits for the probe, and returns its error. `None` if the write succeeded.
@@ -96,7 +99,7 @@ mod tests {
     use super::*;
 
     const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-    const NEVER_RESPONDS_MS: u64 = 60_000;
+    const ENDLESS_RESPONSE_DELAY_MS: u64 = 60_000;
 
     async fn respond_after(ms: u64, waited: Duration) -> Result<(), ApiError> {
         let response = tokio::time::timeout(waited, sleep(Duration::from_millis(ms))).await;
@@ -111,29 +114,29 @@ mod tests {
     async fn simulate_probe(writes: [u64; 2], read: u64) -> (Result<(), WriteProbeError>, u128) {
         let (began, sent) = (Instant::now(), Cell::new(0));
         let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);
-        let outcome = write_with_confirming_retry(write, |left| respond_after(read, left), PROBE_TIMEOUT).await;
+        let outcome = write_and_confirm_stall_if_slow(write, |left| respond_after(read, left), PROBE_TIMEOUT).await;
         (outcome, began.elapsed().as_millis())
     }
 
     #[tokio::test(start_paused = true)]
     async fn writes_stall_only_if_a_later_read_passes() {
         assert!(matches!(
-            simulate_probe([NEVER_RESPONDS_MS; 2], 10).await,
+            simulate_probe([ENDLESS_RESPONSE_DELAY_MS; 2], 10).await,
             (Err(WriteProbeError::WritesStalled), 5000)
         ));
-        let behind = simulate_probe([NEVER_RESPONDS_MS; 2], NEVER_RESPONDS_MS).await;
-        assert!(matches!(behind, (Err(WriteProbeError::ReadFailedToo(_)), 5000)));
+        let behind = simulate_probe([ENDLESS_RESPONSE_DELAY_MS; 2], ENDLESS_RESPONSE_DELAY_MS).await;
+        assert!(matches!(behind, (Err(WriteProbeError::WriteAndReadFailed(_)), 5000)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_a_slow_and_a_dropped_write_pass() {
         assert!(matches!(
-            simulate_probe([10, NEVER_RESPONDS_MS], NEVER_RESPONDS_MS).await,
+            simulate_probe([10, ENDLESS_RESPONSE_DELAY_MS], ENDLESS_RESPONSE_DELAY_MS).await,
             (Ok(()), 10)
         ));
         assert!(matches!(simulate_probe([4000; 2], 10).await, (Ok(()), 4000)));
         assert!(matches!(
-            simulate_probe([NEVER_RESPONDS_MS, 10], 1000).await,
+            simulate_probe([ENDLESS_RESPONSE_DELAY_MS, 10], 1000).await,
             (Ok(()), 3510)
         ));
     }
@@ -143,7 +146,7 @@ mod tests {
         let began = Instant::now();
         let member = || "a1".to_owned();
         let refuse = |_| std::future::ready(Err::<(), _>(ApiError::NoLeader { member: member() }));
-        let outcome = write_with_confirming_retry(refuse, |left| respond_after(10, left), PROBE_TIMEOUT).await;
+        let outcome = write_and_confirm_stall_if_slow(refuse, |left| respond_after(10, left), PROBE_TIMEOUT).await;
         assert!(matches!(outcome, Err(WriteProbeError::RequestRejected)));
         assert_eq!(began.elapsed(), Duration::ZERO);
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ambient::clock;
-use crate::core::membership::rebootstrap::PlannedCluster;
+use crate::core::membership::accidental_rebootstrap::PlannedCluster;
 use crate::host::platform;
 
 /// How long a run's notes are kept, and so the longest that a plan may take. Older files are deleted.
@@ -18,7 +18,7 @@ const MAX_NOTES_AGE: Duration = Duration::from_secs(60 * 60);
 /// What a note records about its subject: that a plan deletes it, that a plan creates or keeps it, or that the apply
 /// has done so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum PlanEvent {
+pub(crate) enum RunNoteEvent {
     /// A plan deletes the subject.
     Goes,
     /// A plan creates or keeps the subject.
@@ -27,7 +27,7 @@ pub(crate) enum PlanEvent {
     Done,
 }
 
-impl PlanEvent {
+impl RunNoteEvent {
     pub(crate) fn from_is_delete(goes: bool) -> Self {
         if goes { Self::Goes } else { Self::Comes }
     }
@@ -35,7 +35,7 @@ impl PlanEvent {
 
 /// The resource or fact that a run note is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum NoteSubject {
+pub(crate) enum RunNoteSubject {
     /// A new or bootstrapped cluster of this resource type. Notes on clusters that share a server are about the same
     /// subject.
     Cluster {
@@ -56,7 +56,8 @@ pub(crate) enum NoteSubject {
         cluster_token: String,
         name: String,
     },
-    /// A resource that an import may have put at two addresses, by its key in [`crate::fleet::newest_objects`].
+    /// A resource that an import may have put at two addresses, by its key in
+    /// [`crate::fleet::newest_terraform_objects`].
     Twins {
         #[serde(rename = "thing")]
         resource_key: String,
@@ -69,8 +70,8 @@ pub(crate) enum NoteSubject {
     Refresh,
 }
 
-impl NoteSubject {
-    fn matches(&self, other: &Self) -> bool {
+impl RunNoteSubject {
+    fn is_same_subject(&self, other: &Self) -> bool {
         match (self, other) {
             (
                 Self::Cluster { resource_type, cluster },
@@ -93,7 +94,7 @@ impl NoteSubject {
     }
 
     /// A text that every line with a note on this subject contains, to filter lines before they are parsed.
-    fn search_text(&self) -> String {
+    fn line_prefilter_text(&self) -> String {
         match self {
             Self::Cluster { resource_type, .. } => resource_type.clone(),
             _ => serde_json::to_string(self).unwrap_or_default(),
@@ -108,20 +109,20 @@ struct RunNote {
     /// Whether the process that wrote the note had refreshed resources.
     #[serde(rename = "refreshed")]
     had_refreshed: bool,
-    subject: NoteSubject,
-    event: PlanEvent,
+    subject: RunNoteSubject,
+    event: RunNoteEvent,
 }
 
 /// The file to which all provider processes of one Terraform run append their notes.
 #[derive(Debug)]
-pub(super) struct NotesFile {
+pub(super) struct RunNotesFile {
     path: PathBuf,
     process_id: u32,
     /// Whether this process has refreshed resources.
-    pub(super) has_refreshed: AtomicBool,
+    pub(super) this_process_has_refreshed: AtomicBool,
 }
 
-impl NotesFile {
+impl RunNotesFile {
     /// The notes file of the run that this process belongs to. `None` if the parent process is unknown, or there is no
     /// private directory for the file.
     #[must_use]
@@ -133,17 +134,17 @@ impl NotesFile {
         Some(Self {
             path: dir.join(format!("{}.plans", platform::parent()?)),
             process_id: std::process::id(),
-            has_refreshed: AtomicBool::new(false),
+            this_process_has_refreshed: AtomicBool::new(false),
         })
     }
 
-    /// The ID of this run, which is the file's name without its extension.
+    /// The ID of this run, which is the file's name without its extension. `None` if that name is not UTF-8.
     pub(super) fn run_id(&self) -> Option<&str> {
         self.path.file_stem()?.to_str()
     }
 
     /// The last event that any process of the given run on this machine has recorded for the subject.
-    pub(super) fn last_event_in_run(&self, run: &str, subject: &NoteSubject) -> Option<PlanEvent> {
+    pub(super) fn last_event_in_run(&self, run: &str, subject: &RunNoteSubject) -> Option<RunNoteEvent> {
         // The run's ID comes from a saved plan, and must not lead out of the directory.
         let is_name = run.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let file = is_name.then(|| self.path.with_file_name(format!("{run}.plans")))?;
@@ -153,12 +154,12 @@ impl NotesFile {
 
     /// Whether no process of this run has noted a refresh.
     pub(super) fn no_process_has_refreshed(&self) -> bool {
-        notes_about(&self.read_to_string(), &NoteSubject::Refresh)
+        notes_about(&self.read_to_string(), &RunNoteSubject::Refresh)
             .next()
             .is_none()
     }
 
-    pub(super) fn is_noted_by_other_process(&self, subject: &NoteSubject) -> bool {
+    pub(super) fn is_noted_by_other_process(&self, subject: &RunNoteSubject) -> bool {
         notes_about(&self.read_to_string(), subject).any(|note| note.process_id != self.process_id)
     }
 
@@ -166,10 +167,10 @@ impl NotesFile {
         fs::read_to_string(&self.path).unwrap_or_default()
     }
 
-    pub(super) fn append(&self, subject: &NoteSubject, event: PlanEvent) -> io::Result<()> {
+    pub(super) fn append(&self, subject: &RunNoteSubject, event: RunNoteEvent) -> io::Result<()> {
         let note = RunNote {
             process_id: self.process_id,
-            had_refreshed: self.has_refreshed.load(Ordering::Relaxed),
+            had_refreshed: self.this_process_has_refreshed.load(Ordering::Relaxed),
             subject: subject.clone(),
             event,
         };
@@ -180,23 +181,27 @@ impl NotesFile {
     }
 
     /// The matching subjects of other processes that plan the opposite of `event`, and have not finished it.
-    pub(super) fn find_opposite_plans(&self, subject: &NoteSubject, event: PlanEvent) -> Vec<NoteSubject> {
+    pub(super) fn find_other_processes_opposite_plans(
+        &self,
+        subject: &RunNoteSubject,
+        event: RunNoteEvent,
+    ) -> Vec<RunNoteSubject> {
         let opposite = match event {
-            PlanEvent::Goes => PlanEvent::Comes,
-            PlanEvent::Comes => PlanEvent::Goes,
-            PlanEvent::Done => return Vec::new(),
+            RunNoteEvent::Goes => RunNoteEvent::Comes,
+            RunNoteEvent::Comes => RunNoteEvent::Goes,
+            RunNoteEvent::Done => return Vec::new(),
         };
         let mut open: Vec<RunNote> = Vec::new();
         for note in notes_about(&self.read_to_string(), subject) {
             match note.event {
-                PlanEvent::Done => open.retain(|one| one.subject.cluster_name() != note.subject.cluster_name()),
+                RunNoteEvent::Done => open.retain(|one| one.subject.cluster_name() != note.subject.cluster_name()),
                 _ => open.push(note),
             }
         }
         // Before the plan of `terraform destroy`, which refreshes nothing, another process refreshes all and makes a
         // normal plan. That is no other alias.
-        let refreshed = self.has_refreshed.load(Ordering::Relaxed);
-        let is_before = |note: &RunNote| event == PlanEvent::Goes && note.had_refreshed && !refreshed;
+        let refreshed = self.this_process_has_refreshed.load(Ordering::Relaxed);
+        let is_before = |note: &RunNote| event == RunNoteEvent::Goes && note.had_refreshed && !refreshed;
         let others = open
             .into_iter()
             .filter(|note| note.process_id != self.process_id && note.event == opposite && !is_before(note));
@@ -206,12 +211,12 @@ impl NotesFile {
 
 /// Parses the notes on `subject` in a file's text. Only lines that may match are parsed, since a run has several notes
 /// for each key, user and role.
-fn notes_about<'a>(text: &'a str, subject: &'a NoteSubject) -> impl Iterator<Item = RunNote> + 'a {
-    let mark = subject.search_text();
+fn notes_about<'a>(text: &'a str, subject: &'a RunNoteSubject) -> impl Iterator<Item = RunNote> + 'a {
+    let mark = subject.line_prefilter_text();
     text.lines()
         .filter(move |line| line.contains(&mark))
         .filter_map(|line| serde_json::from_str::<RunNote>(line).ok())
-        .filter(move |note| note.subject.matches(subject))
+        .filter(move |note| note.subject.is_same_subject(subject))
 }
 
 fn delete_expired_files(dir: &Path) {
@@ -229,21 +234,21 @@ fn delete_expired_files(dir: &Path) {
 mod tests {
     use super::*;
 
-    fn notes_file_in(dir: &Path, process_id: u32, refreshed: bool) -> NotesFile {
-        NotesFile {
+    fn notes_file_in(dir: &Path, process_id: u32, refreshed: bool) -> RunNotesFile {
+        RunNotesFile {
             path: dir.join("1.plans"),
             process_id,
-            has_refreshed: AtomicBool::new(refreshed),
+            this_process_has_refreshed: AtomicBool::new(refreshed),
         }
     }
 
-    fn cluster_subject(block: &str, name: &str, place: &str) -> NoteSubject {
+    fn cluster_subject(block: &str, name: &str, place: &str) -> RunNoteSubject {
         let cluster = PlannedCluster {
             name: name.to_owned(),
             server_locations: [place.to_owned()].into(),
         };
         let block = block.to_owned();
-        NoteSubject::Cluster {
+        RunNoteSubject::Cluster {
             resource_type: block,
             cluster,
         }
@@ -252,18 +257,21 @@ mod tests {
     #[test]
     fn one_alias_learns_what_another_one_deletes() {
         let dir = tempfile::tempdir().unwrap();
-        let add = |(process, refreshed), event, subject: &NoteSubject| {
+        let add = |(process, refreshed), event, subject: &RunNoteSubject| {
             let notes = notes_file_in(dir.path(), process, refreshed);
             notes.append(subject, event).unwrap();
-            notes.find_opposite_plans(subject, event)
+            notes.find_other_processes_opposite_plans(subject, event)
         };
         let main = cluster_subject("etcd_cluster", "main", "1");
-        assert!(add((1, false), PlanEvent::Goes, &main).is_empty());
-        assert!(add((1, false), PlanEvent::Comes, &main).is_empty(), "it knows its own");
+        assert!(add((1, false), RunNoteEvent::Goes, &main).is_empty());
+        assert!(
+            add((1, false), RunNoteEvent::Comes, &main).is_empty(),
+            "it knows its own"
+        );
         assert!(
             add(
                 (2, false),
-                PlanEvent::Comes,
+                RunNoteEvent::Comes,
                 &cluster_subject("etcd_k3s_cluster", "main", "1")
             )
             .is_empty()
@@ -271,23 +279,23 @@ mod tests {
         assert!(
             add(
                 (2, false),
-                PlanEvent::Comes,
+                RunNoteEvent::Comes,
                 &cluster_subject("etcd_cluster", "main", "2")
             )
             .is_empty()
         );
-        assert_eq!(add((2, false), PlanEvent::Comes, &main), std::slice::from_ref(&main));
-        assert_eq!(add((3, false), PlanEvent::Goes, &main).len(), 2);
+        assert_eq!(add((2, false), RunNoteEvent::Comes, &main), std::slice::from_ref(&main));
+        assert_eq!(add((3, false), RunNoteEvent::Goes, &main).len(), 2);
 
         // `terraform destroy` makes a normal plan of a tainted cluster first.
         let tainted = cluster_subject("etcd_cluster", "tainted", "3");
-        add((6, true), PlanEvent::Comes, &tainted);
-        assert!(add((7, false), PlanEvent::Goes, &tainted).is_empty());
-        assert_eq!(add((8, true), PlanEvent::Goes, &tainted).len(), 1);
+        add((6, true), RunNoteEvent::Comes, &tainted);
+        assert!(add((7, false), RunNoteEvent::Goes, &tainted).is_empty());
+        assert_eq!(add((8, true), RunNoteEvent::Goes, &tainted).len(), 1);
 
         // As in a test run: the next process destroys the cluster that this one made.
-        add((4, false), PlanEvent::Done, &main);
-        assert!(add((5, false), PlanEvent::Goes, &main).is_empty());
+        add((4, false), RunNoteEvent::Done, &main);
+        assert!(add((5, false), RunNoteEvent::Goes, &main).is_empty());
     }
 
     #[test]
@@ -295,18 +303,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (plan, token) = (
             notes_file_in(dir.path(), 1, true),
-            NoteSubject::ClusterWithToken("t".to_owned()),
+            RunNoteSubject::ClusterWithToken("t".to_owned()),
         );
-        plan.append(&NoteSubject::Refresh, PlanEvent::Done).unwrap();
-        plan.append(&token, PlanEvent::Goes).unwrap();
-        let apply = NotesFile {
+        plan.append(&RunNoteSubject::Refresh, RunNoteEvent::Done).unwrap();
+        plan.append(&token, RunNoteEvent::Goes).unwrap();
+        let apply = RunNotesFile {
             path: dir.path().join("2.plans"),
             ..notes_file_in(dir.path(), 2, false)
         };
         assert!(apply.no_process_has_refreshed() && !plan.no_process_has_refreshed());
-        assert_eq!(apply.last_event_in_run("1", &token), Some(PlanEvent::Goes));
+        assert_eq!(apply.last_event_in_run("1", &token), Some(RunNoteEvent::Goes));
         assert_eq!(
-            apply.last_event_in_run("1", &NoteSubject::SuccessorOfCluster("t".to_owned())),
+            apply.last_event_in_run("1", &RunNoteSubject::SuccessorOfCluster("t".to_owned())),
             None
         );
         assert_eq!(apply.last_event_in_run("./1", &token), None);

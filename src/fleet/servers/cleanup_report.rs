@@ -2,16 +2,16 @@
 
 use super::mounts;
 use crate::core::reconcile::cleanup::CleanupReport;
-use crate::host::{Output, missing_mount, remote_text};
+use crate::host::{ScriptOutput, missing_mount, server_text_sanitizing};
 
-pub fn parse_cleanup_report(output: &Output) -> CleanupReport {
+pub fn parse_cleanup_report(output: &ScriptOutput) -> CleanupReport {
     CleanupReport {
-        member_is_running: output.value("runs").is_some(),
-        retained_data_dir: output.value("holds").map(str::to_owned),
+        blocked_by_running_member: output.value("runs").is_some(),
+        blocking_member_data_dir: output.value("holds").map(str::to_owned),
         other_cluster_token: output.value("other").map(str::to_owned),
-        other_member_name: output.value("anothers").map(remote_text::sanitize_name),
-        kept_data_dir: output.value("kept").map(str::to_owned),
+        other_servers_member_name: output.value("anothers").map(server_text_sanitizing::sanitize_name),
+        preserved_data_path: output.value("kept").map(str::to_owned),
         blocking_mounts: mounts::parse_blocking_mounts(output),
-        missing_mount: missing_mount::parse(output),
+        unmounted_data_mount_point: missing_mount::reported_missing_mount_point(output),
     }
 }

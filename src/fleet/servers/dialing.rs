@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use super::connections::Connections;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::preflight::{DialOutcome, DialedPair};
-use crate::core::topology::{Address, DialResult, Endpoint, Topology};
+use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
+use crate::core::topology::{DialResult, Endpoint, IpOrDnsName, Topology};
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
-use crate::host::{Fragment, Output, Script};
+use crate::host::{Script, ScriptOutput, ShellFragment};
 
-const RESOLVE_TARGETS_FUNCTION: Fragment = Fragment::functions(include_str!("resolve.sh"), &[DNS_LOOKUP_FUNCTIONS]);
+const RESOLVE_DIAL_TARGETS_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("resolve.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
 /// How long dialing a peer may take.
 const DIAL_TIMEOUT_SECONDS: u64 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DialTarget {
-    pub name: String,
-    pub address: Address,
+    pub server_name: String,
+    pub address: IpOrDnsName,
     pub port: u16,
 }
 
@@ -30,24 +31,24 @@ pub fn dialed_pair(
     (from, to): (&str, &str),
     place: &Endpoint,
     outcome: DialOutcome,
-) -> DialedPair {
+) -> PeerPortDialTest {
     let server = |name| topology.find_server(name).ok().map(|(_, server)| server);
-    let (mut may_be_at_different_sites, mut sources) = (false, Vec::new());
+    let (mut private_ip_may_be_at_other_site, mut sources) = (false, Vec::new());
     if let Some((one, other)) = server(from).zip(server(to)) {
         if one.network == other.network {
-            may_be_at_different_sites = one.public_address != other.public_address;
+            private_ip_may_be_at_other_site = one.public_address != other.public_address;
             sources.push(one.private_address);
         }
         sources.extend(&one.egress_addresses);
         sources.extend(one.public_ip());
         sources.push(one.private_address);
     }
-    DialedPair {
+    PeerPortDialTest {
         from: from.to_owned(),
         to: to.to_owned(),
-        address: place.to_string(),
+        dialed_endpoint: place.to_string(),
         port: place.port,
-        may_be_at_different_sites,
+        private_ip_may_be_at_other_site,
         uses_ssh_link: place.socket_addr().is_some_and(|place| place.ip().is_loopback()),
         expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
         outcome,
@@ -74,7 +75,7 @@ pub async fn dial_peers(
     let mut dialed = output
         .map(|output| parse_dial_results(&output, DIAL_TIMEOUT_SECONDS))
         .unwrap_or_default();
-    dialed.retain(|_, outcome| *outcome != DialResult::NoDialTool);
+    dialed.retain(|_, outcome| *outcome != DialResult::NeitherBashNorNcInstalled);
     dialed
 }
 
@@ -93,35 +94,39 @@ pub fn add_dial_steps_with_extra_targets(
     seconds: u64,
     tries: u32,
 ) -> Script {
-    add_resolve_steps(script.set("targets", format_targets(targets)), targets, "targets")
-        .line(format!("targets=\"$targets {others}\""))
-        .set("seconds", seconds.to_string())
-        .set("tries", tries.to_string())
-        .line(include_str!("dial.sh"))
+    add_dns_resolution_steps(
+        script.set("targets", format_targets_for_script(targets)),
+        targets,
+        "targets",
+    )
+    .line(format!("targets=\"$targets {others}\""))
+    .set("seconds", seconds.to_string())
+    .set("tries", tries.to_string())
+    .line(include_str!("dial.sh"))
 }
 
 /// Extends a script so that it replaces the DNS names among the targets in `variable` by the addresses that the members
 /// use for them.
-pub fn add_resolve_steps(script: Script, targets: &[DialTarget], variable: &str) -> Script {
+pub fn add_dns_resolution_steps(script: Script, targets: &[DialTarget], variable: &str) -> Script {
     if targets.iter().all(|target| target.address.dns_name().is_none()) {
         return script;
     }
     script
-        .include(RESOLVE_TARGETS_FUNCTION)
+        .include(RESOLVE_DIAL_TARGETS_FUNCTION)
         .line(format!("resolve_targets \"${variable}\"; {variable}=$resolved"))
 }
 
 /// Formats targets as the scripts take them: name, address and port of each, separated by spaces.
-pub fn format_targets(targets: &[DialTarget]) -> String {
+pub fn format_targets_for_script(targets: &[DialTarget]) -> String {
     let words: Vec<String> = targets
         .iter()
-        .map(|target| format!("{} {} {}", target.name, target.address, target.port))
+        .map(|target| format!("{} {} {}", target.server_name, target.address, target.port))
         .collect();
     words.join(" ")
 }
 
 /// The result of each connection attempt, by server name.
-pub fn parse_dial_results(output: &Output, seconds: u64) -> BTreeMap<String, DialResult> {
+pub fn parse_dial_results(output: &ScriptOutput, seconds: u64) -> BTreeMap<String, DialResult> {
     let outcomes = output.values("dial").filter_map(|line| {
         let (name, outcome) = line.split_once(' ')?;
         Some((name.to_owned(), DialResult::parse(outcome, seconds)?))
@@ -132,19 +137,19 @@ pub fn parse_dial_results(output: &Output, seconds: u64) -> BTreeMap<String, Dia
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_shells;
+    use crate::host::installed_shells_for_tests;
     use std::net::TcpListener;
     use std::process::Command;
 
     fn dial_in_shell(shell: &[&str], targets: &[DialTarget]) -> BTreeMap<String, DialResult> {
         let words: Vec<String> = targets
             .iter()
-            .map(|target| format!("{} {} {}", target.name, target.address, target.port))
+            .map(|target| format!("{} {} {}", target.server_name, target.address, target.port))
             .collect();
         let text = format!(
             "targets='{}' seconds=2 tries=3\n{}{}",
             words.join(" "),
-            crate::host::REPORT_FUNCTIONS,
+            crate::host::VALUE_REPORTING_SHELL_FUNCTIONS,
             include_str!("dial.sh")
         );
         let ran = Command::new(shell[0])
@@ -153,7 +158,7 @@ mod tests {
             .arg(text)
             .output()
             .expect("the shell runs");
-        let output = Output::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
+        let output = ScriptOutput::from_reported_lines(&String::from_utf8_lossy(&ran.stdout));
         assert!(ran.status.success(), "{ran:?}");
         parse_dial_results(&output, 2)
     }
@@ -167,11 +172,11 @@ mod tests {
             other.local_addr().expect("an address").port()
         };
         let target = |name: &str, port| DialTarget {
-            name: name.to_owned(),
+            server_name: name.to_owned(),
             address: "127.0.0.1".parse().expect("an address"),
             port,
         };
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             let outcomes = dial_in_shell(shell, &[target("open", open), target("closed", closed)]);
             assert!(
                 matches!(&outcomes["open"], DialResult::Open(times) if times.len() == 3 && times.iter().all(|ms| *ms < 1000.0)),

@@ -1,16 +1,16 @@
 //! The SSH connections of this process, and the queries to servers that etcd and k3s have in common.
 
-pub mod address_check;
 pub mod cleanup_report;
-pub mod clock;
+pub mod clock_skew;
+pub mod cluster_shared_state;
+pub mod connection_record;
 pub mod connections;
-pub mod contact;
-pub mod coordination;
 pub mod dialing;
+pub mod machine_identity;
 pub mod mounts;
-pub mod new_paths;
+pub mod new_peer_address_test;
 pub mod parallel;
-pub mod ports;
+pub mod ports_in_use;
+pub mod public_address_check;
 pub mod round_trips;
-pub mod server_location;
 pub mod unreachable;

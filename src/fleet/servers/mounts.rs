@@ -3,17 +3,18 @@
 
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::unmounted_disk;
-use crate::host::Output;
-use crate::host::shell::quote;
+use crate::host::ScriptOutput;
+use crate::host::shell_quoting::quote;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The mount points that a script reported as keeping a directory from being deleted.
-pub fn parse_blocking_mounts(output: &Output) -> Vec<String> {
+pub fn parse_blocking_mounts(output: &ScriptOutput) -> Vec<String> {
     output.values("mounted").map(str::to_owned).collect()
 }
 
-/// The mount point that keeps data from being renamed.
-pub fn mount_point_inside_data(output: &Output) -> Option<String> {
+/// Returns the mount point inside a member's data that a script reported, and that keeps the data from being renamed.
+/// `None` if there is none.
+pub fn mount_point_inside_data(output: &ScriptOutput) -> Option<String> {
     output.value("disk-inside").map(str::to_owned)
 }
 
@@ -40,15 +41,15 @@ pub fn blocking_mounts_message(server: &str, mounted: &[String], state: &str) ->
 }
 
 /// Adds the code for blocking mounts to an error that has the text of [`blocking_mounts_message`].
-pub fn with_mounts_code(error: Diagnostic) -> Diagnostic {
-    error.with_default_code(Some(RefusalCode::ServerHasMounts.into()))
+pub fn with_blocking_mounts_error_code(error: Diagnostic) -> Diagnostic {
+    error.with_default_code(Some(RefusalCode::MountBlocksDeletingDirs.into()))
 }
 
 /// The error for a server that is not cleaned up because nothing is mounted at `point`.
 pub fn unmounted_disk_error(server: &str, point: &str) -> Diagnostic {
     let detail = format!(
         "This step changed nothing on this server: {}.",
-        unmounted_disk::advice(point)
+        unmounted_disk::unmounted_disk_advice(point)
     );
     Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
         .with_default_code(Some(RefusalCode::ServerDiskNotMounted.into()))

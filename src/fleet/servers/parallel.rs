@@ -4,7 +4,7 @@ use super::connections::{ConnectionError, Connections};
 use crate::ambient::clock;
 use crate::config::model::server::ServerModel;
 use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
-use crate::host::{FileSpec, Host, RunError};
+use crate::host::{FileToWrite, Host, RunError};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum ServerStepError {
     #[error(transparent)]
-    SshConnection(#[from] ConnectionError),
+    SshConnectionFailed(#[from] ConnectionError),
     #[error(transparent)]
     ScriptFailed(#[from] RunError),
 }
@@ -23,7 +23,7 @@ pub enum ServerStepError {
 impl From<ServerStepError> for ServerFailure {
     fn from(error: ServerStepError) -> Self {
         let cause = match &error {
-            ServerStepError::SshConnection(ConnectionError::Connect(_)) => FailureCause::Unreachable,
+            ServerStepError::SshConnectionFailed(ConnectionError::SshConnectFailed(_)) => FailureCause::Unreachable,
             ServerStepError::ScriptFailed(run) if run.is_connection_error() => FailureCause::ConnectionLost,
             _ => FailureCause::StepFailed,
         };
@@ -38,7 +38,7 @@ impl From<ServerStepError> for ServerFailure {
 pub type ResultsByServer<T> = BTreeMap<String, Result<T, ServerStepError>>;
 
 /// Converts each server's error to the [`ServerFailure`] that the loops of `reconcile` take.
-pub fn with_classified_failures<T>(each: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
+pub fn errors_to_server_failures<T>(each: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
     let each = each.into_iter();
     each.map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
         .collect()
@@ -67,8 +67,8 @@ where
 }
 
 /// A file with one line that only root can read.
-pub fn root_only_file(path: String, contents: &str) -> FileSpec {
-    FileSpec::owned_by_root(path, 0o600, format!("{contents}\n"))
+pub fn root_only_one_line_file(path: String, contents: &str) -> FileToWrite {
+    FileToWrite::owned_by_root(path, 0o600, format!("{contents}\n"))
 }
 
 /// The current time in a form for file names, such as `20260131T235959Z`.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::connection_record::SshAccessDenial;
 use super::connections::{ConnectionError, Connections};
-use super::contact::AccessDenial;
 use super::parallel::ServerStepError;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::SharedRefusal;
@@ -26,7 +26,7 @@ pub struct UnobservedServer<'a> {
     pub name: &'a str,
     pub server: Option<&'a ServerModel>,
     /// One sentence for the warning, on which information is missing as a result.
-    pub consequence: String,
+    pub missing_information_sentence: String,
 }
 
 impl<'a> UnobservedServer<'a> {
@@ -39,15 +39,15 @@ impl<'a> UnobservedServer<'a> {
     ) -> Diagnostics {
         errors.insert(self.name, error.to_string());
         match (error, self.server) {
-            (ServerStepError::SshConnection(error), _) => return self.report_connection_error(error),
+            (ServerStepError::SshConnectionFailed(error), _) => return self.report_connection_error(error),
             // Without root the provider can do no more than without a login.
             (ServerStepError::ScriptFailed(RunError::BecomeRoot { .. }), Some(server)) => self
                 .connections
-                .record_access_denial(server, AccessDenial::LoginOrSudo(error.to_string())),
+                .record_ssh_access_denial(server, SshAccessDenial::LoginOrSudoFailed(error.to_string())),
             _ => {}
         }
-        let (server, consequence, error) = (self.name, self.consequence, error.to_string());
-        Diagnostic::from(SharedWarning::ServerNotObserved {
+        let (server, consequence, error) = (self.name, self.missing_information_sentence, error.to_string());
+        Diagnostic::from(SharedWarning::ServerStateUnreadable {
             server,
             consequence,
             error,
@@ -61,7 +61,7 @@ impl<'a> UnobservedServer<'a> {
     pub fn report_connection_error(self, error: &ConnectionError) -> Diagnostics {
         if self
             .server
-            .is_some_and(|server| !self.connections.should_report_unreachable(server))
+            .is_some_and(|server| !self.connections.is_first_report_of_unreachable(server))
         {
             return Diagnostics::new();
         }
@@ -72,10 +72,10 @@ impl<'a> UnobservedServer<'a> {
             )
             .into();
         }
-        if let ConnectionError::NotConfigured = error {
-            return Diagnostic::from(SharedWarning::ProviderNotConfigured).into();
+        if let ConnectionError::ProviderNotConfigured = error {
+            return Diagnostic::from(SharedWarning::ProviderConfigUnknownInPlan).into();
         }
-        let (server, consequence, error) = (self.name, self.consequence, error.to_string());
+        let (server, consequence, error) = (self.name, self.missing_information_sentence, error.to_string());
         Diagnostic::from(SharedWarning::ServerUnreachable {
             server,
             consequence,
@@ -108,18 +108,22 @@ pub fn access_denied_errors(
             return None;
         }
         let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
-        let denied = connections.access_denial(&model)?;
+        let denied = connections.ssh_access_denial(&model)?;
         // If a new server refuses the login, its own apply waits for it.
-        if !prior.contains_key(name) && matches!(denied, AccessDenial::LoginOrSudo(_)) {
+        if !prior.contains_key(name) && matches!(denied, SshAccessDenial::LoginOrSudoFailed(_)) {
             return None;
         }
-        connections.should_report_denial(&model).then(|| match denied {
-            AccessDenial::LoginOrSudo(error) => Diagnostic::from(SharedRefusal::ServerAccessDenied {
-                server: name,
-                error: &error,
-            }),
-            AccessDenial::TcpForwarding => Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: name }),
-        })
+        connections
+            .is_first_report_of_access_denial(&model)
+            .then(|| match denied {
+                SshAccessDenial::LoginOrSudoFailed(error) => Diagnostic::from(SharedRefusal::NoSshAccessToServer {
+                    server: name,
+                    error: &error,
+                }),
+                SshAccessDenial::TcpForwardingDisabled => {
+                    Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: name })
+                }
+            })
     });
     refusing.collect()
 }
@@ -130,14 +134,22 @@ pub fn refuse_if_all_unreachable(
     connections: &Connections,
     cluster: &str,
     servers: &BTreeMap<String, ServerModel>,
-    errors: &BTreeMap<&str, String>,
+    connect_errors_by_server: &BTreeMap<&str, String>,
 ) -> Option<Diagnostic> {
-    let none = !servers.is_empty() && servers.keys().all(|name| errors.contains_key(name.as_str()));
-    (none && connections.deferral().is_none() && !connections.allows_unreachable())
-        .then(|| SharedRefusal::ClusterUnreachable { cluster, errors }.into())
+    let none = !servers.is_empty()
+        && servers
+            .keys()
+            .all(|name| connect_errors_by_server.contains_key(name.as_str()));
+    (none && connections.deferral_if_not_configured().is_none() && !connections.allows_unreachable()).then(|| {
+        SharedRefusal::ClusterUnreachable {
+            cluster,
+            connect_errors_by_server,
+        }
+        .into()
+    })
 }
 
-pub fn servers_in_block(block: &Value) -> BTreeMap<String, &Value> {
+pub fn servers_attribute_by_name(block: &Value) -> BTreeMap<String, &Value> {
     let servers = block.known(CLUSTER.servers()).into_iter().flatten();
     servers.map(|(name, server)| (name.clone(), server)).collect()
 }
@@ -194,12 +206,16 @@ pub async fn member_unreachable_diagnostics(
     error: &ConnectionError,
 ) -> Diagnostics {
     // The cluster's state may have new machines already, which its own refresh has reached.
-    if connections.session(token).observations.unavailable_servers().is_none()
+    if connections
+        .cluster_session(token)
+        .cluster_observations
+        .unavailable_servers()
+        .is_none()
         && let Some(blind) = refuse_unless_any_connects(connections, cluster, servers, CONNECT_TIMEOUT).await
     {
         return blind.into();
     }
-    let (server, consequence) = (
+    let (server, missing_information_sentence) = (
         servers.get(name),
         "Keeping the last known state of its member.".to_owned(),
     );
@@ -207,7 +223,7 @@ pub async fn member_unreachable_diagnostics(
         connections,
         name,
         server,
-        consequence,
+        missing_information_sentence,
     }
     .report_connection_error(error)
 }

@@ -2,13 +2,13 @@
 //! keeps its hosts file up to date without Terraform.
 
 use super::{
-    DNS_LOOKUP_FUNCTIONS, EDIT_HOSTS_FUNCTION, PATH, RESOLVER_CACHE_DELAY, WRITE_CAPABILITIES, block_copy_path,
-    peer_address_view,
+    DNS_LOOKUP_FUNCTIONS, EDIT_HOSTS_FUNCTION, GO_HOSTS_FILE_CACHE_TIME, PATH, WRITE_CAPABILITIES, block_backup_path,
+    peer_addresses_used_by_server,
 };
 use crate::core::topology::{ClusterName, Topology};
 use crate::host::init::sandbox::{Sandbox, WritablePaths};
-use crate::host::init::unit::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
-use crate::host::{DISK_SYNC_FUNCTIONS, FileSpec, PRIVILEGE_FUNCTIONS, Script};
+use crate::host::init::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::{DISK_SYNC_FUNCTIONS, FileToWrite, PRIVILEGE_FUNCTIONS, Script};
 
 /// Defines the shell function `forget_look_up`, which removes the periodic DNS lookup from a server.
 pub(super) const UNINSTALL_FUNCTION: &str = include_str!("look_up/forget.sh");
@@ -26,27 +26,33 @@ pub fn unit_paths(cluster: &ClusterName) -> [String; 2] {
 
 /// Whether this server has names to look up.
 #[must_use]
-pub fn is_needed_on(topology: &Topology, server: &str) -> bool {
-    peer_address_view(topology, server)
+pub fn server_has_peers_with_dns_names(topology: &Topology, server: &str) -> bool {
+    peer_addresses_used_by_server(topology, server)
         .is_some_and(|view| view.addresses.values().any(|address| address.dns_name().is_some()))
 }
 
 /// Adds the steps that resolve the DNS names in the script's variable `block`. The script fails if a name has no
 /// address.
 #[must_use]
-pub(super) fn add_resolve_steps(script: Script, topology: &Topology) -> Script {
+pub(super) fn add_steps_to_resolve_dns_names(script: Script, topology: &Topology) -> Script {
     script
-        .set("peer_ports", peer_ports(topology))
+        .set("peer_ports", peer_endpoints_of_dns_named_servers(topology))
         .include(DNS_LOOKUP_FUNCTIONS)
         .line("block=$(look_up_names \"$block\" \"$(cat /etc/hosts 2>/dev/null)\"); all_known \"$block\"")
 }
 
-fn peer_ports(topology: &Topology) -> String {
+fn peer_endpoints_of_dns_named_servers(topology: &Topology) -> String {
     let named = topology
         .servers()
         .values()
         .filter(|server| server.public_dns_name().is_some());
-    let places = named.map(|server| format!("{}:{}", topology.domain().stable_name(&server.name), server.peer_port));
+    let places = named.map(|server| {
+        format!(
+            "{}:{}",
+            topology.domain().stable_dns_name_of(&server.name),
+            server.peer_port
+        )
+    });
     places.collect::<Vec<String>>().join(" ")
 }
 
@@ -57,7 +63,7 @@ fn lookup_script_path(cluster: &ClusterName) -> String {
 /// Renders the service unit that resolves the DNS names once.
 pub(crate) fn render_service_unit(cluster: &ClusterName) -> String {
     let description = format!("Looks up the addresses of servers of the etcd cluster {cluster}");
-    Unit::service(description, StartedWhen::Finished)
+    Unit::service(description, StartedWhen::Exited)
         .without_start_limit()
         .exec_start(format!("/bin/sh {}", lookup_script_path(cluster)))
         .start_timeout("120")
@@ -75,7 +81,7 @@ pub(crate) fn render_service_unit(cluster: &ClusterName) -> String {
 pub(crate) fn render_timer_unit(cluster: &ClusterName) -> String {
     let description = format!("Has the addresses of servers of the etcd cluster {cluster} looked up");
     Unit::timer(description)
-        .repeat_with_delay("1", "10")
+        .fire_after_delay_then_repeat("1", "10")
         .accuracy("1")
         .to_string()
 }
@@ -87,20 +93,24 @@ pub(super) fn add_install_steps(script: Script, topology: &Topology) -> Script {
     let [service, timer] = unit_paths(cluster);
     let program = format!(
         "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\ncluster={cluster}\ncopy={}\nhosts_file={PATH}\nrest={}\npeer_ports={}\n{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{EDIT_HOSTS_FUNCTION}{DNS_LOOKUP_FUNCTIONS}{}",
-        block_copy_path(cluster),
-        RESOLVER_CACHE_DELAY.as_secs(),
-        crate::host::shell::quote(&peer_ports(topology)),
+        block_backup_path(cluster),
+        GO_HOSTS_FILE_CACHE_TIME.as_secs(),
+        crate::host::shell_quoting::quote(&peer_endpoints_of_dns_named_servers(topology)),
         include_str!("look_up/run.sh")
     );
     script
         .set("look_up", timer_name(cluster))
-        .write_file(&FileSpec::owned_by_root(lookup_script_path(cluster), 0o755, program))
+        .write_file(&FileToWrite::owned_by_root(lookup_script_path(cluster), 0o755, program))
         .line("services_prepare; changed=0")
-        .write_file(&FileSpec::owned_by_root(
+        .write_file(&FileToWrite::owned_by_root(
             service,
             0o644,
             self::render_service_unit(cluster),
         ))
-        .write_file(&FileSpec::owned_by_root(timer, 0o644, self::render_timer_unit(cluster)))
+        .write_file(&FileToWrite::owned_by_root(
+            timer,
+            0o644,
+            self::render_timer_unit(cluster),
+        ))
         .line(include_str!("look_up/begin.sh"))
 }

@@ -14,7 +14,7 @@ fn lines(text: &[&str]) -> Vec<String> {
 }
 
 /// The block has this note if the file had no final newline.
-const NO_NEWLINE_NOTE: &str = "# (the line above had no newline at its end)";
+const MISSING_FINAL_NEWLINE_COMMENT: &str = "# (the line above had no newline at its end)";
 
 /// The error for a hosts file whose begin and end marks are damaged.
 #[derive(Debug, PartialEq)]
@@ -22,7 +22,11 @@ struct MalformedBlock;
 
 /// A reference implementation of the edit script. Returns the file with a block of `lines`, or without a block for
 /// `None`.
-fn expected_edit(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -> Result<Vec<u8>, MalformedBlock> {
+fn edit_with_reference_implementation(
+    file: &[u8],
+    cluster: &ClusterName,
+    lines: Option<&[String]>,
+) -> Result<Vec<u8>, MalformedBlock> {
     let found = find_block(file, cluster)?;
     let (mut new, rest, unended) = match &found {
         Some((block, unended)) => (file[..block.start].to_vec(), &file[block.end..], *unended),
@@ -36,7 +40,7 @@ fn expected_edit(file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) -
             let block = render_block(cluster, lines);
             let (first, others) = block.split_once('\n').unwrap();
             let note = if unended {
-                format!("{NO_NEWLINE_NOTE}\n")
+                format!("{MISSING_FINAL_NEWLINE_COMMENT}\n")
             } else {
                 String::new()
             };
@@ -73,8 +77,8 @@ fn find_block(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Ra
         _ if file.contains(&0) => Err(MalformedBlock),
         ([], []) => Ok(None),
         (&[(start, next)], &[end]) if start < end && !others.iter().any(|at| (start..end).contains(at)) => {
-            let note = [NO_NEWLINE_NOTE.as_bytes(), b"\n"].concat();
-            let note_too = [NO_NEWLINE_NOTE.as_bytes(), b"\r\n"].concat();
+            let note = [MISSING_FINAL_NEWLINE_COMMENT.as_bytes(), b"\n"].concat();
+            let note_too = [MISSING_FINAL_NEWLINE_COMMENT.as_bytes(), b"\r\n"].concat();
             Ok(Some((
                 start..end,
                 file[next..].starts_with(&note) || file[next..].starts_with(&note_too),
@@ -181,7 +185,7 @@ fn run_edit_script(
 fn assert_script_matches_reference(shell: &[&str], file: &[u8], cluster: &ClusterName, lines: Option<&[String]>) {
     let block = lines.map(|lines| render_block(cluster, lines)).unwrap_or_default();
     match (
-        expected_edit(file, cluster, lines),
+        edit_with_reference_implementation(file, cluster, lines),
         run_edit_script(shell, file, cluster, &block),
     ) {
         (Ok(right), Ok((new, said))) => {
@@ -202,7 +206,7 @@ fn arbitrary_file_piece() -> impl Strategy<Value = Vec<u8>> {
         1 => Just(end_mark(&main).into_bytes()),
         1 => Just(render_block(&other, &["10.0.0.9 x".to_owned()]).into_bytes()),
         3 => Just(render_block(&main, &["10.0.0.9 x".to_owned()]).into_bytes()),
-        1 => Just(NO_NEWLINE_NOTE.as_bytes().to_vec()),
+        1 => Just(MISSING_FINAL_NEWLINE_COMMENT.as_bytes().to_vec()),
         1 => Just(b"\xff\xc3\x28".to_vec()),
         4 => Just(b"\n".to_vec()),
         1 => Just(b"\r\n".to_vec()),
@@ -226,8 +230,8 @@ proptest! {
     fn removing_the_block_restores_the_original_file(file in arbitrary_hosts_file(), lines in arbitrary_block_lines()) {
         let main = cluster("main");
         if let Ok(None) = find_block(&file, &main) {
-            let with = expected_edit(&file, &main, Some(&lines)).unwrap();
-            prop_assert_eq!(expected_edit(&with, &main, None).unwrap(), file);
+            let with = edit_with_reference_implementation(&file, &main, Some(&lines)).unwrap();
+            prop_assert_eq!(edit_with_reference_implementation(&with, &main, None).unwrap(), file);
         }
     }
 }
@@ -257,7 +261,7 @@ fn the_script_runs_in_a_small_shell_too() {
     let block = lines(&["10.0.0.1 a1.main", "fd00::1 b1.main"]);
     for file in [&b""[..], b"x", b"127.0.0.1 localhost\n", b"\xff\r\nx\r", b"a\0b\n"] {
         assert_script_matches_reference(&shell, file, &main, Some(&block));
-        let Ok(with) = expected_edit(file, &main, Some(&block)) else {
+        let Ok(with) = edit_with_reference_implementation(file, &main, Some(&block)) else {
             continue;
         };
         assert_script_matches_reference(&shell, &with, &main, Some(&block));
@@ -274,7 +278,7 @@ fn the_cause_of_a_wrong_address_is_named() {
     let block = render_block(&main, &lines(&["10.0.0.11 a1.main.etcd.internal"]));
     let check = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        let functions = [PRIVILEGE_FUNCTIONS.text(), CHECK_NAMES_FUNCTION].concat();
+        let functions = [PRIVILEGE_FUNCTIONS.text(), CHECK_NAME_RESOLUTION_FUNCTION].concat();
         let script = format!("{functions}\nnames_hold \"$1\" \"$2\"");
         let ran = Command::new("sh")
             .args(["-c", &script, "sh"])
@@ -299,7 +303,7 @@ fn the_cause_of_a_wrong_address_is_named() {
 }
 
 #[test]
-fn the_check_waits_for_a_run_that_writes_the_file() {
+fn the_name_check_waits_while_another_run_writes_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let script = format!(
         r#"{}
@@ -307,7 +311,7 @@ fn the_check_waits_for_a_run_that_writes_the_file() {
         names_hold() {{ cat hosts; }}
         (alone_on hosts 30; : >hosts; echo >begun; sleep 0.3; echo whole >hosts) &
         read -r _ <begun
-        {LOCKED_NAME_CHECK_SCRIPT}"#,
+        {CHECK_NAMES_UNDER_LOCK_SCRIPT}"#,
         PRIVILEGE_FUNCTIONS.text()
     );
     let ran = Command::new("sh")
@@ -350,7 +354,7 @@ fn run_with_fake_getent(shell: &[&str], answers: &str, call: &str, arguments: &[
 }
 
 #[test]
-fn a_name_is_replaced_by_the_address_that_it_has_now() {
+fn a_dns_name_is_replaced_by_its_current_address() {
     let main = cluster("main");
     let block = |address: &str| {
         let changing = format!("{address} b1.main.etcd.internal # home.example.net");
@@ -396,15 +400,15 @@ fn a_name_is_replaced_by_the_address_that_it_has_now() {
 }
 
 #[test]
-fn a_line_on_a_server_is_read_as_it_was_configured() {
+fn a_block_entry_yields_its_configured_name_or_address() {
     let line = BlockEntry::parse("203.0.113.9 b1.main.etcd.internal # home.example.net").unwrap();
     assert_eq!(
-        (line.address, line.configured_address()),
+        (line.address, line.configured_dns_name_or_address()),
         ("203.0.113.9", "home.example.net")
     );
     let line = BlockEntry::parse("10.0.0.1\ta1.main.etcd.internal").unwrap();
     assert_eq!(
-        (line.member_host_name, line.configured_address()),
+        (line.member_host_name, line.configured_dns_name_or_address()),
         ("a1.main.etcd.internal", "10.0.0.1")
     );
     assert_eq!(BlockEntry::parse("10.0.0.1"), None);

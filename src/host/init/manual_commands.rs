@@ -3,7 +3,7 @@
 //! A message may be about a server that was not reached. So a command for a member tries each init system in turn. k3s
 //! and adoption need only systemd's commands.
 
-use super::unit::unit_path;
+use super::unit_file_builder::unit_path;
 
 /// The command that makes systemd reload its unit files.
 pub const DAEMON_RELOAD: &str = "systemctl daemon-reload";
@@ -14,7 +14,7 @@ pub fn stop(unit: &str) -> String {
 }
 
 /// Returns a command that stops a member's service under systemd or OpenRC. `service` has no `.service` suffix.
-pub fn stop_member(service: &str) -> String {
+pub fn stop_on_any_init_system(service: &str) -> String {
     format!("{} || rc-service {service} stop", stop(service))
 }
 
@@ -45,31 +45,31 @@ pub fn show_properties(unit: &str) -> String {
 }
 
 /// Returns the systemd command that stops and disables units. `units` is a list of names, separated by spaces.
-pub fn disable(units: &str) -> String {
+pub fn stop_and_disable(units: &str) -> String {
     format!("systemctl disable --now {units}")
 }
 
 /// Returns a command that stops and disables units under systemd or OpenRC.
-pub fn disable_on_any_init_system(units: &[String]) -> String {
+pub fn stop_and_disable_on_any_init_system(units: &[String]) -> String {
     let units = units.join(" ");
     format!(
         "{} || for u in {units}; do u=${{u%.service}}; rc-service $u stop && rc-update del $u && rm /etc/init.d/$u; done",
-        disable(&units)
+        stop_and_disable(&units)
     )
 }
 
 /// Returns a command that stops, disables and deletes the units that match `patterns`. It skips those that the server
 /// does not have.
-pub fn remove(patterns: &[String]) -> String {
+pub fn stop_and_delete_units(patterns: &[String]) -> String {
     format!(
         "(cd {} && for f in {}; do [ -e \"$f\" ] || continue; {}; rm -f \"$f\"; done)",
         unit_path(""),
         patterns.join(" "),
-        disable_on_any_init_system(&["$f".to_owned()])
+        stop_and_disable_on_any_init_system(&["$f".to_owned()])
     )
 }
 
 /// Returns a command that prints the part of a unit's `ExecStart` that follows `argument`.
-pub fn print_arguments_after(argument: &str, unit: &str) -> String {
+pub fn print_exec_start_after_argument(argument: &str, unit: &str) -> String {
     format!("sed -n 's/^ExecStart=.* {argument} //p' {}", unit_path(unit))
 }

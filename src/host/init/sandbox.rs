@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The settings that every sandbox begins with.
-const LEADING_SETTINGS: &str = "\
+const FIXED_SETTINGS_AT_START: &str = "\
 LockPersonality=yes
 MemoryDenyWriteExecute=yes
 NoNewPrivileges=yes
@@ -19,7 +19,7 @@ ProtectKernelTunables=yes
 ProtectProc=invisible
 ProtectSystem=strict";
 /// The settings that every sandbox ends with.
-const TRAILING_SETTINGS: &str = "\
+const FIXED_SETTINGS_AT_END: &str = "\
 RestrictNamespaces=yes
 RestrictRealtime=yes
 RestrictSUIDSGID=yes
@@ -35,7 +35,7 @@ const LIBRARY_DIRS: &str =
 
 /// Directories that a service can write to, each a mount of its own, which `NoExecPaths=/` alone would leave out (seen
 /// with systemd 252).
-const WRITABLE_MOUNTS: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
+const WRITABLE_MOUNTS_TO_MAKE_NOEXEC: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/run";
 
 /// The rights of a service. The default has no capability, writes nowhere, and opens local and IP sockets.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub struct Sandbox<'a> {
     /// The programs that the service may run. `None` allows every program.
     pub allowed_programs: Option<AllowedPrograms<'a>>,
     /// Whether the shared memory of the service's user is removed when the service stops.
-    pub removes_ipc: bool,
+    pub removes_ipc_objects_on_stop: bool,
     /// The socket address families that the service may use, such as `AF_INET`.
     pub address_families: &'a str,
 }
@@ -61,7 +61,7 @@ pub enum WritablePaths<'a> {
     /// The service may write to these directories. They need not exist.
     Dirs(&'a [&'a str]),
     /// The service may write to all of `/run`.
-    RunDir,
+    AllOfRunDir,
     Everywhere,
 }
 
@@ -73,7 +73,7 @@ pub struct AllowedPrograms<'a> {
     /// Whether the service may run the programs in `/usr`, `/bin` and `/sbin`. Otherwise it may run only the shell.
     pub allows_system_programs: bool,
     /// An additional program, or directory of programs, that the service may run.
-    pub extra_path: Option<&'a str>,
+    pub extra_program_or_dir: Option<&'a str>,
     /// The directories that the service writes to, and therefore may not run programs from.
     pub no_exec_dirs: &'a [&'a str],
 }
@@ -85,27 +85,31 @@ impl Default for Sandbox<'_> {
             inaccessible_dir: None,
             writable_paths: WritablePaths::Nowhere,
             allowed_programs: None,
-            removes_ipc: false,
+            removes_ipc_objects_on_stop: false,
             address_families: "AF_INET AF_INET6 AF_UNIX",
         }
     }
 }
 
-fn format_optional_paths(dirs: &[&str]) -> String {
+fn join_as_ignore_if_missing_paths(dirs: &[&str]) -> String {
     let dirs: Vec<String> = dirs.iter().map(|folder| format!("-{folder}")).collect();
     dirs.join(" ")
 }
 
 impl fmt::Display for Sandbox<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "CapabilityBoundingSet={}\n{LEADING_SETTINGS}", self.capabilities)?;
+        writeln!(
+            f,
+            "CapabilityBoundingSet={}\n{FIXED_SETTINGS_AT_START}",
+            self.capabilities
+        )?;
         if let Some(folder) = self.inaccessible_dir {
             writeln!(f, "InaccessiblePaths=-{folder}")?;
         }
         match self.writable_paths {
             WritablePaths::Nowhere => {}
-            WritablePaths::Dirs(dirs) => writeln!(f, "ReadWritePaths={}", format_optional_paths(dirs))?,
-            WritablePaths::RunDir => writeln!(f, "ReadWritePaths=/run")?,
+            WritablePaths::Dirs(dirs) => writeln!(f, "ReadWritePaths={}", join_as_ignore_if_missing_paths(dirs))?,
+            WritablePaths::AllOfRunDir => writeln!(f, "ReadWritePaths=/run")?,
             WritablePaths::Everywhere => writeln!(f, "ProtectSystem=no")?,
         }
         if let Some(programs) = &self.allowed_programs {
@@ -114,23 +118,26 @@ impl fmt::Display for Sandbox<'_> {
             }
             writeln!(
                 f,
-                "NoExecPaths=/ {} {WRITABLE_MOUNTS}",
-                format_optional_paths(programs.no_exec_dirs)
+                "NoExecPaths=/ {} {WRITABLE_MOUNTS_TO_MAKE_NOEXEC}",
+                join_as_ignore_if_missing_paths(programs.no_exec_dirs)
             )?;
             let system = if programs.allows_system_programs {
                 "/usr -/bin -/sbin"
             } else {
                 "/bin/sh"
             };
-            let own = programs.extra_path.map(|own| format!(" {own}")).unwrap_or_default();
+            let own = programs
+                .extra_program_or_dir
+                .map(|own| format!(" {own}"))
+                .unwrap_or_default();
             writeln!(f, "ExecPaths={system}{own} {LIBRARY_DIRS}")?;
         }
-        if self.removes_ipc {
+        if self.removes_ipc_objects_on_stop {
             writeln!(f, "RemoveIPC=yes")?;
         }
         writeln!(
             f,
-            "RestrictAddressFamilies={}\n{TRAILING_SETTINGS}",
+            "RestrictAddressFamilies={}\n{FIXED_SETTINGS_AT_END}",
             self.address_families
         )
     }

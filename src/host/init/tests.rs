@@ -13,7 +13,7 @@ fn both_init_systems_have_every_documented_function() {
         .filter_map(|call| call.split([' ', '`']).next())
         .collect();
     assert!(names.len() > 20, "{names:?}");
-    for init in [InitFlavor::Systemd, InitFlavor::OpenRc] {
+    for init in [ScriptInitSystem::Systemd, ScriptInitSystem::OpenRc] {
         for name in &names {
             assert!(
                 init.shell_functions().contains(&format!("\n{name}() {{")),
@@ -71,7 +71,7 @@ fn the_calendar_of_openrc_agrees_with_systemd() {
     let times: Vec<String> = times.chunks(9).map(|nine| nine.join(" ")).collect();
     let pairs = expressions.iter().zip(&times);
     let arguments: Vec<&str> = pairs.flat_map(|(one, times)| [*one, times.as_str()]).collect();
-    for shell in crate::host::test_shells() {
+    for shell in crate::host::installed_shells_for_tests() {
         assert_eq!(run(shell, &script, &arguments), "", "{shell:?}");
     }
 }
@@ -80,7 +80,7 @@ fn the_calendar_of_openrc_agrees_with_systemd() {
 fn the_manual_stop_command_works_with_either_init_system() {
     for (missing, expected) in [("none", "stop etcd-main\n"), ("systemctl", "etcd-main stop\n")] {
         // A function's name can't have a hyphen in every shell.
-        let command = manual_commands::stop_member("etcd-main").replace("rc-service", "echo");
+        let command = manual_commands::stop_on_any_init_system("etcd-main").replace("rc-service", "echo");
         let script = format!("systemctl() {{ [ {missing} != systemctl ] && echo \"$@\"; }}; {command}");
         let ran = Command::new("sh").arg("-c").arg(script).output().unwrap();
         assert_eq!(String::from_utf8(ran.stdout).unwrap(), expected);
@@ -90,7 +90,7 @@ fn the_manual_stop_command_works_with_either_init_system() {
 /// etcd's user can rename its process after a break-in.
 #[cfg(target_os = "linux")]
 #[test]
-fn no_name_hides_a_process_from_the_supervisor_of_openrc() {
+fn a_renamed_process_cannot_hide_from_the_openrc_supervisor() {
     let renames = r#"
         rc_start_time $$; before=$rc_ticks
         for name in 'a\nb' ') Z \n' '\n) Z 1' ' /*\n'; do
@@ -101,7 +101,7 @@ fn no_name_hides_a_process_from_the_supervisor_of_openrc() {
         if rc_start_time 0; then exit 1; fi
     "#;
     let script = [include_str!("openrc/state.sh"), renames].concat();
-    for shell in crate::host::test_shells() {
+    for shell in crate::host::installed_shells_for_tests() {
         let ran = Command::new(shell[0])
             .args(&shell[1..])
             .args(["-euc", &script])

@@ -6,11 +6,12 @@ fn fake_host_key(algorithm: &str, rest: &[u8]) -> HostKey {
     let mut blob = u32::try_from(algorithm.len()).expect("short").to_be_bytes().to_vec();
     blob.extend(algorithm.as_bytes());
     blob.extend(rest);
-    HostKey::from_blob(&blob).expect("well-formed")
+    HostKey::from_wire_format(&blob).expect("well-formed")
 }
 
-fn parse_known_keys(text: &str, host: &str, port: u16) -> KnownKeys {
-    KnownKeys::from_entries(parse(text, Path::new("known_hosts")), host, port).expect("every revocation can be read")
+fn parse_known_keys(text: &str, host: &str, port: u16) -> KnownKeysOfHost {
+    KnownKeysOfHost::from_entries(parse(text, Path::new("known_hosts")), host, port)
+        .expect("every revocation can be read")
 }
 
 fn unknown_key_result() -> HostKeyCheckResult {
@@ -23,7 +24,9 @@ fn unknown_key_result() -> HostKeyCheckResult {
 fn fingerprint_as_openssh_prints_it() {
     // GitHub's published key and fingerprint.
     assert_eq!(
-        HostKey::from_line(ED25519_KEY_LINE).expect("a key").fingerprint(),
+        HostKey::from_openssh_line(ED25519_KEY_LINE)
+            .expect("a key")
+            .fingerprint(),
         "SHA256:+DiY3wvvV6TuJJhbpZisF/zLDA0zPMSvHdkr4UvCOqU"
     );
 }
@@ -31,16 +34,17 @@ fn fingerprint_as_openssh_prints_it() {
 #[test]
 fn malformed_or_mismatched_key_lines_are_rejected() {
     assert!(
-        HostKey::from_line("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl").is_none()
+        HostKey::from_openssh_line("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl")
+            .is_none()
     );
-    assert!(HostKey::from_line("ssh-ed25519").is_none());
-    assert!(HostKey::from_line("ssh-ed25519 !!!").is_none());
-    assert!(HostKey::from_blob(&[0xff; 8]).is_none());
+    assert!(HostKey::from_openssh_line("ssh-ed25519").is_none());
+    assert!(HostKey::from_openssh_line("ssh-ed25519 !!!").is_none());
+    assert!(HostKey::from_wire_format(&[0xff; 8]).is_none());
 }
 
 #[test]
 fn entries_match_by_name_port_pattern_and_negation() {
-    let key = HostKey::from_line(ED25519_KEY_LINE).expect("a key");
+    let key = HostKey::from_openssh_line(ED25519_KEY_LINE).expect("a key");
     let text = format!(
         "# comment\nhost1,10.0.0.1 {ED25519_KEY_LINE} me@there\n[host2]:2222 {ED25519_KEY_LINE}\n*.example.org,!bad.example.org {ED25519_KEY_LINE}\n"
     );
@@ -72,7 +76,7 @@ fn hashed_host_names_match() {
         b"[127.0.0.1]:2222",
     );
     let text = format!("|1|{salt}|{} {ED25519_KEY_LINE}", STANDARD.encode(mac.as_ref()));
-    let key = HostKey::from_line(ED25519_KEY_LINE).expect("a key");
+    let key = HostKey::from_openssh_line(ED25519_KEY_LINE).expect("a key");
     assert_eq!(
         parse_known_keys(&text, "127.0.0.1", 2222).check_key(&key),
         HostKeyCheckResult::Trusted
@@ -102,7 +106,7 @@ fn a_different_key_counts_as_changed() {
 
 #[test]
 fn revoked_keys_are_rejected() {
-    let key = HostKey::from_line(ED25519_KEY_LINE).expect("a key");
+    let key = HostKey::from_openssh_line(ED25519_KEY_LINE).expect("a key");
     let verdict = |names: &str, host: &str, port| {
         let known = parse_known_keys(
             &format!("# the old key\n@revoked {names} {ED25519_KEY_LINE}"),
@@ -112,9 +116,9 @@ fn revoked_keys_are_rejected() {
         // A revocation wins even if the key is known or pinned.
         let refused_keys = [
             known.check_key(&key),
-            known.with_pinned_key(key.clone(), "test").check_key(&key),
+            known.trusting_only_pinned_key(key.clone(), "test").check_key(&key),
         ];
-        let revoked = |verdict: &HostKeyCheckResult| matches!(verdict, HostKeyCheckResult::Revoked { revoking_line: known_from } if known_from == "known_hosts:2");
+        let revoked = |verdict: &HostKeyCheckResult| matches!(verdict, HostKeyCheckResult::Revoked { revocation_file_and_line: known_from } if known_from == "known_hosts:2");
         assert!(
             refused_keys.iter().all(revoked) || !refused_keys.iter().any(revoked),
             "{names}: {refused_keys:?}"
@@ -154,14 +158,15 @@ fn a_revocation_that_cannot_be_read_is_an_error() {
         &format!("@revokedh {ED25519_KEY_LINE}"),
     ] {
         let text = format!("h {ED25519_KEY_LINE}\n{line}\n");
-        let error = KnownKeys::from_entries(parse(&text, Path::new("known_hosts")), "another", 22).expect_err(line);
+        let error =
+            KnownKeysOfHost::from_entries(parse(&text, Path::new("known_hosts")), "another", 22).expect_err(line);
         assert!(error.to_string().starts_with("known_hosts:2 may revoke"), "{error}");
     }
 }
 
 #[test]
 fn unusable_lines_are_reported_if_no_key_is_known() {
-    let key = HostKey::from_line(ED25519_KEY_LINE).expect("a key");
+    let key = HostKey::from_openssh_line(ED25519_KEY_LINE).expect("a key");
     let lines = format!(
         "@cert-authority * x\nh nonsense\n|2|x|y {ED25519_KEY_LINE}\nother nonsense\n@cert-authority *.org x\nh"
     );
@@ -182,7 +187,7 @@ fn unusable_lines_are_reported_if_no_key_is_known() {
     );
     assert_eq!(
         parse_known_keys(&lines, "h", 22)
-            .with_pinned_key(key.clone(), "test")
+            .trusting_only_pinned_key(key.clone(), "test")
             .check_key(&key),
         HostKeyCheckResult::Trusted
     );
@@ -198,9 +203,9 @@ fn a_home_that_is_not_a_directory_has_no_known_hosts() {
 proptest::proptest! {
     #[test]
     fn no_line_makes_the_parser_panic(line in "\\PC{0,80}", marker in proptest::sample::select(vec!["", "@revoked ", "@cert-authority ", "|1|"])) {
-        let key = HostKey::from_line(ED25519_KEY_LINE).expect("a key");
+        let key = HostKey::from_openssh_line(ED25519_KEY_LINE).expect("a key");
         let entries = parse(&format!("{marker}{line}"), Path::new("known_hosts"));
-        if let Ok(known) = KnownKeys::from_entries(entries, "h", 22) {
+        if let Ok(known) = KnownKeysOfHost::from_entries(entries, "h", 22) {
             let _ = known.check_key(&key);
         }
     }

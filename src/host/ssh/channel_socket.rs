@@ -15,10 +15,10 @@ use crate::host::platform::{Socket, Stream, socket_pair};
 pub struct ChannelStream {
     /// Dropped before `stream`, so that the I/O thread can distinguish a dropped stream from one that only shut down
     /// its writing side.
-    _alive_token: Arc<()>,
+    _caller_alive_token: Arc<()>,
     stream: Stream,
     /// The channel's slot among the limited sessions of its connection, if those are counted.
-    pub(in crate::host) session_slot: Option<OwnedSemaphorePermit>,
+    pub(in crate::host) session_limit_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The end of a channel's socket pair that the SSH I/O thread holds.
@@ -38,9 +38,9 @@ pub(super) fn channel_socket_pair() -> io::Result<(ChannelStream, IoThreadEnd)> 
     let stream = Stream::from_std(near)?;
     Ok((
         ChannelStream {
-            _alive_token: held,
+            _caller_alive_token: held,
             stream,
-            session_slot: None,
+            session_limit_permit: None,
         },
         IoThreadEnd {
             socket,

@@ -6,9 +6,9 @@
 
 mod channel_socket;
 mod libssh2;
-mod quick_ack;
 mod session_socket;
 mod status;
+mod tcp_quick_ack;
 mod transport;
 
 use std::io::{self, Write as _};
@@ -22,9 +22,9 @@ use tokio::sync::oneshot;
 use crate::host::platform::{Socket, socket_pair};
 pub(super) use channel_socket::ChannelStream;
 use channel_socket::{IoThreadEnd, channel_socket_pair};
-pub(super) use quick_ack::QuickAck;
 pub(super) use session_socket::SessionSocket;
 pub(super) use status::ConnectionStatus;
+pub(super) use tcp_quick_ack::QuickAckReader;
 use transport::IoThreadContext;
 pub(super) use transport::{AuthOutcome, RemainingAuthMethods, Transport, TransportError};
 
@@ -32,9 +32,9 @@ pub(super) type Session = libssh2::Libssh2;
 
 /// A handle to an authenticated SSH connection. Dropping it closes the connection.
 #[derive(Debug)]
-pub(super) struct Ssh {
+pub(super) struct SshConnection {
     channel_requests: Option<Sender<OpenChannelRequest>>,
-    waker: Socket,
+    io_thread_wakeup_socket: Socket,
     status: Arc<ConnectionStatus>,
     is_forwarding_prohibited: AtomicBool,
 }
@@ -51,7 +51,7 @@ struct OpenChannelRequest {
     destination: ChannelDestination,
     local_socket: IoThreadEnd,
     local_stderr_socket: Option<IoThreadEnd>,
-    open_result: oneshot::Sender<Result<(), String>>,
+    open_result_sender: oneshot::Sender<Result<(), String>>,
 }
 
 /// A command that runs on the server. Its input may be written before its start is confirmed, which saves a round trip.
@@ -61,10 +61,10 @@ pub(super) struct RemoteCommand {
     pub stdio: ChannelStream,
     pub stderr: ChannelStream,
     /// Receives whether the command could be started. The error text is the server's or libssh2's.
-    pub start_result: oneshot::Receiver<Result<(), String>>,
+    pub start_result_receiver: oneshot::Receiver<Result<(), String>>,
 }
 
-impl Ssh {
+impl SshConnection {
     /// Starts the thread that serves an authenticated session. `session_socket` is a clone of the socket that the
     /// session uses.
     ///
@@ -77,8 +77,8 @@ impl Ssh {
         status: Arc<ConnectionStatus>,
         opens_spare_channel: bool,
     ) -> io::Result<Self> {
-        let (waker, wakeup_socket) = socket_pair()?;
-        waker.set_nonblocking(true)?;
+        let (io_thread_wakeup_socket, wakeup_socket) = socket_pair()?;
+        io_thread_wakeup_socket.set_nonblocking(true)?;
         wakeup_socket.set_nonblocking(true)?;
         let (commands, receiver) = std::sync::mpsc::channel();
         let channels = IoThreadContext {
@@ -94,7 +94,7 @@ impl Ssh {
             .spawn(move || session.serve_channels(channels))?;
         Ok(Self {
             channel_requests: Some(commands),
-            waker,
+            io_thread_wakeup_socket,
             status,
             is_forwarding_prohibited: AtomicBool::new(false),
         })
@@ -127,11 +127,12 @@ impl Ssh {
     pub(super) fn execute(&self, command: String) -> io::Result<RemoteCommand> {
         let (stdio, local) = channel_socket_pair()?;
         let (stderr, local_stderr) = channel_socket_pair()?;
-        let start_result = self.request_channel(ChannelDestination::Command(command), local, Some(local_stderr))?;
+        let start_result_receiver =
+            self.request_channel(ChannelDestination::Command(command), local, Some(local_stderr))?;
         Ok(RemoteCommand {
             stdio,
             stderr,
-            start_result,
+            start_result_receiver,
         })
     }
 
@@ -163,7 +164,7 @@ impl Ssh {
         local_socket: IoThreadEnd,
         local_stderr_socket: Option<IoThreadEnd>,
     ) -> io::Result<oneshot::Receiver<Result<(), String>>> {
-        let (open_result, receiver) = oneshot::channel();
+        let (open_result_sender, receiver) = oneshot::channel();
         let ended = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
@@ -179,7 +180,7 @@ impl Ssh {
                 destination,
                 local_socket,
                 local_stderr_socket,
-                open_result,
+                open_result_sender,
             })
             .map_err(|_| ended())?;
         self.wake_io_thread();
@@ -188,11 +189,11 @@ impl Ssh {
 
     fn wake_io_thread(&self) {
         // A full socket means that a wake-up is under way already.
-        let _ = (&self.waker).write(&[1]);
+        let _ = (&self.io_thread_wakeup_socket).write(&[1]);
     }
 }
 
-impl Drop for Ssh {
+impl Drop for SshConnection {
     fn drop(&mut self) {
         self.channel_requests = None;
         self.wake_io_thread();

@@ -24,9 +24,9 @@ pub(crate) struct SessionSocket {
     pub socket: Socket,
     /// Becomes readable each time that bytes from the server have arrived in `socket`. libssh2 reads all available
     /// bytes, for whichever channel, so polling `socket` alone does not show that a channel has new data.
-    pub(super) data_arrived_signal: Socket,
+    pub(super) data_arrival_signal_socket: Socket,
     /// The other end of the socket pair, as long as the relay task runs.
-    relay_end: Weak<Stream>,
+    relay_task_socket_end: Weak<Stream>,
 }
 
 impl SessionSocket {
@@ -35,20 +35,20 @@ impl SessionSocket {
     ///
     /// # Errors
     /// If the system has no more sockets.
-    pub(crate) fn connected_to(
+    pub(crate) fn spawn_relay_to(
         peer: impl AsyncRead + AsyncWrite + Send + 'static,
         status: Arc<ConnectionStatus>,
     ) -> io::Result<Self> {
         let (socket, other) = socket_pair()?;
         other.set_nonblocking(true)?;
         let other = Arc::new(Stream::from_std(other)?);
-        let (data_arrived_signal, tell) = socket_pair()?;
-        data_arrived_signal.set_nonblocking(true)?;
+        let (data_arrival_signal_socket, tell) = socket_pair()?;
+        data_arrival_signal_socket.set_nonblocking(true)?;
         tell.set_nonblocking(true)?;
         let session_socket = Self {
             socket,
-            data_arrived_signal,
-            relay_end: Arc::downgrade(&other),
+            data_arrival_signal_socket,
+            relay_task_socket_end: Arc::downgrade(&other),
         };
         tokio::spawn(relay_bytes(peer, other, tell, status));
         Ok(session_socket)
@@ -61,8 +61,8 @@ impl SessionSocket {
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
         Ok(Self {
             socket: self.socket.try_clone()?,
-            data_arrived_signal: self.data_arrived_signal.try_clone()?,
-            relay_end: Weak::clone(&self.relay_end),
+            data_arrival_signal_socket: self.data_arrival_signal_socket.try_clone()?,
+            relay_task_socket_end: Weak::clone(&self.relay_task_socket_end),
         })
     }
 
@@ -73,7 +73,7 @@ impl SessionSocket {
         poll(&mut polled, Some(&now)).is_ok()
             && polled[0].revents().contains(PollFlags::OUT)
             // Once the relay task has ended, it doesn't matter what becomes of the bytes.
-            && self.relay_end.upgrade().is_none_or(|other| has_room_for(&other, MAX_PACKET_BYTES))
+            && self.relay_task_socket_end.upgrade().is_none_or(|other| has_room_for(&other, MAX_PACKET_BYTES))
     }
 }
 
@@ -92,8 +92,8 @@ async fn relay_bytes(
             if count == 0 {
                 break;
             }
-            status.record_received(count);
-            write_all_and_signal(&local, &tell, bytes).await?;
+            status.count_received_or_abort(count);
+            write_all_and_signal_arrival(&local, &tell, bytes).await?;
             from_peer.consume(count);
         }
         Ok::<_, io::Error>(())
@@ -130,7 +130,7 @@ async fn read(local: &Stream, bytes: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-async fn write_all_and_signal(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all_and_signal_arrival(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         local.writable().await?;
         match local.try_write(bytes) {
@@ -156,9 +156,9 @@ mod tests {
 
     /// Even if the peer reads nothing and the buffers fill up, no packet may be written in part.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_socket_with_room_takes_a_complete_packet() {
+    async fn a_socket_that_reports_free_space_accepts_a_whole_packet() {
         let (peer, _silent) = tokio::io::duplex(1);
-        let session_socket = SessionSocket::connected_to(peer, Arc::default()).expect("sockets");
+        let session_socket = SessionSocket::spawn_relay_to(peer, Arc::default()).expect("sockets");
         session_socket.socket.set_nonblocking(true).expect("set");
         let packet = vec![7; MAX_PACKET_BYTES];
         let mut sent = 0;

@@ -23,7 +23,7 @@ const MAX_MEMORY_GROWTH_BYTES: u64 = 32 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionStatus {
     close_reason: OnceLock<String>,
-    is_aborted: AtomicBool,
+    is_aborted_by_provider: AtomicBool,
     /// Whether a new connection would fail in the same way, so that a retry is useless.
     is_permanent_failure: AtomicBool,
     is_logged_in: AtomicBool,
@@ -32,9 +32,9 @@ pub(crate) struct ConnectionStatus {
     /// The bytes of channel data that were delivered to callers.
     delivered_bytes: AtomicU64,
     /// The number of undelivered bytes at which the process's memory is checked next.
-    next_memory_check_at_bytes: AtomicU64,
+    undelivered_bytes_for_next_check: AtomicU64,
     /// The memory of this process at the first check, in bytes.
-    baseline_memory: OnceLock<u64>,
+    process_memory_at_first_check: OnceLock<u64>,
 }
 
 impl ConnectionStatus {
@@ -52,7 +52,7 @@ impl ConnectionStatus {
     /// Marks the connection as aborted by the provider, with this reason. No more data from the server is read.
     pub(crate) fn abort(&self, reason: impl Into<String>) {
         self.record_close_reason(reason);
-        self.is_aborted.store(true, Ordering::Release);
+        self.is_aborted_by_provider.store(true, Ordering::Release);
     }
 
     /// Records that a new connection would fail in the same way.
@@ -66,7 +66,8 @@ impl ConnectionStatus {
 
     /// The reason for which the provider aborted the connection. `None` if it did not.
     pub(crate) fn abort_reason(&self) -> Option<&str> {
-        self.close_reason().filter(|_| self.is_aborted.load(Ordering::Acquire))
+        self.close_reason()
+            .filter(|_| self.is_aborted_by_provider.load(Ordering::Acquire))
     }
 
     pub(crate) fn mark_logged_in(&self) {
@@ -75,11 +76,11 @@ impl ConnectionStatus {
     }
 
     /// Counts bytes received from the server, and aborts the connection if they exceed a limit.
-    pub(crate) fn record_received(&self, count: usize) {
-        self.record_received_with_memory(count, platform::memory);
+    pub(crate) fn count_received_or_abort(&self, count: usize) {
+        self.count_received_with_memory_probe(count, platform::memory);
     }
 
-    fn record_received_with_memory(&self, count: usize, memory: impl FnOnce() -> Option<u64>) {
+    fn count_received_with_memory_probe(&self, count: usize, memory: impl FnOnce() -> Option<u64>) {
         let came = self.received_bytes.fetch_add(count as u64, Ordering::Relaxed) + count as u64;
         if !self.is_logged_in.load(Ordering::Acquire) {
             if came > MAX_BYTES_BEFORE_LOGIN {
@@ -105,22 +106,22 @@ impl ConnectionStatus {
     /// packets that hide in a long transfer. `more` is the number of undelivered bytes.
     fn exceeds_memory_growth_limit(&self, more: u64, memory: impl FnOnce() -> Option<u64>) -> bool {
         let look_at = self
-            .next_memory_check_at_bytes
+            .undelivered_bytes_for_next_check
             .load(Ordering::Relaxed)
             .max(MEMORY_CHECK_INTERVAL_BYTES);
         if more <= look_at {
             return false;
         }
-        self.next_memory_check_at_bytes
+        self.undelivered_bytes_for_next_check
             .store(more + MEMORY_CHECK_INTERVAL_BYTES, Ordering::Relaxed);
         let Some(memory) = memory() else { return false };
         // The first check sets the baseline for the later ones.
-        let before = self.baseline_memory.get_or_init(|| memory);
+        let before = self.process_memory_at_first_check.get_or_init(|| memory);
         memory > before + MAX_MEMORY_GROWTH_BYTES
     }
 
     /// Counts bytes of channel data that were delivered to callers.
-    pub(crate) fn record_delivered(&self, count: usize) {
+    pub(crate) fn count_delivered_bytes(&self, count: usize) {
         self.delivered_bytes.fetch_add(count as u64, Ordering::Relaxed);
     }
 }
@@ -132,17 +133,17 @@ mod tests {
     #[test]
     fn unrequested_data_ends_the_connection() {
         let status = ConnectionStatus::default();
-        status.record_received(1 << 20);
+        status.count_received_or_abort(1 << 20);
         assert_eq!(status.close_reason(), None);
         status.mark_logged_in();
         for _ in 0..16_000 {
-            status.record_received_with_memory(16 << 16, || Some(0));
-            status.record_delivered(15 << 16);
+            status.count_received_with_memory_probe(16 << 16, || Some(0));
+            status.count_delivered_bytes(15 << 16);
         }
         assert_eq!(status.close_reason(), None, "a long snapshot");
         let other = ConnectionStatus::default();
         other.mark_logged_in();
-        other.record_received(17 << 20);
+        other.count_received_or_abort(17 << 20);
         assert!(other.abort_reason().is_some_and(|why| why.contains("16 MiB")));
         // As much junk as data: small packets look the same, but leave no memory filled.
         let mixed = ConnectionStatus::default();
@@ -153,7 +154,7 @@ mod tests {
         assert!(!mixed.exceeds_memory_growth_limit(2 * some, || Some(before + MAX_MEMORY_GROWTH_BYTES)));
         assert!(mixed.exceeds_memory_growth_limit(3 * some, || Some(before + MAX_MEMORY_GROWTH_BYTES + 1)));
         let early = ConnectionStatus::default();
-        early.record_received((1 << 20) + 1);
+        early.count_received_or_abort((1 << 20) + 1);
         assert!(early.abort_reason().is_some_and(|why| why.contains("before the login")));
         let closed = ConnectionStatus::default();
         closed.record_close_reason("the server closed the connection");

@@ -5,13 +5,13 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use super::{ConnectionStatus, OpenChannelRequest, SessionSocket};
-use crate::host::identity::Identity;
+use crate::host::login_identity::LoginIdentity;
 use crate::host::platform::Socket;
 use crate::host::target::Credential;
 
 /// One session of an SSH library. Each method blocks, and runs on a thread that may block.
 pub(crate) trait Transport: Sized + Send + 'static {
-    /// Performs the key exchange with the algorithms of [`crate::host::trusted_algorithms`], and sends no credential.
+    /// Performs the key exchange with the algorithms of [`crate::host::algorithms`], and sends no credential.
     /// `time` limits the wait for each response.
     fn handshake(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError>;
 
@@ -20,7 +20,7 @@ pub(crate) trait Transport: Sized + Send + 'static {
 
     /// Tries a credential in each of its forms until the login succeeds, and returns the outcome of each try. An agent
     /// skips the keys in `refused_keys`, which the server has already refused.
-    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[Identity]) -> Vec<AuthOutcome>;
+    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[LoginIdentity]) -> Vec<AuthOutcome>;
 
     /// Queries the authentication methods with which the login may continue. That costs a round trip.
     fn remaining_auth_methods(&self, user: &str) -> RemainingAuthMethods;
@@ -40,10 +40,10 @@ pub(crate) enum TransportError {
 pub(crate) enum AuthOutcome {
     LoggedIn,
     /// The server knows the named key, but its signature did not complete the login.
-    KeyKnownButInsufficient(String),
+    KeyAcceptedButLoginIncomplete(String),
     Refused(String),
     /// The server closed the connection when the named key was offered, as sshd does after `MaxAuthTries` refusals.
-    DisconnectedAtKey(String),
+    DisconnectedWhileOfferingKey(String),
     /// The credential can't be used locally, so it was not sent to the server. The text is the reason.
     UnusableCredential(String),
     TransportFailed(TransportError),
@@ -52,13 +52,14 @@ pub(crate) enum AuthOutcome {
 /// The server's response about the authentication methods with which a login may continue.
 pub(crate) enum RemainingAuthMethods {
     /// The server lets the user in without a credential.
-    NotNeeded,
+    NoAuthenticationNeeded,
     /// The names of the methods, separated by commas, as the server sent them.
-    Listed(String),
+    CommaSeparatedMethods(String),
     ConnectionClosed,
 }
 
-/// The sockets, request queue and settings with which a transport serves the channels of a [`super::Ssh`].
+/// The sockets, request queue and settings with which a transport serves the channels of a
+/// [`super::SshConnectionFailed`].
 pub(crate) struct IoThreadContext {
     /// A clone of the socket that the session uses.
     pub(super) session_socket: SessionSocket,

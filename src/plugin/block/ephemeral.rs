@@ -57,7 +57,7 @@ pub trait EphemeralResource: Send + Sync {
 
     /// Returns the reason to defer opening the resource to a later run, if any. It has an effect only if Terraform
     /// allows deferrals.
-    fn deferral(&self, config: &Value) -> Option<Deferral> {
+    fn reason_to_defer(&self, config: &Value) -> Option<Deferral> {
         let _ = config;
         None
     }

@@ -11,7 +11,7 @@ mod tests;
 use bytes::Bytes;
 
 pub use json::from_json;
-pub use types::{attributes_type, type_from_json, type_to_json};
+pub use types::{object_type_of_attributes, type_from_json, type_to_json};
 
 use super::path::Path;
 use super::proto::tfplugin6::DynamicValue;
@@ -90,7 +90,7 @@ pub(crate) fn decode_optional(message: Option<&DynamicValue>, r#type: &Type) -> 
 ///
 /// # Errors
 /// If an attribute is there but of another type.
-pub(crate) fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
+pub(crate) fn decode_stored_state_leniently(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
     from_json(json, r#type, json::ExtraAttributes::Drop)
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn decode_state(json: &serde_json::Value, r#type: &Type) -> Result<Va
 ///
 /// # Errors
 /// If it is not of the type.
-pub fn decode_user_json(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
+pub fn decode_json_strictly(json: &serde_json::Value, r#type: &Type) -> Result<Value, CodecError> {
     from_json(json, r#type, json::ExtraAttributes::Refuse)
 }
 

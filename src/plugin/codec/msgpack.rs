@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rmpv::ValueRef;
 
-use super::number::{as_integer, from_double, from_text, shortest_text_is_exact};
+use super::number::{as_integer, from_double, from_text, shortest_decimal_is_exact};
 use super::{CodecError, ErrorPath, describe_expected_kind, describe_value_kind, type_from_json, type_to_json};
 use crate::path::Path;
 use crate::schema::Type;
@@ -33,7 +33,7 @@ fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Valu
         (ValueRef::Nil, _) => Ok(Value::Null),
         // Type 0 is plain unknown, 12 is unknown with refinements (such as "not null"), which are of no use here.
         (ValueRef::Ext(_, _), _) => Ok(Value::Unknown),
-        (_, Type::Dynamic) => read_dynamic(raw, path),
+        (_, Type::Dynamic) => decode_dynamically_typed_value(raw, path),
         (ValueRef::Boolean(truth), Type::Bool) => Ok(Value::Bool(*truth)),
         (ValueRef::String(text), Type::String) => text
             .as_str()
@@ -80,7 +80,7 @@ fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Valu
     }
 }
 
-fn read_dynamic(raw: &ValueRef<'_>, path: &Path) -> Result<Value, CodecError> {
+fn decode_dynamically_typed_value(raw: &ValueRef<'_>, path: &Path) -> Result<Value, CodecError> {
     let wrong = || CodecError::InvalidType(ErrorPath(path.clone()));
     let ValueRef::Array(pair) = raw else {
         return Err(wrong());
@@ -214,7 +214,7 @@ fn write_number(out: &mut Vec<u8>, number: &Number, path: &Path) -> Result<(), C
             Some(integer) => rmp::encode::write_sint(out, integer)
                 .map(drop)
                 .map_err(|_| INVALID_MSGPACK),
-            None if shortest_text_is_exact(*double) => {
+            None if shortest_decimal_is_exact(*double) => {
                 rmp::encode::write_f64(out, *double).map_err(|_| INVALID_MSGPACK)
             }
             // A number written as 0.1 has to come back as 0.1, not as the double next to it.

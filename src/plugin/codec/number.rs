@@ -23,7 +23,7 @@ pub(super) fn from_double(double: f64) -> Option<Number> {
         None
     } else if let Some(integer) = as_integer(double) {
         Some(Number::Int(integer))
-    } else if shortest_text_is_exact(double) {
+    } else if shortest_decimal_is_exact(double) {
         Some(Number::Float(double))
     } else {
         Some(Number::Decimal(exact_decimal_text(double)))
@@ -39,7 +39,7 @@ pub(super) fn as_integer(double: f64) -> Option<i64> {
 }
 
 /// Whether the shortest decimal text of a double equals its exact value. That is true for 0.5, but not for 0.1.
-pub(super) fn shortest_text_is_exact(double: f64) -> bool {
+pub(super) fn shortest_decimal_is_exact(double: f64) -> bool {
     exact_decimal_text(double) == double.to_string()
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_take_the_smallest_form() {
+    fn decimal_text_parses_to_the_smallest_number_type() {
         assert_eq!(from_text("5"), Some(Number::Int(5)));
         assert_eq!(from_text("0.1"), Some(Number::Float(0.1)));
         let long = "0.1000000000000000055511151231257827021181583404541015625";

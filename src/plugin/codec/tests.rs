@@ -34,7 +34,7 @@ fn bytes_are_those_of_go_cty() {
 }
 
 #[test]
-fn numbers_are_whole_or_double_or_text() {
+fn numbers_are_encoded_as_integer_double_or_text() {
     let bytes = |number: Number| encode(&Value::Number(number), &Type::Number).unwrap().msgpack.to_vec();
     assert_eq!(bytes(Number::Int(-1)), b"\xff");
     assert_eq!(bytes(Number::Float(0.5)), b"\xcb\x3f\xe0\0\0\0\0\0\0");
@@ -47,7 +47,7 @@ fn numbers_are_whole_or_double_or_text() {
 }
 
 #[test]
-fn refined_unknowns_are_unknown() {
+fn refined_unknown_values_decode_as_unknown() {
     // Extension 12 of 3 bytes: a map that says "not null".
     let refined = b"\xc7\x03\x0c\x81\x01\xc2";
     assert_eq!(decode(&dynamic_value(refined), &Type::String).unwrap(), Value::Unknown);
@@ -69,7 +69,7 @@ fn a_dynamic_value_is_encoded_with_its_type() {
 }
 
 #[test]
-fn a_mismatch_is_named_without_its_value() {
+fn a_type_mismatch_error_omits_the_value() {
     let r#type = object_type(&[("servers", Type::Map(Box::new(object_type(&[("port", Type::Number)]))))]);
     let bad = object_type(&[("servers", Type::Map(Box::new(object_type(&[("port", Type::String)]))))]);
     let server = Value::object([("port", "secret".into())]);
@@ -105,7 +105,7 @@ fn stored_state_may_have_an_older_schema() {
         ("size", Value::Number(Number::Float(2.5))),
         ("on", Value::Null),
     ]);
-    assert_eq!(decode_state(&state, &r#type).unwrap(), value);
+    assert_eq!(decode_stored_state_leniently(&state, &r#type).unwrap(), value);
     let strict = DynamicValue {
         json: state.to_string().into(),
         ..Default::default()

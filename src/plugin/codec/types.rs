@@ -7,7 +7,7 @@ use crate::schema::{Attribute, AttributeKind, Type};
 
 /// The object type of a block with these attributes.
 #[must_use]
-pub fn attributes_type(attributes: &[Attribute]) -> Type {
+pub fn object_type_of_attributes(attributes: &[Attribute]) -> Type {
     Type::Object(
         attributes
             .iter()
@@ -19,10 +19,10 @@ pub fn attributes_type(attributes: &[Attribute]) -> Type {
 fn attribute_value_type(kind: &AttributeKind) -> Type {
     match kind {
         AttributeKind::Plain(r#type) => r#type.clone(),
-        AttributeKind::SingleNested(attributes) => attributes_type(attributes),
-        AttributeKind::ListNested(attributes) => Type::List(Box::new(attributes_type(attributes))),
-        AttributeKind::SetNested(attributes) => Type::Set(Box::new(attributes_type(attributes))),
-        AttributeKind::MapNested(attributes) => Type::Map(Box::new(attributes_type(attributes))),
+        AttributeKind::SingleNested(attributes) => object_type_of_attributes(attributes),
+        AttributeKind::ListNested(attributes) => Type::List(Box::new(object_type_of_attributes(attributes))),
+        AttributeKind::SetNested(attributes) => Type::Set(Box::new(object_type_of_attributes(attributes))),
+        AttributeKind::MapNested(attributes) => Type::Map(Box::new(object_type_of_attributes(attributes))),
     }
 }
 

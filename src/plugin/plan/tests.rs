@@ -70,7 +70,7 @@ fn the_order_in_sets_is_no_change() {
 }
 
 #[test]
-fn a_default_of_an_object_is_completed() {
+fn a_default_object_gets_its_nested_defaults() {
     let inner = vec![
         Attribute::number("port").default(22),
         Attribute::string("made").computed(),
@@ -148,12 +148,12 @@ fn write_only_values_are_found_and_taken_out_at_any_depth() {
         ("many", Value::object([("a", hush())])),
         ("list", vec![hush()].into()),
     ]);
-    let found = refuse_write_only(&schema, &config);
+    let found = errors_for_write_only_values(&schema, &config);
     let paths: Vec<String> = found
         .iter()
         .filter_map(|one| one.path.as_ref().map(ToString::to_string))
         .collect();
     assert_eq!(paths, ["secret", "one.secret", "many[\"a\"].secret", "list[0].secret"]);
     set_write_only_to_null(&schema.attributes, &mut config);
-    assert!(refuse_write_only(&schema, &config).is_empty());
+    assert!(errors_for_write_only_values(&schema, &config).is_empty());
 }

@@ -14,34 +14,34 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::PART_BYTES;
-use super::ranges::{self, RangeReader};
+use super::range_request_fallback::{self, FullResponseRangeReader};
 
 /// The slowest tolerated transfer rate. A request's time limit grows by one second for this many bytes.
-const MIN_BYTES_PER_SECOND: usize = 20_000;
+const MIN_TRANSFER_BYTES_PER_SECOND: usize = 20_000;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for completing a multipart upload, which may take Amazon minutes (CompleteMultipartUpload in its API
 /// reference).
 const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
-pub(super) struct Connector {
+pub(super) struct BoundedHttpConnector {
     pub ca_certificates: Option<String>,
     pub stop: CancellationToken,
 }
 
 #[derive(Debug)]
-struct Client {
+struct BoundedHttpClient {
     client: reqwest::Client,
     /// Whether this client fetches credentials from the instance metadata service, and not objects from the store.
     is_for_instance_metadata: bool,
     stop: CancellationToken,
     /// The partly read response of a store that sends the whole object for each range request.
-    unfinished_response: Mutex<Option<RangeReader>>,
+    partly_read_whole_object_response: Mutex<Option<FullResponseRangeReader>>,
     /// What is wrong with the text of the configured CA certificates, if anything.
     ca_certificate_error: Option<crate::input::KeyTextError>,
 }
 
-impl Connector {
+impl BoundedHttpConnector {
     fn build_client(&self, is_for_instance_metadata: bool) -> reqwest::Result<reqwest::Client> {
         // It fails if there is one already.
         rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
@@ -60,7 +60,7 @@ impl Connector {
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for BoundedHttpConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let is_for_instance_metadata = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
         let client = self
@@ -70,15 +70,15 @@ impl HttpConnector for Connector {
                 source: error.into(),
             })?;
         let stop = self.stop.clone();
-        Ok(HttpClient::new(Client {
+        Ok(HttpClient::new(BoundedHttpClient {
             client,
             is_for_instance_metadata,
             stop,
-            unfinished_response: Mutex::default(),
+            partly_read_whole_object_response: Mutex::default(),
             ca_certificate_error: self
                 .ca_certificates
                 .as_deref()
-                .and_then(crate::input::diagnose_key_text),
+                .and_then(crate::input::find_common_mistake_in_key_text),
         }))
     }
 }
@@ -97,12 +97,16 @@ enum RequestError {
     Cancelled,
 }
 
-impl Client {
+impl BoundedHttpClient {
     /// Reads one range from a response with status 200, and returns it as a 206 response. The bytes before the range
     /// are skipped, so the timeout applies to each chunk.
-    async fn read_range(&self, mut rest: RangeReader, range: &Range<u64>) -> Result<HttpResponse, RequestError> {
+    async fn read_range_from_full_response(
+        &self,
+        mut rest: FullResponseRangeReader,
+        range: &Range<u64>,
+    ) -> Result<HttpResponse, RequestError> {
         let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
-        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_BYTES_PER_SECOND as u64);
+        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_TRANSFER_BYTES_PER_SECOND as u64);
         while let Some(chunk) = timeout(
             RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
             rest.next_chunk(range),
@@ -117,12 +121,15 @@ impl Client {
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
         *response.headers_mut() = rest.partial_content_headers(range);
-        *self.unfinished_response.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
+        *self
+            .partly_read_whole_object_response
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(rest);
         Ok(response)
     }
 
     /// Returns advice on `s3.ca_certificate` if the store's certificate was rejected, and otherwise an empty string.
-    fn certificate_advice(&self, failure: &RequestError) -> String {
+    fn advice_if_certificate_rejected(&self, failure: &RequestError) -> String {
         let RequestError::Connection(error) = failure else {
             return String::new();
         };
@@ -158,27 +165,30 @@ impl Client {
         };
         let (began, sent) = (tokio::time::Instant::now(), body.content_length());
         let left = |bytes: usize| {
-            (time_limit + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)).saturating_sub(began.elapsed())
+            (time_limit + Duration::from_secs((bytes / MIN_TRANSFER_BYTES_PER_SECOND) as u64))
+                .saturating_sub(began.elapsed())
         };
         let (url, range) = (
             head.uri.to_string(),
-            ranges::requested_range(&head.headers).filter(|range| !range.is_empty()),
+            range_request_fallback::requested_range(&head.headers).filter(|range| !range.is_empty()),
         );
         let rest = self
-            .unfinished_response
+            .partly_read_whole_object_response
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let (Some(rest), Some(range)) = (rest, &range)
-            && rest.continues_with_range(&url, range)
+            && rest.unread_part_begins_at_range(&url, range)
         {
-            return self.read_range(rest, range).await;
+            return self.read_range_from_full_response(rest, range).await;
         }
         let request = self.client.request(head.method, url);
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
         let mut answer = timeout(left(sent), request.send()).await??;
         if let Some(range) = range.filter(|_| answer.status() == http::StatusCode::OK) {
-            return self.read_range(RangeReader::new(answer, &range), &range).await;
+            return self
+                .read_range_from_full_response(FullResponseRangeReader::new(answer, &range), &range)
+                .await;
         }
         let mut body = Vec::new();
         while let Some(chunk) = timeout(left(sent + body.len()), answer.chunk()).await?? {
@@ -190,7 +200,7 @@ impl Client {
         if !answer.status().is_success() {
             body = extract_error_code(&body).into();
         } else if lists {
-            body = without_invalid_keys(&String::from_utf8_lossy(&body)).into();
+            body = listing_without_invalid_object_keys(&String::from_utf8_lossy(&body)).into();
         }
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = answer.status();
@@ -200,7 +210,7 @@ impl Client {
 }
 
 #[async_trait]
-impl HttpService for Client {
+impl HttpService for BoundedHttpClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().host().unwrap_or_default().to_owned();
         let outcome = self.stop.run_until_cancelled(self.send_request(request)).await;
@@ -221,7 +231,7 @@ impl HttpService for Client {
             ),
             false => format!(
                 "the request to {host} failed: {failure}{}",
-                self.certificate_advice(&failure)
+                self.advice_if_certificate_rejected(&failure)
             ),
         };
         Err(HttpError::new_boxed(kind, text.into()))
@@ -230,7 +240,7 @@ impl HttpService for Client {
 
 /// Removes entries with keys such as `a//b` from a listing's XML, since `object_store` would reject the whole listing.
 /// A compromised server could write such a key, and so block a restore.
-fn without_invalid_keys(listing: &str) -> String {
+fn listing_without_invalid_object_keys(listing: &str) -> String {
     let is_usual = |entry: &str| {
         let key = entry
             .split_once("<Key>")

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_stays_in_its_bucket() {
+    fn a_location_cannot_point_outside_its_bucket() {
         assert_eq!(
             Location::parse("s3://backups/etcd/"),
             Location::parse("s3://backups/etcd")

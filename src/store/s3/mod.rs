@@ -3,7 +3,7 @@
 
 mod http;
 mod location;
-mod ranges;
+mod range_request_fallback;
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
-use crate::host::{Secret, remote_text};
+use crate::host::{Secret, server_text_sanitizing};
 pub use location::Location;
 
 /// The number of bytes that one request uploads or downloads. S3 accepts up to 10,000 parts of at least 5 MiB.
@@ -27,7 +27,7 @@ const MAX_LISTED_OBJECTS: usize = 200_000;
 const MAX_LISTED_PATH_BYTES: usize = 200;
 /// The time limit of a listing, since a store could send empty pages without end.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
-const WRITE_ID_METADATA: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
+const WRITE_ID_METADATA_KEY: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
 
 /// The endpoint and credentials of an S3 store. Amazon's environment variables supply the settings that are missing.
 #[derive(Clone, Debug, Default)]
@@ -48,25 +48,27 @@ pub struct Settings {
 pub enum S3Error {
     /// The store refused, or was not reached.
     #[error("{0}")]
-    Request(String),
+    RequestFailed(String),
     /// A setting has a value that is not valid in a request.
     #[error("the store's {0}, in the provider's `s3` or in Amazon's environment variables")]
     InvalidSetting(&'static str),
     /// The store accepted an upload, but then did not report the object with the expected size and write ID.
     #[error("the store accepted the object, but did not store all of it. Check the store, and try again")]
-    NotStored,
+    UploadNotFullyStored,
     /// The listing has too many objects, or takes too long.
     #[error(
         "the store lists more than {MAX_LISTED_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
     )]
     ListingTooLarge,
     #[error("the temporary copy on the machine that runs Terraform failed: {0}")]
-    LocalFile(#[from] std::io::Error),
+    LocalTemporaryFileFailed(#[from] std::io::Error),
 }
 
 impl From<object_store::Error> for S3Error {
     fn from(error: object_store::Error) -> Self {
-        Self::Request(remote_text::to_single_line(&http::root_cause_message(&error)))
+        Self::RequestFailed(server_text_sanitizing::to_single_line(&http::root_cause_message(
+            &error,
+        )))
     }
 }
 
@@ -75,12 +77,12 @@ impl From<object_store::Error> for S3Error {
 pub struct ObjectMetadata {
     /// The object's size in bytes.
     pub size: u64,
-    /// The ID that [`Object::put`] stored with the object, to distinguish uploads.
+    /// The ID that [`ObjectHandle::put`] stored with the object, to distinguish uploads.
     pub write_id: Option<String>,
 }
 
 /// A handle to an S3 object or key prefix, with a client for its bucket.
-pub struct Object {
+pub struct ObjectHandle {
     client: AmazonS3,
     location: Location,
 }
@@ -114,10 +116,10 @@ impl Settings {
     ///
     /// # Errors
     /// If the settings are incomplete.
-    pub fn open(&self, location: Location, stop: &CancellationToken) -> Result<Object, S3Error> {
+    pub fn object_handle(&self, location: Location, stop: &CancellationToken) -> Result<ObjectHandle, S3Error> {
         let environment = std::env::vars_os();
         let environment = environment.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let connector = http::Connector {
+        let connector = http::BoundedHttpConnector {
             ca_certificates: self.ca_certificate.clone(),
             stop: stop.clone(),
         };
@@ -135,7 +137,7 @@ impl Settings {
             .with_retry(retry)
             .with_http_connector(connector)
             .build()?;
-        Ok(Object { client, location })
+        Ok(ObjectHandle { client, location })
     }
 }
 
@@ -162,7 +164,7 @@ fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Erro
     }
 }
 
-impl Object {
+impl ObjectHandle {
     /// Returns the object's metadata, or `None` if the object does not exist.
     ///
     /// # Errors
@@ -173,7 +175,10 @@ impl Object {
         match self.client.get_opts(&self.location.key, options).await {
             Ok(found) => Ok(Some(ObjectMetadata {
                 size: found.meta.size,
-                write_id: found.attributes.get(&WRITE_ID_METADATA).map(|mark| mark.to_string()),
+                write_id: found
+                    .attributes
+                    .get(&WRITE_ID_METADATA_KEY)
+                    .map(|mark| mark.to_string()),
             })),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
@@ -187,7 +192,7 @@ impl Object {
     /// If the store refuses it or loses it.
     pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
         let (key, size) = (&self.location.key, file.metadata().await?.len());
-        let attributes = Attributes::from_iter([(WRITE_ID_METADATA, mark.to_owned())]);
+        let attributes = Attributes::from_iter([(WRITE_ID_METADATA_KEY, mark.to_owned())]);
         if size <= PART_BYTES {
             let contents = read_next_part(&mut file).await?;
             self.client.put_opts(key, contents.into(), attributes.into()).await?;
@@ -201,7 +206,7 @@ impl Object {
         let mark = Some(mark.to_owned());
         match self.head().await? == Some(ObjectMetadata { size, write_id: mark }) {
             true => Ok(()),
-            false => Err(S3Error::NotStored),
+            false => Err(S3Error::UploadNotFullyStored),
         }
     }
 

@@ -138,7 +138,7 @@ pub(crate) fn debug_logs(lab: &Lab, hosts: &[&str]) -> String {
 }
 
 /// Each member's status, once all follow one leader: a busy machine may cause another election. If they don't agree
-/// within [`ELECTION_TIMEOUT`], returns their last statuses.
+/// within [`QUORUM_WAIT_TIMEOUT`], returns their last statuses.
 fn statuses_after_election(lab: &Lab, hosts: &[&str]) -> Result<Vec<MemberStatus>> {
     let begun = Instant::now();
     loop {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use etcd_lab::Lab;
-use terraform_provider_etcd::host::shell;
+use terraform_provider_etcd::host::shell_quoting;
 
 /// A script that installs the member of one server.
 pub(crate) struct InstallScript {
@@ -36,8 +36,8 @@ fn gather_install_script(lab: &Lab, host: &str) -> Result<InstallScript> {
     let (user, hosts_block) = (decoded(user)?, decoded(hosts_block)?);
     let script = format!(
         "user={}\nhosts_block={}\nfiles={files}\n{}",
-        shell::quote(&user),
-        shell::quote(&hosts_block),
+        shell_quoting::quote(&user),
+        shell_quoting::quote(&hosts_block),
         include_str!("install.sh")
     );
     Ok(InstallScript {

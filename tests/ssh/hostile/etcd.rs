@@ -22,12 +22,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn target(port: u16) -> ApiTarget {
     ApiTarget {
-        address: IpAddr::from(Ipv4Addr::LOCALHOST),
+        listen_address: IpAddr::from(Ipv4Addr::LOCALHOST),
         port,
-        previous_port_lookup: None,
+        running_port_lookup: None,
         tls: None,
-        server_name: "a1.main.test".to_owned(),
-        other_addresses: Vec::new(),
+        tls_server_name: "a1.main.test".to_owned(),
+        fallback_addresses: Vec::new(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::{Duration, Instant};
 
-use terraform_provider_etcd::host::{ConnectOptions, HostKeyPolicy, Target};
+use terraform_provider_etcd::host::{ConnectOptions, HostKeyPolicy, SshTarget};
 
 use super::{Cost, cost_of_one_server, hostile_behavior, reset_peak_and_read_memory};
 use crate::hosts;
@@ -58,9 +58,9 @@ fn start_hostile_ssh_server(what: &str) -> u16 {
 async fn a_login() {
     let policy = HostKeyPolicy::AcceptNew {
         known_hosts: Vec::new(),
-        pinned: None,
+        pinned_key: None,
     };
-    let mut target = Target::new("127.0.0.1", "root", policy);
+    let mut target = SshTarget::new("127.0.0.1", "root", policy);
     target.port = start_hostile_ssh_server(&hostile_behavior());
     let before = reset_peak_and_read_memory();
     let began = Instant::now();
@@ -70,7 +70,7 @@ async fn a_login() {
         } else {
             LOGIN_TIMEOUT
         },
-        retry: false,
+        retry_until_timeout: false,
     };
     let error = hosts().connect(&target, options).await.expect_err("no SSH");
     Cost::measure(began, before, error.to_string()).print();

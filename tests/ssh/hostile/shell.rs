@@ -65,7 +65,7 @@ async fn a_script() {
     } else {
         SHORT_SCRIPT_TIMEOUT
     };
-    let script = Script::new("looking around").timeout(time).line("true");
+    let script = Script::new("looking around").with_fixed_timeout(time).line("true");
     let errors = join_all(hosts.iter().map(|host| host.run(&script))).await;
     let error = errors
         .into_iter()

@@ -1,21 +1,24 @@
 //! The certificates that the servers of a cluster have, and whether their members run with them.
 
 use super::OBSERVE_CONNECT_TIMEOUT;
-use crate::backend::k3s::DATASTORE_CA_FUNCTIONS;
+use crate::backend::k3s::DATASTORE_CA_CHANGE_FUNCTIONS;
 use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::etcd::certificates::{Serial, parse};
 use crate::fleet::members::certificates;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
-use crate::host::{Fragment, Output, Script};
+use crate::host::{Script, ScriptOutput, ShellFragment};
 
-const CERTIFICATES_SCRIPT: Fragment = Fragment::commands(
+const REPORT_CERTIFICATES_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("certificates.sh"),
-    &[certificates::REPORT_CERTIFICATES_FUNCTION, DATASTORE_CA_FUNCTIONS],
+    &[
+        certificates::REPORT_CERTIFICATES_FUNCTION,
+        DATASTORE_CA_CHANGE_FUNCTIONS,
+    ],
 );
 
 /// The certificates that one server reported, and whether its member runs with them.
-pub(crate) struct ObservedCertificates(Output);
+pub(crate) struct ObservedCertificates(ScriptOutput);
 
 /// Reads the member certificates and the trusted CAs from all servers of the cluster at once.
 pub(crate) async fn observe_certificates(
@@ -24,7 +27,7 @@ pub(crate) async fn observe_certificates(
 ) -> ResultsByServer<ObservedCertificates> {
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
-        .include(CERTIFICATES_SCRIPT);
+        .include(REPORT_CERTIFICATES_SCRIPT);
     let observed = run_on_each_server(
         connections,
         &cluster.servers,
@@ -42,8 +45,8 @@ impl ObservedCertificates {
         self.0.value("running").is_some()
             && self.0.value("restart-pending").is_none()
             && self.0.values("stale-client").next().is_none()
-            && certificates::reported_pem(&self.0, "peer-ca") == Some(cas.peer.trusted_pem())
-            && certificates::reported_pem(&self.0, "client-ca") == Some(cas.client.trusted_pem())
+            && certificates::reported_pem(&self.0, "peer-ca") == Some(cas.peer.trusted_certificates_pem())
+            && certificates::reported_pem(&self.0, "client-ca") == Some(cas.client.trusted_certificates_pem())
     }
 
     pub(crate) fn are_all_signed_by(&self, cas: &ClusterCas) -> bool {
@@ -57,7 +60,7 @@ impl ObservedCertificates {
         .all(|(name, ca)| {
             let leaf = certificates::reported_pem(&self.0, name).and_then(|pem| parse(pem).ok());
             let issuer = parse(&ca.certificate);
-            matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.was_signed_by(&issuer))
+            matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.names_as_issuer(&issuer))
         })
     }
 

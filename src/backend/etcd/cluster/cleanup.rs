@@ -8,16 +8,16 @@ use async_trait::async_trait;
 
 use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
-use super::servers::{bootstrap_decision_input, clean_up_server, observe};
+use super::server_scripts::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::is_bootstrapped;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::Topology;
-use crate::core::topology::links::LinkTraffic;
-use crate::fleet::links::LinkReconciler;
+use crate::core::topology::ssh_links::SshLinkTraffic;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
+use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
+use crate::fleet::ssh_links::SshLinkReconciler;
 
 /// A cluster as recorded in Terraform's prior state.
 pub(crate) struct PriorCluster {
@@ -31,15 +31,16 @@ pub(crate) struct PriorCluster {
 impl PriorCluster {
     /// Returns whether the cluster was bootstrapped, or `None` if its servers give no evidence. Queries the servers
     /// unless it is known to be bootstrapped, since another run may have done that.
-    pub(crate) async fn query_bootstrapped(&self, connections: &Connections) -> Option<bool> {
-        let session = connections.session(self.cluster.token());
-        if self.bootstrap_phase == BootstrapPhase::Bootstrapped || session.observations.is_bootstrapped() == Some(true)
+    pub(crate) async fn query_is_bootstrapped(&self, connections: &Connections) -> Option<bool> {
+        let session = connections.cluster_session(self.cluster.token());
+        if self.bootstrap_phase == BootstrapPhase::Bootstrapped
+            || session.cluster_observations.is_bootstrapped() == Some(true)
         {
             return Some(true);
         }
         let servers = bootstrap_decision_input(&observe_servers(connections, &self.cluster, &self.topology).await);
-        is_bootstrapped(self.cluster.token(), &self.cluster.initial_members(), &servers)
-            .inspect(|bootstrapped| session.observations.record_bootstrapped(*bootstrapped))
+        is_bootstrapped(self.cluster.token(), &self.cluster.initial_member_servers(), &servers)
+            .inspect(|bootstrapped| session.cluster_observations.record_bootstrapped(*bootstrapped))
     }
 }
 
@@ -62,7 +63,7 @@ async fn observe_servers(
 /// The backend that removes the files of a cluster in the state from its servers.
 pub(crate) struct ClusterCleanup<'a> {
     pub connections: &'a Connections,
-    pub prior: &'a PriorCluster,
+    pub prior_cluster: &'a PriorCluster,
     /// How long to wait for the connection to a server.
     pub connect_timeout: Duration,
 }
@@ -70,15 +71,15 @@ pub(crate) struct ClusterCleanup<'a> {
 #[async_trait]
 impl CleanupBackend for ClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        self.prior.query_bootstrapped(self.connections).await
+        self.prior_cluster.query_is_bootstrapped(self.connections).await
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        let PriorCluster { cluster, topology, .. } = self.prior;
+        let PriorCluster { cluster, topology, .. } = self.prior_cluster;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
         let cleared = run_on_each_server(
@@ -94,17 +95,17 @@ impl CleanupBackend for ClusterCleanup<'_> {
                 .get(name)
                 .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_fully_cleaned()))
         };
-        let linking = LinkReconciler {
+        let linking = SshLinkReconciler {
             connections: self.connections,
             cluster,
             topology,
-            traffic: LinkTraffic::EtcdPeers,
-            key_rotation: None,
-            previously_linked_servers: BTreeSet::new(),
+            tunneled_traffic: SshLinkTraffic::EtcdPeers,
+            key_rotation_trigger: None,
+            servers_with_prior_ssh_links: BTreeSet::new(),
             links_of_leaving_servers: BTreeMap::new(),
             timeout: self.connect_timeout,
         };
         linking.remove_from_servers(gone).await;
-        with_classified_failures(cleared)
+        errors_to_server_failures(cleared)
     }
 }

@@ -4,13 +4,13 @@ pub(crate) mod certificates;
 pub(crate) mod cleanup;
 pub(crate) mod observation;
 mod preflight;
+mod quorum_recovery;
 pub(crate) mod reconcile;
-mod recovery;
 pub(crate) mod refresh;
 pub(crate) mod restore;
-pub(crate) mod rollback;
-pub(crate) mod servers;
-pub(crate) mod survivor;
+pub(crate) mod server_scripts;
+pub(crate) mod snapshot_rollback;
+pub(crate) mod survivor_rebuild;
 pub(crate) mod unknown_hosts_entries;
 
 /// How long to wait for the connection to a server that is to be observed.

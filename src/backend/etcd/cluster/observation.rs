@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
-use crate::core::membership::bootstrap::ServerContents;
+use crate::core::membership::bootstrap::ClusterFilesOnServer;
 use crate::core::membership::outdated_state::ServerTokenAndCas;
 use crate::core::membership::preflight::ServerMeasurements;
 use crate::core::membership::server_location::MachineIdentity;
 use crate::core::reconcile::cluster::ObservedClusterServer;
 use crate::etcd::certificates::are_all_expired;
-use crate::fleet::members::etcd_client::BorrowedCertificate;
+use crate::fleet::members::etcd_client::BorrowedClientCertificate;
 use crate::host::ClockOffset;
 
 /// The observed state of one server: the cluster's files on it, and the peers' addresses in its hosts file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerObservation {
     /// What the server has of the cluster: the input of the bootstrap decision.
-    pub contents: ServerContents,
+    pub cluster_files: ClusterFilesOnServer,
     /// The directories with moved-aside data of an earlier member of a cluster with this name.
     pub moved_aside_data_dirs: Vec<String>,
     /// Whether the server's member has a running process.
@@ -29,22 +29,22 @@ pub(crate) struct ServerObservation {
     pub clock_offset: Option<ClockOffset>,
     /// The server's processor type if its preflight listener started, or else why it did not. `None` if no listener was
     /// requested.
-    pub preflight_listener: Option<Result<String, String>>,
+    pub listener_arch_or_error: Option<Result<String, String>>,
     /// What the scripts of the preflight checks measured on the server.
     pub preflight_measurements: ServerMeasurements,
-    pub machine: MachineIdentity,
+    pub machine_identity: MachineIdentity,
     /// The server's client certificate for connecting to the members, if the observation requested it.
-    pub borrowed_certificate: Option<BorrowedCertificate>,
+    pub borrowed_client_certificate: Option<BorrowedClientCertificate>,
     /// The addresses in the cluster's block of this server's hosts file, by server name. An entry that belongs to no
     /// server is keyed by its host name.
-    pub peer_addresses: BTreeMap<String, String>,
+    pub peer_addresses_in_hosts_file: BTreeMap<String, String>,
     /// The stopped units among those that members need to find each other: SSH links and the DNS lookup timer.
-    pub stopped_connectivity_units: Vec<String>,
+    pub stopped_link_and_dns_units: Vec<String>,
     /// Whether the server's keys for SSH links are due to be replaced.
-    pub link_keys_need_rotation: bool,
+    pub ssh_link_keys_need_rotation: bool,
     /// The digests of the peer CAs and of the client CAs that the server's member trusts. Empty for a bundle that has
     /// expired.
-    pub trusted_ca_digests: [BTreeSet<String>; 2],
+    pub peer_and_client_ca_digests: [BTreeSet<String>; 2],
 }
 
 /// Returns the SHA-256 digest of each certificate in a PEM bundle.
@@ -67,17 +67,17 @@ pub(super) fn unexpired_ca_digests(bundle: &str, now: OffsetDateTime) -> BTreeSe
 impl ServerObservation {
     pub(crate) fn token_and_cas(&self) -> ServerTokenAndCas {
         ServerTokenAndCas {
-            token: self.contents.cluster_token.clone(),
-            trusted_cas: self.trusted_ca_digests.clone(),
+            token: self.cluster_files.cluster_token.clone(),
+            trusted_peer_and_client_cas: self.peer_and_client_ca_digests.clone(),
         }
     }
 
     /// Returns the part of this observation that the cluster loop decides on.
     pub(crate) fn to_decision_input(&self) -> ObservedClusterServer {
         ObservedClusterServer {
-            contents: self.contents.clone(),
+            cluster_files: self.cluster_files.clone(),
             member_is_running: self.member_is_running,
-            machine: self.machine.clone(),
+            machine: self.machine_identity.clone(),
             moved_aside_data_dirs: self.moved_aside_data_dirs.clone(),
         }
     }

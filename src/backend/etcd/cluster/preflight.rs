@@ -1,7 +1,7 @@
 //! The preflight, which runs before anything is changed: servers listen on their members' ports, dial each other, and
 //! measure their disks. The next step stops the listeners, or they time out.
 
-mod listener_renewal;
+mod listener_keep_alive;
 mod output_parsing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,16 +11,16 @@ use super::observation::ServerObservation;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::preflight::PreflightModel;
 use crate::core::membership::preflight::{
-    CHECKS, DialOutcome, DialedPair, Firewall, IS_FREE_SCRIPT, PORTS, PreflightMeasurements, ServerMeasurements,
-    network,
+    CHECKS, DialOutcome, Firewall, HAS_NO_MEMBER_SCRIPT, PORTS, PeerPortDialTest, PreflightMeasurements,
+    ServerMeasurements, network_probe,
 };
 use crate::core::topology::{ClusterName, Topology};
-use crate::fleet::links::{self, FailedLink};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
-use crate::host::{Host, Output, PATH_CHECK_FUNCTIONS, RunError, Script};
-use listener_renewal::ListenerRenewals;
+use crate::fleet::ssh_links::{self, FailedSshLink};
+use crate::host::{Host, PATH_USABILITY_SHELL_FUNCTIONS, RunError, Script, ScriptOutput};
+use listener_keep_alive::ListenerKeepAliveTasks;
 
 /// The timeout for opening a connection, in seconds. It is long enough to resend a lost first packet twice.
 const DIAL_TIMEOUT_SECS: u64 = 5;
@@ -36,9 +36,9 @@ pub(crate) struct Preflight<'a> {
     /// The servers whose running members get a different peer port.
     servers_with_new_peer_port: BTreeSet<String>,
     /// The servers that are told to start a listener: the new ones, and those with a new peer port.
-    listening_servers: BTreeSet<String>,
-    nonce: String,
-    listener_renewals: ListenerRenewals,
+    servers_with_test_listener: BTreeSet<String>,
+    listener_nonce: String,
+    listener_keep_alive_tasks: ListenerKeepAliveTasks,
 }
 
 impl<'a> Preflight<'a> {
@@ -50,24 +50,24 @@ impl<'a> Preflight<'a> {
         topology: &'a Topology,
         new_servers: BTreeSet<String>,
         servers_with_new_peer_port: BTreeSet<String>,
-        nonce: String,
+        listener_nonce: String,
     ) -> Self {
         Self {
             connections,
             cluster,
             topology,
             settings: cluster.preflight.clone().unwrap_or_default(),
-            listening_servers: new_servers.union(&servers_with_new_peer_port).cloned().collect(),
+            servers_with_test_listener: new_servers.union(&servers_with_new_peer_port).cloned().collect(),
             new_servers,
             servers_with_new_peer_port,
-            nonce,
-            listener_renewals: ListenerRenewals::default(),
+            listener_nonce,
+            listener_keep_alive_tasks: ListenerKeepAliveTasks::default(),
         }
     }
 
     /// Extends the script that observes a server, so that it also runs the checks and starts the listener, all in
     /// parallel.
-    pub(super) fn add_start_steps(&self, script: Script, server: &str) -> Script {
+    pub(super) fn add_check_and_listener_steps(&self, script: Script, server: &str) -> Script {
         let (fresh, moved) = (
             self.new_servers.contains(server),
             self.servers_with_new_peer_port.contains(server),
@@ -76,12 +76,12 @@ impl<'a> Preflight<'a> {
             return script;
         };
         let mut script = match fresh {
-            true => script.line(IS_FREE_SCRIPT),
+            true => script.line(HAS_NO_MEMBER_SCRIPT),
             // Its member runs at another port.
             false => script.line("is_free() { true; }"),
         };
         let checks = CHECKS.iter().filter(|check| self.settings.is_check_enabled(check.name));
-        let probes: Vec<_> = checks.filter_map(|check| check.probe.as_ref()).collect();
+        let probes: Vec<_> = checks.filter_map(|check| check.probe_script.as_ref()).collect();
         if fresh && !probes.is_empty() {
             let data = self.settings.data_dir.clone();
             script = script
@@ -89,7 +89,7 @@ impl<'a> Preflight<'a> {
                     "disk_of",
                     data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())),
                 )
-                .include(PATH_CHECK_FUNCTIONS);
+                .include(PATH_USABILITY_SHELL_FUNCTIONS);
             for probe in probes {
                 let call = format!("if is_free; then {} & fi", probe.shell_function);
                 script = script.line(probe.script).line(call);
@@ -101,18 +101,22 @@ impl<'a> Preflight<'a> {
                 .set("preflight_unit", listener_unit_name(self.topology.cluster_name()))
                 .set("listen", place.to_string())
                 .set("port", place.port().to_string())
-                .set("answer", network::responder_script(server, place.port()))
-                .set("nonce", &self.nonce)
-                .line(network::LISTEN_SCRIPT);
+                .set(
+                    "answer",
+                    network_probe::test_listener_response_script(server, place.port()),
+                )
+                .set("nonce", &self.listener_nonce)
+                .line(network_probe::START_TEST_LISTENER_SCRIPT);
         }
         script.line("wait")
     }
 
-    /// Keeps the listener that [`Self::add_start_steps`] starts on this server alive, until all pairs have been dialed.
+    /// Keeps the listener that [`Self::add_check_and_listener_steps`] starts on this server alive, until all pairs have
+    /// been dialed.
     pub(super) fn keep_listener_alive(&self, host: &Host, server: &str) {
-        if self.listening_servers.contains(server) && self.needs_listeners() {
-            self.listener_renewals
-                .start_renewing(host.clone(), &listener_unit_name(self.topology.cluster_name()));
+        if self.servers_with_test_listener.contains(server) && self.needs_listeners() {
+            self.listener_keep_alive_tasks
+                .start_for_listener(host.clone(), &listener_unit_name(self.topology.cluster_name()));
         }
     }
 
@@ -121,21 +125,21 @@ impl<'a> Preflight<'a> {
     }
 
     /// Removes the ports in use from the observations if the user has disabled that check.
-    pub(super) fn drop_disabled_port_findings(&self, observed: &mut ResultsByServer<ServerObservation>) {
+    pub(super) fn clear_ports_in_use_if_check_is_off(&self, observed: &mut ResultsByServer<ServerObservation>) {
         for observation in observed.values_mut().flatten() {
             if !self.settings.is_check_enabled(PORTS.name) {
-                observation.contents.ports_in_use.clear();
+                observation.cluster_files.ports_in_use.clear();
             }
         }
     }
 
     /// Dials every pair that includes a new server (one without any files of a member) or a new peer port, and returns
     /// the results together with each server's measurements.
-    pub(crate) async fn dial_and_measure(
+    pub(crate) async fn dial_peers_and_collect_measurements(
         &self,
         observed: &ResultsByServer<ServerObservation>,
         fresh: &BTreeSet<String>,
-        down: &[FailedLink],
+        down: &[FailedSshLink],
         within: Duration,
     ) -> PreflightMeasurements {
         let names = CHECKS.iter().map(|check| check.name);
@@ -153,10 +157,12 @@ impl<'a> Preflight<'a> {
             let checked = is_fresh.then(|| observation.preflight_measurements.clone());
             let server = ServerMeasurements {
                 network: place.network.to_string(),
-                is_new: is_fresh,
-                clock_offset_ms: observation.clock_offset.map(|clock| (clock.ms, clock.uncertainty_ms)),
+                is_about_to_get_member: is_fresh,
+                clock_offset_and_uncertainty_ms: observation
+                    .clock_offset
+                    .map(|clock| (clock.server_minus_local_ms, clock.uncertainty_ms)),
                 ports_in_use: if is_fresh || self.servers_with_new_peer_port.contains(name) {
-                    observation.contents.ports_in_use.clone()
+                    observation.cluster_files.ports_in_use.clone()
                 } else {
                     Vec::new()
                 },
@@ -164,7 +170,7 @@ impl<'a> Preflight<'a> {
             };
             findings.servers.insert(name.clone(), server);
             let (mut plain, mut probes) = (Vec::new(), Vec::new());
-            for (target, listens) in self.dial_targets(name, (observed, fresh), &mut findings.pairs) {
+            for (target, listens) in self.plan_dials_from_server(name, (observed, fresh), &mut findings.pairs) {
                 if listens { &mut probes } else { &mut plain }.push(target);
             }
             if !plain.is_empty() || !probes.is_empty() {
@@ -180,12 +186,12 @@ impl<'a> Preflight<'a> {
         let scripts = &scripts;
         let outputs = run_on_each_server(self.connections, &servers, within, false, |name, host| async move {
             let Some(script) = scripts.get(name) else {
-                return Ok::<Option<Output>, RunError>(None);
+                return Ok::<Option<ScriptOutput>, RunError>(None);
             };
             host.run_checked(script).await.map(Some)
         })
         .await;
-        self.listener_renewals.stop_all();
+        self.listener_keep_alive_tasks.stop_all();
         for (name, outcome) in outputs {
             match outcome {
                 Ok(Some(output)) => self.record_dial_results(&name, &output, observed, &mut findings),
@@ -197,24 +203,28 @@ impl<'a> Preflight<'a> {
                 }
             }
         }
-        findings.make_round_trips_symmetric();
-        links::mark_pairs_with_failed_links(down, &mut findings.pairs);
-        findings.firewalls = self.detect_firewalls(&findings.pairs, within).await;
+        findings.use_shorter_round_trip_both_ways();
+        ssh_links::mark_dialed_pairs_with_failed_links(down, &mut findings.pairs);
+        findings.firewalls_by_server = self.detect_firewalls_of_failed_dials(&findings.pairs, within).await;
         findings
     }
 
     /// Detects the firewall on each server that another one could not reach. A preflight without such failures needs no
     /// further round trip.
-    async fn detect_firewalls(&self, pairs: &[DialedPair], within: Duration) -> BTreeMap<String, Firewall> {
+    async fn detect_firewalls_of_failed_dials(
+        &self,
+        pairs: &[PeerPortDialTest],
+        within: Duration,
+    ) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| {
             pairs
                 .iter()
-                .filter_map(DialedPair::possibly_blocked_flow)
+                .filter_map(PeerPortDialTest::connection_firewall_may_block)
                 .any(|(_, to, _)| to == name)
         });
         let script = &Script::new("looking for a firewall")
-            .timeout(STOP_LISTENER_TIMEOUT)
+            .with_fixed_timeout(STOP_LISTENER_TIMEOUT)
             .line(Firewall::DETECT_SCRIPT);
         let responses = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
             host.run_checked(script).await
@@ -228,11 +238,11 @@ impl<'a> Preflight<'a> {
 
     /// Returns the servers that `from` has to dial, each with `true` if a preflight listener is there instead of a
     /// running etcd. Adds each pair to `pairs`, with the reason if it can't be tested.
-    fn dial_targets(
+    fn plan_dials_from_server(
         &self,
         from: &str,
         (observed, fresh): (&ResultsByServer<ServerObservation>, &BTreeSet<String>),
-        pairs: &mut Vec<DialedPair>,
+        pairs: &mut Vec<PeerPortDialTest>,
     ) -> Vec<(DialTarget, bool)> {
         let mut targets = Vec::new();
         if !self.settings.tests_peer_ports() {
@@ -243,19 +253,19 @@ impl<'a> Preflight<'a> {
             if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.servers_with_new_peer_port.contains(to) {
                 continue;
             }
-            let Ok(place) = self.topology.peer_endpoint_from(from, to) else {
+            let Ok(place) = self.topology.peer_endpoint_dialed_from(from, to) else {
                 continue;
             };
-            let outcome = match (&there.preflight_listener, there.member_is_running) {
+            let outcome = match (&there.listener_arch_or_error, there.member_is_running) {
                 (Some(Ok(_)), _) | (None, true) => DialOutcome::NotTested("the test gave no result".to_owned()),
                 (Some(Err(why)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {why}")),
                 (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
-            let listens = matches!(there.preflight_listener, Some(Ok(_)));
+            let listens = matches!(there.listener_arch_or_error, Some(Ok(_)));
             pairs.push(dialing::dialed_pair(self.topology, (from, to), &place, outcome));
-            if listens || (there.preflight_listener.is_none() && there.member_is_running) {
+            if listens || (there.listener_arch_or_error.is_none() && there.member_is_running) {
                 let target = DialTarget {
-                    name: to.clone(),
+                    server_name: to.clone(),
                     port: place.port,
                     address: place.address,
                 };
@@ -267,17 +277,18 @@ impl<'a> Preflight<'a> {
 
     fn dial_script(&self, probes: &[DialTarget], plain: &[DialTarget]) -> Script {
         let script = Script::new("testing the network")
-            .set("probes", dialing::format_targets(probes))
-            .set("nonce", &self.nonce)
+            .set("probes", dialing::format_targets_for_script(probes))
+            .set("nonce", &self.listener_nonce)
             .set("seconds", DIAL_TIMEOUT_SECS.to_string());
-        let script = dialing::add_resolve_steps(script, probes, "probes").line(network::PROBE_SCRIPT);
+        let script =
+            dialing::add_dns_resolution_steps(script, probes, "probes").line(network_probe::DIAL_TEST_LISTENERS_SCRIPT);
         dialing::add_dial_steps_with_extra_targets(script, plain, "$plain", DIAL_TIMEOUT_SECS, 1).line("wait")
     }
 
     fn record_dial_results(
         &self,
         name: &str,
-        output: &Output,
+        output: &ScriptOutput,
         observed: &ResultsByServer<ServerObservation>,
         findings: &mut PreflightMeasurements,
     ) {
@@ -285,26 +296,24 @@ impl<'a> Preflight<'a> {
         let times = self.settings.measures_round_trips();
         for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
             let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
-            let machine = listening.and_then(|observed| observed.preflight_listener.as_ref()?.as_ref().ok());
+            let machine = listening.and_then(|observed| observed.listener_arch_or_error.as_ref()?.as_ref().ok());
             let plain = dialed.get(&pair.to).map(output_parsing::to_connect_attempt);
-            network::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
+            network_probe::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
         }
     }
 
     /// Stops the preflight's listeners when no later step will. This includes servers whose observation failed, since
     /// their listener may have started first.
     pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, within: Duration) {
-        self.listener_renewals.stop_all();
+        self.listener_keep_alive_tasks.stop_all();
         let began = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
-            Ok(observed) => observed.preflight_listener.is_some(),
+            Ok(observed) => observed.listener_arch_or_error.is_some(),
             Err(ServerStepError::ScriptFailed(_)) => true,
-            Err(ServerStepError::SshConnection(_)) => false,
+            Err(ServerStepError::SshConnectionFailed(_)) => false,
         };
-        let listening = self
-            .cluster
-            .servers
-            .iter()
-            .filter(|(name, _)| self.listening_servers.contains(*name) && observed.get(*name).is_some_and(began));
+        let listening = self.cluster.servers.iter().filter(|(name, _)| {
+            self.servers_with_test_listener.contains(*name) && observed.get(*name).is_some_and(began)
+        });
         let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
         let script = self.add_stop_listener_steps(Script::new("ending the preflight"));
         let script = &script;
@@ -322,7 +331,7 @@ impl<'a> Preflight<'a> {
     /// Extends a script so that it stops the server's preflight listener.
     pub(super) fn add_stop_listener_steps(&self, script: Script) -> Script {
         script
-            .line(network::STOP_LISTENER_SCRIPT)
+            .line(network_probe::STOP_LISTENER_SCRIPT)
             .line(stop_listener_command(self.topology.cluster_name()))
     }
 }

@@ -11,34 +11,36 @@ use super::cleanup::{ClusterCleanup, PriorCluster};
 use super::observation::ServerObservation;
 use super::preflight::Preflight;
 use super::restore::BootstrapSnapshot;
-use super::servers::{has_wal, observe_and_borrow_certificate, write_view_and_permit};
-use crate::config::distribution::Distribution;
+use super::server_scripts::{has_wal, observe_with_optional_certificate, write_peer_addresses_and_permit};
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::server::{ServerModel, servers_with_new_ssh_route};
+use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::peer_address_change::{self, NewPeerAddressTest};
 use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport, evaluate_checks};
-use crate::core::membership::rerouting::{self, NewPathTest};
-use crate::core::membership::server_location::LocationError;
+use crate::core::membership::server_location::WrongMachineError;
+use crate::core::reconcile::backend_traits::EtcdAdmin;
+use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cleanup::{
     CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
 };
-use crate::core::reconcile::cluster::{self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedFleet};
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::EtcdAdmin;
+use crate::core::reconcile::cluster::{
+    self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedClusterServers,
+};
 use crate::core::topology::Topology;
-use crate::core::topology::links::LinkTraffic;
-use crate::core::topology::routes::{self, ChangedRoute};
+use crate::core::topology::route_changes::{self, ChangedPeerRoute};
+use crate::core::topology::ssh_links::SshLinkTraffic;
 use crate::etcd::lock::Lock;
-use crate::fleet::links::{self, FailedLink, LinkReconciler, servers_with_links};
-use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient};
-use crate::fleet::members::survey::{Survey, survey_for_member};
-use crate::fleet::members::turn::take_cluster_lock;
-use crate::fleet::servers::address_check::MemberIdentifier;
+use crate::fleet::members::cluster_turn::take_cluster_lock;
+use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
+use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::new_paths::NewPathTester;
-use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
-use crate::fleet::servers::server_location;
+use crate::fleet::servers::machine_identity;
+use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
+use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
+use crate::fleet::servers::public_address_check::MemberIdentityProbe;
+use crate::fleet::ssh_links::{self, FailedSshLink, SshLinkReconciler, servers_with_links};
 
 /// The backend for one create or update of an etcd cluster: performs the steps of the cluster loop on real servers.
 pub(crate) struct ClusterBackend<'a> {
@@ -46,21 +48,21 @@ pub(crate) struct ClusterBackend<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// The cluster in the prior state, with the means to clean up its servers. `None` for a create.
-    prior_cleanup: Option<ClusterCleanup<'a>>,
+    prior_cluster_cleanup: Option<ClusterCleanup<'a>>,
     /// The servers that are added to the cluster, or whose location changes.
-    new_or_moved_servers: BTreeSet<String>,
+    new_or_readdressed_servers: BTreeSet<String>,
     /// The servers whose members get a different peer port.
     servers_with_new_peer_port: BTreeSet<String>,
     preflight: Preflight<'a>,
-    link_reconciler: LinkReconciler<'a>,
+    ssh_link_reconciler: SshLinkReconciler<'a>,
     /// The SSH links that did not come up. Set once all links have been created.
-    failed_links: OnceLock<Vec<FailedLink>>,
+    failed_ssh_links: OnceLock<Vec<FailedSshLink>>,
     /// The client certificates that were borrowed from the servers during the last observation.
-    borrowed_certificates: Mutex<Vec<BorrowedCertificate>>,
+    borrowed_client_certificates: Mutex<Vec<BorrowedClientCertificate>>,
     connect_timeout: Duration,
 }
 
-pub(crate) struct FleetObservations {
+pub(crate) struct ServerObservations {
     desired_servers: ResultsByServer<ServerObservation>,
     removed_servers: ResultsByServer<ServerObservation>,
 }
@@ -74,7 +76,7 @@ fn to_decision_input(servers: &ResultsByServer<ServerObservation>) -> cluster::O
 }
 
 /// Returns `tls.ca_rotation`, which rotates the keys of the SSH links together with the CAs.
-fn ca_rotation(cluster: &ClusterModel) -> Option<&str> {
+fn ca_rotation_trigger(cluster: &ClusterModel) -> Option<&str> {
     cluster.tls.as_ref()?.ca_rotation.as_deref()
 }
 
@@ -83,90 +85,90 @@ impl<'a> ClusterBackend<'a> {
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
         previous: Option<ClusterCleanup<'a>>,
-        (new_or_moved_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
+        (new_or_readdressed_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
         within: Duration,
         nonce: String,
     ) -> Self {
         let before = previous
             .as_ref()
-            .map(|previous| servers_with_links(&previous.prior.topology));
+            .map(|previous| servers_with_links(&previous.prior_cluster.topology));
         let kept = previous.as_ref().map(|previous| {
-            crate::fleet::links::ssh_access::links_needed_for_cleanup(
+            crate::fleet::ssh_links::lockout_protection::links_needed_for_cleanup(
                 connections,
-                &previous.prior.cluster,
-                &previous.prior.topology,
-                LinkTraffic::EtcdPeers,
+                &previous.prior_cluster.cluster,
+                &previous.prior_cluster.topology,
+                SshLinkTraffic::EtcdPeers,
                 cluster,
             )
         });
         Self {
-            link_reconciler: LinkReconciler {
+            ssh_link_reconciler: SshLinkReconciler {
                 links_of_leaving_servers: kept.unwrap_or_default(),
                 connections,
                 cluster,
                 topology,
-                traffic: LinkTraffic::EtcdPeers,
-                key_rotation: ca_rotation(cluster),
-                previously_linked_servers: before.unwrap_or_default(),
+                tunneled_traffic: SshLinkTraffic::EtcdPeers,
+                key_rotation_trigger: ca_rotation_trigger(cluster),
+                servers_with_prior_ssh_links: before.unwrap_or_default(),
                 timeout: within,
             },
-            failed_links: OnceLock::new(),
-            borrowed_certificates: Mutex::default(),
+            failed_ssh_links: OnceLock::new(),
+            borrowed_client_certificates: Mutex::default(),
             preflight: Preflight::new(
                 connections,
                 cluster,
                 topology,
-                new_or_moved_servers.clone(),
+                new_or_readdressed_servers.clone(),
                 servers_with_new_peer_port.clone(),
                 nonce,
             ),
             connections,
             cluster,
             topology,
-            prior_cleanup: previous,
-            new_or_moved_servers,
+            prior_cluster_cleanup: previous,
+            new_or_readdressed_servers,
             servers_with_new_peer_port,
             connect_timeout: within,
         }
     }
 
     /// Describes this create or update as the input of the cluster loop.
-    pub(crate) fn cluster_change(&self, is_recovering: bool) -> ClusterChange {
+    pub(crate) fn to_cluster_change(&self, is_recovering_from_quorum_loss: bool) -> ClusterChange {
         let before = self.prior_cluster().map(|before| cluster::PriorClusterState {
             servers: before.cluster.servers.keys().cloned().collect(),
-            initial_members: before.cluster.initial_members(),
-            needs_new_permits: before.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
-            is_recovering,
+            initial_members: before.cluster.initial_member_servers(),
+            needs_new_bootstrap_permits: before.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits,
+            is_recovering_from_quorum_loss,
         });
         ClusterChange {
-            readdressed_k3s_servers: BTreeSet::new(),
+            k3s_servers_with_new_member_address: BTreeSet::new(),
             kind: ClusterKind::Etcd,
             token: self.cluster.token().to_owned(),
-            servers: server_location::located_servers(
+            desired_servers: machine_identity::server_locations_and_machines(
                 self.topology,
-                |name| self.new_or_moved_servers.contains(name),
+                |name| self.new_or_readdressed_servers.contains(name),
                 |_| None,
             ),
             prior_state: before,
-            new_or_moved_servers: self.new_or_moved_servers.clone(),
+            new_or_moved_servers: self.new_or_readdressed_servers.clone(),
             servers_with_new_peer_port: self.servers_with_new_peer_port.clone(),
-            changes_peer_addresses: !self.changed_routes().is_empty(),
+            changes_peer_addresses: !self.changed_peer_routes().is_empty(),
             servers_with_new_ssh_address: (self.prior_cluster().iter())
-                .flat_map(|before| servers_with_new_ssh_route(&before.cluster.servers, &self.cluster.servers))
+                .flat_map(|before| servers_with_changed_ssh_route(&before.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
 
-    fn changed_routes(&self) -> Vec<ChangedRoute> {
+    fn changed_peer_routes(&self) -> Vec<ChangedPeerRoute> {
         let before = self.prior_cluster().into_iter();
         before
-            .flat_map(|before| routes::changed_routes(&before.topology, self.topology))
+            .flat_map(|before| route_changes::changed_peer_routes(&before.topology, self.topology))
             .collect()
     }
 
     /// Returns the probe that identifies by its peer certificate which member responds at an address. `None` for a new
     /// cluster, or without TLS.
-    fn member_identifier(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentifier<'a>> {
+    fn member_identity_probe(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentityProbe<'a>> {
         let cas = self.prior_cluster()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
@@ -174,32 +176,34 @@ impl<'a> ClusterBackend<'a> {
             let observed = observed.as_ref().ok()?;
             Some((
                 name.clone(),
-                observed.member_is_running && observed.machine.member_name.as_ref() == Some(name),
+                observed.member_is_running && observed.machine.installed_member_name.as_ref() == Some(name),
             ))
         });
-        Some(MemberIdentifier {
+        Some(MemberIdentityProbe {
             connections: self.connections,
-            servers: &self.cluster.servers,
+            desired_servers: &self.cluster.servers,
             topology,
-            peer_ca_pem: cas.peer.trusted_pem(),
+            peer_ca_pem: cas.peer.trusted_certificates_pem(),
             servers_by_certificate_name: names
-                .map(|name| (topology.domain().stable_name(name), name.to_string()))
+                .map(|name| (topology.domain().stable_dns_name_of(name), name.to_string()))
                 .collect(),
-            is_running_by_reachable_server: reached.collect(),
+            member_runs_by_reachable_server: reached.collect(),
         })
     }
 
     /// Runs the preflight on the new servers, and leaves nothing on them. Use it before a change whose first step can't
     /// be undone.
     pub(crate) async fn preflight_new_servers(&self) -> PreflightReport {
-        let look = Backend::observe(self, &BTreeSet::new()).await;
-        let findings = Backend::preflight(self, &look, &self.new_or_moved_servers).await;
+        let look = Backend::observe_and_start_test_listeners(self, &BTreeSet::new()).await;
+        let findings = Backend::collect_preflight_measurements(self, &look, &self.new_or_readdressed_servers).await;
         self.stop_preflight_listeners(&look).await;
         evaluate_checks(&findings)
     }
 
     pub(crate) fn prior_cluster(&self) -> Option<&'a PriorCluster> {
-        self.prior_cleanup.as_ref().map(|previous| previous.prior)
+        self.prior_cluster_cleanup
+            .as_ref()
+            .map(|previous| previous.prior_cluster)
     }
 
     /// Returns the named servers as the prior state has them.
@@ -211,36 +215,36 @@ impl<'a> ClusterBackend<'a> {
     }
 
     /// Creates the SSH links on the first call, and returns those that did not come up.
-    async fn create_links_once(&self) -> &[FailedLink] {
-        if self.failed_links.get().is_none() {
-            let down = self.link_reconciler.reconcile().await;
-            let _ = self.failed_links.set(down);
+    async fn create_ssh_links_once(&self) -> &[FailedSshLink] {
+        if self.failed_ssh_links.get().is_none() {
+            let down = self.ssh_link_reconciler.reconcile().await;
+            let _ = self.failed_ssh_links.set(down);
         }
-        self.failed_links.get().map_or(&[], Vec::as_slice)
+        self.failed_ssh_links.get().map_or(&[], Vec::as_slice)
     }
 
     /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
     /// yet.
-    pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
-        self.link_reconciler.close_links_of_removed_servers(remaining).await;
+    pub(crate) async fn close_ssh_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
+        self.ssh_link_reconciler.close_links_of_removed_servers(remaining).await;
     }
 
     /// Restores the SSH links of the prior state, if this change has created new ones.
-    async fn restore_prior_links(&self) {
-        if self.failed_links.get().is_none() {
+    async fn restore_prior_ssh_links(&self) {
+        if self.failed_ssh_links.get().is_none() {
             return;
         }
         let before = self.prior_cluster();
         let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
-        self.link_reconciler.remove_from_servers(|name| !stays(name)).await;
+        self.ssh_link_reconciler.remove_from_servers(|name| !stays(name)).await;
         if let Some(before) = before {
-            let previous = LinkReconciler {
+            let previous = SshLinkReconciler {
                 cluster: &before.cluster,
                 topology: &before.topology,
-                key_rotation: ca_rotation(&before.cluster),
-                previously_linked_servers: servers_with_links(self.topology),
+                key_rotation_trigger: ca_rotation_trigger(&before.cluster),
+                servers_with_prior_ssh_links: servers_with_links(self.topology),
                 links_of_leaving_servers: BTreeMap::new(),
-                ..self.link_reconciler
+                ..self.ssh_link_reconciler
             };
             previous.reconcile().await;
         }
@@ -262,7 +266,7 @@ impl<'a> ClusterBackend<'a> {
                 if let Some(preflight) = preflight {
                     preflight.keep_listener_alive(&host, name);
                 }
-                observe_and_borrow_certificate(&host, topology, name, preflight, borrow).await
+                observe_with_optional_certificate(&host, topology, name, preflight, borrow).await
             },
         );
         observed.await
@@ -272,19 +276,19 @@ impl<'a> ClusterBackend<'a> {
 #[async_trait]
 impl CleanupBackend for ClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        match &self.prior_cleanup {
+        match &self.prior_cluster_cleanup {
             Some(previous) => previous.is_bootstrapped().await,
             None => Some(false),
         }
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        match &self.prior_cleanup {
-            Some(previous) => previous.clean_up(servers, members).await,
+        match &self.prior_cluster_cleanup {
+            Some(previous) => previous.remove_cluster_files(servers, members).await,
             None => BTreeMap::new(),
         }
     }
@@ -292,34 +296,34 @@ impl CleanupBackend for ClusterBackend<'_> {
 
 #[async_trait]
 impl EtcdAdmin for ClusterBackend<'_> {
-    type Survey = Survey;
+    type MemberSurvey = Survey;
     type Lock = Lock;
     type Error = String;
 
-    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
         let Some(before) = self.prior_cluster() else {
             return Ok(None);
         };
         let borrowed = self
-            .borrowed_certificates
+            .borrowed_client_certificates
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let borrow = |borrowed: Option<BorrowedCertificate>| {
+        let borrow = |borrowed: Option<BorrowedClientCertificate>| {
             EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, borrowed)
         };
         let etcd_client = borrowed.into_iter().find_map(|borrowed| borrow(Some(borrowed)));
         let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
             return Ok(None);
         };
-        Ok(survey_for_member(&etcd_client, "", None, &before.topology).await)
+        Ok(survey_cluster_for_member(&etcd_client, "", None, &before.topology).await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
         survey.member_list.clone()
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, String> {
         let lock = take_cluster_lock(survey, limits.deadline, Distribution::Etcd).await;
         lock.map_err(|error| error.to_string())
     }
@@ -327,50 +331,54 @@ impl EtcdAdmin for ClusterBackend<'_> {
 
 #[async_trait]
 impl Backend for ClusterBackend<'_> {
-    type Observations = FleetObservations;
+    type RawServerObservations = ServerObservations;
     type Snapshot = BootstrapSnapshot;
 
     async fn read_snapshot(&self) -> Result<Option<BootstrapSnapshot>, String> {
         BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster).await
     }
 
-    async fn observe(&self, leave: &BTreeSet<String>) -> FleetObservations {
+    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> ServerObservations {
         let leaving = self.prior_server_models(leave);
         let borrow = !leave.is_empty();
         let (mut desired_servers, leaving) = tokio::join!(
             self.observe_servers(&self.cluster.servers, Some(&self.preflight), borrow),
             self.observe_servers(&leaving, None, borrow)
         );
-        self.preflight.drop_disabled_port_findings(&mut desired_servers);
+        self.preflight.clear_ports_in_use_if_check_is_off(&mut desired_servers);
         let observed = desired_servers.values().chain(leaving.values()).flatten();
         let borrowed = observed
-            .filter_map(|observed| observed.borrowed_certificate.clone())
+            .filter_map(|observed| observed.borrowed_client_certificate.clone())
             .collect();
         *self
-            .borrowed_certificates
+            .borrowed_client_certificates
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = borrowed;
-        FleetObservations {
+        ServerObservations {
             desired_servers,
             removed_servers: leaving,
         }
     }
 
-    fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
-        ObservedFleet {
+    fn parse_server_observations(&self, look: &ServerObservations) -> ObservedClusterServers {
+        ObservedClusterServers {
             k3s_servers: BTreeMap::new(),
             desired_servers: to_decision_input(&look.desired_servers),
             removed_servers: to_decision_input(&look.removed_servers),
         }
     }
 
-    async fn find_misdirected_addresses(
+    async fn find_addresses_of_wrong_members(
         &self,
-        _: &Self::Observations,
+        _: &Self::RawServerObservations,
         staying: &cluster::ObservationsByServer,
-    ) -> BTreeMap<String, Vec<LocationError>> {
-        match self.member_identifier(staying) {
-            Some(responding) => responding.find_misdirected_addresses(&self.new_or_moved_servers).await,
+    ) -> BTreeMap<String, Vec<WrongMachineError>> {
+        match self.member_identity_probe(staying) {
+            Some(responding) => {
+                responding
+                    .find_addresses_of_wrong_members(&self.new_or_readdressed_servers)
+                    .await
+            }
             None => BTreeMap::new(),
         }
     }
@@ -390,7 +398,7 @@ impl Backend for ClusterBackend<'_> {
             |name, host| async move {
                 match old_data
                     .get(name)
-                    .and_then(|observed| observed.as_ref().ok()?.contents.member_data_dir.as_ref())
+                    .and_then(|observed| observed.as_ref().ok()?.cluster_files.member_data_dir.as_ref())
                 {
                     Some(data) => has_wal(&host, data).await,
                     None => Ok(false),
@@ -402,53 +410,63 @@ impl Backend for ClusterBackend<'_> {
         to_decision_input(&old)
     }
 
-    async fn probe_new_paths(&self, look: &FleetObservations, empty: &BTreeSet<String>) -> Vec<NewPathTest> {
+    async fn test_new_peer_addresses(
+        &self,
+        look: &ServerObservations,
+        empty: &BTreeSet<String>,
+    ) -> Vec<NewPeerAddressTest> {
         if !self.cluster.preflight.clone().unwrap_or_default().tests_peer_ports() {
             return Vec::new();
         }
-        let mut routes = self.changed_routes();
+        let mut routes = self.changed_peer_routes();
         routes.retain(|route| {
             !empty.contains(&route.from)
                 && !empty.contains(&route.to)
                 && !self.servers_with_new_peer_port.contains(&route.to)
         });
         let staying = to_decision_input(&look.desired_servers);
-        let new_paths = NewPathTester {
+        let new_paths = NewPeerAddressTester {
             connections: self.connections,
-            servers: &self.cluster.servers,
+            desired_servers: &self.cluster.servers,
             topology: self.topology,
-            interface_addresses: cluster::interface_addresses(&staying),
-            member_identifier: self.member_identifier(&staying),
+            interface_addresses_by_server: cluster::interface_addresses(&staying),
+            member_identity_probe: self.member_identity_probe(&staying),
             timeout: self.connect_timeout,
         };
         let mut paths = new_paths.test_routes(&routes).await;
         // Making the new links ends the old ones, so that comes last.
-        if paths.iter().any(|path| path.pair.uses_ssh_link) && !rerouting::report_failed_paths(&paths).has_errors() {
-            links::mark_pairs_with_failed_links(
-                self.create_links_once().await,
-                paths.iter_mut().map(|path| &mut path.pair),
+        if paths.iter().any(|path| path.dial_test.uses_ssh_link)
+            && !peer_address_change::report_unreachable_new_addresses(&paths).has_errors()
+        {
+            ssh_links::mark_dialed_pairs_with_failed_links(
+                self.create_ssh_links_once().await,
+                paths.iter_mut().map(|path| &mut path.dial_test),
             );
         }
         paths
     }
 
-    async fn preflight(&self, look: &FleetObservations, fresh: &BTreeSet<String>) -> PreflightMeasurements {
+    async fn collect_preflight_measurements(
+        &self,
+        look: &ServerObservations,
+        fresh: &BTreeSet<String>,
+    ) -> PreflightMeasurements {
         let started = Instant::now();
-        let down = self.create_links_once().await;
+        let down = self.create_ssh_links_once().await;
         let findings = self
             .preflight
-            .dial_and_measure(&look.desired_servers, fresh, down, self.connect_timeout)
+            .dial_peers_and_collect_measurements(&look.desired_servers, fresh, down, self.connect_timeout)
             .await;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(millis, servers = self.cluster.servers.len(), "preflight");
         findings
     }
 
-    async fn stop_preflight_listeners(&self, look: &FleetObservations) {
+    async fn stop_preflight_listeners(&self, look: &ServerObservations) {
         tokio::join!(
             self.preflight
                 .stop_listeners(&look.desired_servers, self.connect_timeout),
-            self.restore_prior_links()
+            self.restore_prior_ssh_links()
         );
     }
 
@@ -458,9 +476,9 @@ impl Backend for ClusterBackend<'_> {
             .await
     }
 
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
-        look: Option<&FleetObservations>,
+        look: Option<&ServerObservations>,
         permit: Option<BootstrapPermit<'_, BootstrapSnapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let (cluster, topology) = (self.cluster, self.topology);
@@ -472,14 +490,14 @@ impl Backend for ClusterBackend<'_> {
             initial_members: permit.initial_members,
             snapshot: order.as_ref(),
         });
-        let down = self.create_links_once().await;
+        let down = self.create_ssh_links_once().await;
         // A new bootstrap and a recovery make a new member list.
         let kept = &match self
             .prior_cluster()
             .filter(|before| permit.is_none() && before.cluster.token() == cluster.token())
         {
             Some(before) => {
-                super::unknown_hosts_entries::hosts_lines_to_keep(
+                super::unknown_hosts_entries::hosts_lines_of_possible_members(
                     self.connections,
                     (cluster, topology),
                     before,
@@ -496,19 +514,19 @@ impl Backend for ClusterBackend<'_> {
             false,
             |name, host| async move {
                 let kept = kept.get(name).map_or(&[][..], Vec::as_slice);
-                write_view_and_permit(&host, topology, name, cluster.token(), permit, preflight, kept).await
+                write_peer_addresses_and_permit(&host, topology, name, cluster.token(), permit, preflight, kept).await
             },
         );
-        let mut written = with_classified_failures(written.await);
+        let mut written = errors_to_server_failures(written.await);
         for link in down {
             let why = format!(
                 "the SSH link from {} to {} does not work: {}",
-                link.outbound_server, link.relay, link.reason
+                link.outbound_only_server, link.relay_server, link.reason
             );
-            let why = match link.may_be_blocked {
+            let why = match link.may_be_blocked_by_firewall {
                 true => format!(
                     "the member on {} can't be reached from {}: {}",
-                    link.unreachable_server, link.source_server, link.reason
+                    link.target_server, link.source_server, link.reason
                 ),
                 false => why,
             };
@@ -516,7 +534,7 @@ impl Backend for ClusterBackend<'_> {
                 cause: FailureCause::StepFailed,
                 message: why,
             };
-            written.insert(link.outbound_server.clone(), Err(failure));
+            written.insert(link.outbound_only_server.clone(), Err(failure));
         }
         written
     }

@@ -2,11 +2,11 @@
 
 use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
-use super::servers::{observe_and_borrow_certificate, observe_bootstrapped};
+use super::server_scripts::{observe_bootstrapped_server, observe_with_optional_certificate};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::topology::Topology;
-use crate::fleet::members::preconnect::PendingTunnel;
+use crate::fleet::members::preconnect::PendingClientPortTunnel;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
@@ -23,14 +23,14 @@ pub(crate) async fn observe_for_refresh(
         OBSERVE_CONNECT_TIMEOUT,
         false,
         |name, host| async move {
-            let opening = PendingTunnel::start(&host, topology, name);
+            let opening = PendingClientPortTunnel::start(&host, topology, name);
             let mut observation = match phase {
-                BootstrapPhase::Bootstrapped => observe_bootstrapped(&host, topology, name).await?,
-                BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits => {
-                    observe_and_borrow_certificate(&host, topology, name, None, true).await?
+                BootstrapPhase::Bootstrapped => observe_bootstrapped_server(&host, topology, name).await?,
+                BootstrapPhase::BootstrapPermitsIssued | BootstrapPhase::NeedsNewBootstrapPermits => {
+                    observe_with_optional_certificate(&host, topology, name, None, true).await?
                 }
             };
-            let borrowed = observation.borrowed_certificate.take();
+            let borrowed = observation.borrowed_client_certificate.take();
             if let Some(opening) = opening.filter(|_| observation.member_is_running) {
                 opening
                     .connect_in_background(connections, cluster, topology, name, borrowed)

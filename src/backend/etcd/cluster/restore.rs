@@ -11,12 +11,12 @@ use crate::etcd::restore::{RestoreInstructions, snapshot_upload_dir};
 use crate::etcd::snapshot::SnapshotInfo;
 use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
-use crate::store::stores::{FetchedSnapshot, Stores};
+use crate::store::store_selection::{Stores, VerifiedLocalSnapshot};
 
 /// The snapshot that a cluster is bootstrapped from, with its restore options.
 pub(crate) struct BootstrapSnapshot {
-    snapshot: FetchedSnapshot,
-    bump_revision: Option<u64>,
+    snapshot: VerifiedLocalSnapshot,
+    revision_bump: Option<u64>,
 }
 
 impl BootstrapSnapshot {
@@ -32,10 +32,10 @@ impl BootstrapSnapshot {
         };
         Ok(Some(Self {
             snapshot: stores
-                .fetch(&restore.snapshot_file)
+                .fetch_decrypt_and_verify(&restore.snapshot_file)
                 .await
                 .map_err(|error| error.to_string())?,
-            bump_revision: restore.bump_revision.filter(|bump| *bump > 0),
+            revision_bump: restore.bump_revision.filter(|bump| *bump > 0),
         }))
     }
 
@@ -46,10 +46,10 @@ impl BootstrapSnapshot {
     /// Returns the instructions that tell each server how to restore this snapshot.
     pub(super) fn restore_instructions(&self, cluster: &ClusterModel, topology: &Topology) -> RestoreInstructions {
         RestoreInstructions {
-            token: cluster.token().to_owned(),
+            new_cluster_token: cluster.token().to_owned(),
             snapshot_path: remote_snapshot_path(topology.cluster_name()),
-            bump_revision: self.bump_revision,
-            min_minor_version: self.snapshot.snapshot_info.min_minor_version(),
+            bump_revision: self.revision_bump,
+            min_etcd_minor_version: self.snapshot.snapshot_info.min_etcd_minor_version(),
             starts_as_only_member: false,
         }
     }
@@ -86,7 +86,7 @@ impl BootstrapSnapshot {
 pub(super) async fn upload_snapshot(
     host: &Host,
     cluster: &ClusterName,
-    snapshot: &FetchedSnapshot,
+    snapshot: &VerifiedLocalSnapshot,
 ) -> Result<(), String> {
     // The snapshot and the restored data may be on the same disk.
     let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;

@@ -4,23 +4,23 @@
 
 use std::collections::BTreeSet;
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
 use super::membership_changes::own_member_list_entry;
 use super::observation::ObservedMemberServer;
-use super::parts::old_service::BlockingDropIn;
+use super::parts::pre_adoption_service::OldServiceBlockingDropIn;
 use crate::backend::etcd::member::CREATE_USER_AND_DIRS_SCRIPT;
 use crate::core::membership::member::{AdoptionStage, MemberRefusal, MemberServiceState};
-use crate::core::topology::{Address, DialResult};
+use crate::core::topology::{DialResult, IpOrDnsName};
+use crate::etcd::adoptable_member::ListenUrl;
 use crate::etcd::api::Member;
-use crate::etcd::foreign_member::ListenUrl;
-use crate::fleet::members::foreign_service;
+use crate::fleet::members::pre_adoption_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::START_MEMBER_SCRIPT;
 use crate::fleet::servers::dialing::{self, DialTarget};
-use crate::fleet::servers::parallel::{ServerStepError, root_only_file, run_on_each_server};
-use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
-use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script};
+use crate::fleet::servers::parallel::{ServerStepError, root_only_one_line_file, run_on_each_server};
+use crate::fleet::shell_fragments::START_MEMBER_SCRIPT;
+use crate::host::hosts_file::{GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age};
+use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ShellFragment};
 
 /// The text that error messages use for the step that changes the member's peer URL to its name.
 const PEER_URL_STEP_DESCRIPTION: &str = "changing the peer URL to the member's name";
@@ -28,33 +28,33 @@ const PEER_URL_STEP_DESCRIPTION: &str = "changing the peer URL to the member's n
 const DIAL_TIMEOUT_SECS: u64 = 5;
 /// The exit status of `start.sh` if the service did not start.
 const START_FAILED_EXIT_CODE: i32 = 3;
-const PREPARE_HANDOVER_SCRIPT: Fragment =
-    Fragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
-const HANDOVER_SCRIPT: Fragment =
-    Fragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const PREPARE_SERVICE_HANDOVER_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("adopt.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const SERVICE_HANDOVER_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("hand_over.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Returns the stage of this member's adoption. `None` if the provider created the member, or the adoption is
     /// complete.
     pub(super) fn adoption_stage(&self, observed: &ObservedMemberServer) -> Option<AdoptionStage> {
         self.member.cluster.adopted_from.as_ref()?;
         if observed.adoption_is_unfinished {
-            return Some(match observed.service {
-                _ if observed.handover.is_reverting => AdoptionStage::RevertingToForeignService,
+            return Some(match observed.service_state {
+                _ if observed.unfinished_adoption.is_reverting => AdoptionStage::RevertingToForeignService,
                 MemberServiceState::Running => AdoptionStage::UpdatingPeerUrl,
-                _ if observed.foreign_service_is_running() => AdoptionStage::ForeignServiceRunning,
-                _ => AdoptionStage::HandoverBegun,
+                _ if observed.pre_adoption_service_is_running() => AdoptionStage::ForeignServiceRunning,
+                _ => AdoptionStage::ServiceHandoverBegun,
             });
         }
         if observed.cluster_token.is_some() {
             return None;
         }
         // A new server may have a service of that name which runs no member of the cluster.
-        if !self.exists_in_state {
-            return (observed.foreign_service_is_running() && observed.port_in_use.is_some())
-                .then_some(AdoptionStage::NotImported);
+        if !self.exists_in_terraform_state {
+            return (observed.pre_adoption_service_is_running() && observed.conflicting_port_and_process.is_some())
+                .then_some(AdoptionStage::ForeignMemberNotImported);
         }
-        observed.foreign_service.map(|foreign_service| {
+        observed.pre_adoption_service.map(|foreign_service| {
             if foreign_service.is_running {
                 AdoptionStage::ForeignServiceRunning
             } else {
@@ -74,23 +74,23 @@ impl MemberApply<'_> {
         let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let observed = &self.ensure_binaries_installed(host, observed).await?;
         let mut script = self
-            .adoption_script("adopting the member from its previous service", &service)
-            .timeout(self.time_remaining())
+            .new_adoption_script("adopting the member from its previous service", &service)
+            .with_fixed_timeout(self.time_remaining())
             .set("pki", self.layout.pki_dir().as_str())
             .set("data", self.layout.data_dir().as_str())
             .include(CREATE_USER_AND_DIRS_SCRIPT);
         // Once the old service is stopped, perhaps no member can respond.
         let (hosts, old_data) = if self.adoption_stage(observed) == Some(AdoptionStage::ForeignServiceRunning) {
-            let survey = survey.ok_or_else(|| self.refusal_error(MemberRefusal::NoQuorum))?;
+            let survey = survey.ok_or_else(|| self.refusal_error(MemberRefusal::NoQuorumForRestart))?;
             (
-                listed_peer_url_hosts(survey),
+                own_listed_peer_url_hosts(survey),
                 Some(self.check_adoptable_and_get_data_dir(host, survey, &service).await?),
             )
         } else {
-            self.check_handover_settings_match(observed, &service)?;
-            (observed.handover.old_peer_hosts.clone(), None)
+            self.check_version_and_data_dir_unchanged(observed, &service)?;
+            (observed.unfinished_adoption.old_peer_hosts.clone(), None)
         };
-        let mut plan = self.plan_install_with_hosts(observed, &hosts)?;
+        let mut plan = self.plan_install_with_extra_peer_cert_hosts(observed, &hosts)?;
         // Earlier providers recorded no hosts. Their certificates have them.
         if hosts.is_empty() && old_data.is_none() {
             plan.files.retain(|file| !self.layout.is_pki_file(&file.path));
@@ -102,12 +102,12 @@ impl MemberApply<'_> {
         if let Some(data) = old_data {
             script = self.add_adoption_marker_steps(script, &service, &data, &hosts);
         }
-        script = script.include(PREPARE_HANDOVER_SCRIPT);
-        if let Some(drop_in) = BlockingDropIn::for_member(self.member) {
+        script = script.include(PREPARE_SERVICE_HANDOVER_SCRIPT);
+        if let Some(drop_in) = OldServiceBlockingDropIn::for_member(self.member) {
             script = drop_in.add_write_steps(script);
         }
         script = self
-            .add_hosts_watcher_steps(script.include(HANDOVER_SCRIPT))
+            .add_hosts_file_watcher_steps(script.include(SERVICE_HANDOVER_SCRIPT))
             .set("pending", self.layout.restart_pending_marker().as_str())
             .set(
                 "verb",
@@ -118,42 +118,45 @@ impl MemberApply<'_> {
                 },
             )
             .include(START_MEMBER_SCRIPT);
-        let started = self.run_and_observe(host, script, observed).await;
+        let started = self.run_install_script_and_observe(host, script, observed).await;
         // A service that has exited or never ran is for the loop to decide on.
-        if let Err(MemberApplyError::ScriptFailed(RunError::Failed {
+        if let Err(MemberApplyError::ScriptFailed(RunError::NonzeroExitCode {
             exit_code: START_FAILED_EXIT_CODE,
             ..
         })) = &started
             && let Ok(now) = self.observe(host).await
             && now.adoption_is_unfinished
-            && !now.foreign_service_is_running()
-            && (now.service != MemberServiceState::Running || now.is_crash_looping)
+            && !now.pre_adoption_service_is_running()
+            && (now.service_state != MemberServiceState::Running || now.is_crash_looping)
         {
             return Ok(now);
         }
         started
     }
 
-    pub(super) fn adoption_script(&self, title: &str, service: &str) -> Script {
+    pub(super) fn new_adoption_script(&self, title: &str, service: &str) -> Script {
         Script::new(title)
-            .set("user", self.layout.user_name())
+            .set("user", self.layout.system_user_name())
             .set("directory", self.layout.etc_dir().as_str())
             .set("unit", self.layout.unit_name())
             .set("former", service)
-            .set("note", self.layout.adopted_from_file().as_str())
-            .set("adopting", self.layout.adopting_marker().as_str())
+            .set("note", self.layout.pre_adoption_service_record_file().as_str())
+            .set("adopting", self.layout.adoption_in_progress_marker_file().as_str())
             .set("way_back", self.revert_record_path())
     }
 
     /// Refuses to continue a handover with a different minor version or data directory than it began with: the old
     /// service could not get its data back.
-    fn check_handover_settings_match(
+    fn check_version_and_data_dir_unchanged(
         &self,
         observed: &ObservedMemberServer,
         service: &str,
     ) -> Result<(), MemberApplyError> {
         let (setting, value) = match (
-            observed.handover.old_minor_version.or(observed.last_minor_version()),
+            observed
+                .unfinished_adoption
+                .old_minor_version
+                .or(observed.last_run_minor_version()),
             observed.configured_data_dir(),
         ) {
             (Some(minor), _) if minor != self.version.major_minor().1 => ("version", format!("a release of 3.{minor}")),
@@ -162,9 +165,9 @@ impl MemberApply<'_> {
         };
         Err(MemberApplyError::AdoptionRefused {
             server: self.member.server.clone(),
-            service: service.to_owned(),
+            old_service: service.to_owned(),
             why: format!("the handover began with a different `{setting}`. Set it to {value}, and apply again"),
-            code: None,
+            option_refusal_code: None,
         })
     }
 
@@ -177,10 +180,16 @@ impl MemberApply<'_> {
         );
         let token = format!("{}/token", self.layout.etc_dir());
         script
-            .write_file(&root_only_file(self.layout.adopted_from_file().to_string(), &note))
+            .write_file(&root_only_one_line_file(
+                self.layout.pre_adoption_service_record_file().to_string(),
+                &note,
+            ))
             // Write the marker before the token: with the token alone the member would count as adopted.
-            .write_file(&root_only_file(self.layout.adopting_marker().to_string(), service))
-            .write_file(&root_only_file(token, self.member.cluster.token()))
+            .write_file(&root_only_one_line_file(
+                self.layout.adoption_in_progress_marker_file().to_string(),
+                service,
+            ))
+            .write_file(&root_only_one_line_file(token, self.member.cluster.token()))
     }
 
     /// Checks that the foreign service still runs the imported member and that it can be adopted. Returns that member's
@@ -191,11 +200,11 @@ impl MemberApply<'_> {
         survey: &Survey,
         service: &str,
     ) -> Result<String, MemberApplyError> {
-        let coded = |why: String, code: Option<&'static str>| MemberApplyError::AdoptionRefused {
+        let coded = |why: String, option_refusal_code: Option<&'static str>| MemberApplyError::AdoptionRefused {
             server: self.member.server.clone(),
-            service: service.to_owned(),
+            old_service: service.to_owned(),
             why,
-            code,
+            option_refusal_code,
         };
         let refuse = |why: String| coded(why, None);
         if survey.member_list.own_id != self.member.adopted_member_id() {
@@ -208,12 +217,13 @@ impl MemberApply<'_> {
         }
         let desired = Some(self.layout.data_dir().as_str());
         let observation =
-            foreign_service::observe_foreign_service(host, &self.member.cluster.name, service, desired).await?;
+            pre_adoption_service::observe_pre_adoption_service(host, &self.member.cluster.name, service, desired)
+                .await?;
         let server = self.member.cluster.server(&self.member.server)?;
         let (_, version) = observation
-            .adoptable_member(service, server)
-            .map_err(|refusal| coded(refusal.reasons, refusal.code))?;
-        if version.minor() != self.version.minor() {
+            .member_and_version_if_adoptable(service, server)
+            .map_err(|refusal| coded(refusal.reasons, refusal.first_blocker_code))?;
+        if version.nearest_known_minor() != self.version.nearest_known_minor() {
             return Err(refuse(format!(
                 "the member runs etcd {version}, but `version` is {}. Adopt the member with the version that it runs, and change `version` in a later apply",
                 self.version
@@ -221,14 +231,18 @@ impl MemberApply<'_> {
         }
         observation
             .data_dir
-            .choose_destination(self.layout.cluster(), desired)
+            .choose_data_dir_after_adoption(self.layout.cluster(), desired)
             .map_err(refuse)?;
-        Ok(observation.data_dir.path.unwrap_or_default())
+        Ok(observation.data_dir.resolved_path_if_has_data.unwrap_or_default())
     }
 
     /// Changes the member's peer URL to its stable name, after checking that every other server can connect to it by
     /// that name. Returns whether the URL changed.
-    pub(super) async fn set_stable_peer_url(&self, host: &Host, survey: &Survey) -> Result<bool, MemberApplyError> {
+    pub(super) async fn set_stable_name_peer_url_if_reachable(
+        &self,
+        host: &Host,
+        survey: &Survey,
+    ) -> Result<bool, MemberApplyError> {
         let (Some(own), url) = (own_member_list_entry(survey), self.own_peer_url()?) else {
             return Ok(false);
         };
@@ -244,7 +258,7 @@ impl MemberApply<'_> {
     }
 
     /// Restores the previous peer URLs, so peers that can't reach the member by name use its address.
-    pub(super) async fn restore_peer_urls(&self, survey: &Survey) {
+    pub(super) async fn restore_previous_peer_urls(&self, survey: &Survey) {
         if let Some(own) = own_member_list_entry(survey)
             && let Err(error) = self
                 .update_peer_urls(PEER_URL_STEP_DESCRIPTION, survey, own.id, &own.peer_urls)
@@ -255,9 +269,9 @@ impl MemberApply<'_> {
     }
 
     /// Removes the markers of an unfinished adoption from the server, so that the member counts as adopted.
-    pub(super) async fn finish_adoption(&self, host: &Host) -> Result<(), MemberApplyError> {
+    pub(super) async fn mark_adoption_complete(&self, host: &Host) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member was adopted")
-            .set("adopting", self.layout.adopting_marker().as_str())
+            .set("adopting", self.layout.adoption_in_progress_marker_file().as_str())
             .set("way_back", self.revert_record_path())
             .line("remove_files \"$way_back\" \"$adopting\"");
         Ok(host.run_checked(&script).await.map(drop)?)
@@ -274,28 +288,28 @@ impl MemberApply<'_> {
     /// Checks that every other member's server resolves this member's name correctly and can connect to it. Then waits
     /// until etcd's cached copies of the hosts files have expired.
     async fn check_peers_can_dial_by_name(&self, survey: &Survey, own: &Member) -> Result<(), MemberApplyError> {
-        let refuse = |why: Vec<String>| MemberApplyError::StablePeerUrlNotSet {
+        let refuse = |why: Vec<String>| MemberApplyError::NameBasedPeerUrlNotSet {
             server: self.member.server.clone(),
-            url: own.peer_urls.join(","),
+            old_peer_url: own.peer_urls.join(","),
             why: why.join("; "),
         };
         let (name, _) = self.topology.find_server(&self.member.server)?;
-        let stable = self.topology.domain().stable_name(name);
+        let stable = self.topology.domain().stable_dns_name_of(name);
         let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
         let looked = run_on_each_server(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
-            let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
+            let place = self.topology.peer_endpoint_dialed_from(server, &self.member.server).ok();
             let stable = &stable;
             async move {
                 let targets = place.map(|place| DialTarget {
-                    name: server.to_owned(),
+                    server_name: server.to_owned(),
                     address: place.address,
                     port: place.port,
                 });
                 let script = Script::new("dialing the member by its name")
                     .set("name", stable)
-                    .line(REPORT_AGE_SCRIPT).include(PRIVILEGE_FUNCTIONS)
+                    .line(REPORT_HOSTS_FILE_AGE_SCRIPT).include(PRIVILEGE_FUNCTIONS)
                     .line("without_root 65534 65534 '' 10 getent ahosts \"$name\" | sed -n 's/^\\([^ ]*\\).*/\\1/p' | sort -u | tell_lines address");
                 let script = dialing::add_dial_steps(script, targets.as_slice(), DIAL_TIMEOUT_SECS, 1);
                 let output = host.run_checked(&script).await?;
@@ -313,18 +327,18 @@ impl MemberApply<'_> {
                         wrong.push(format!("{server} can't connect to the member at {desired} ({outcome})"));
                     }
                 }
-                Ok((wrong, parse_age(&output)))
+                Ok((wrong, parse_hosts_file_age(&output)))
             }
         })
         .await;
-        let (mut wrong, mut age) = (Vec::new(), RESOLVER_CACHE_DELAY);
+        let (mut wrong, mut age) = (Vec::new(), GO_HOSTS_FILE_CACHE_TIME);
         for (server, outcome) in looked {
             match outcome {
                 Ok((said, since)) => {
                     wrong.extend(said);
                     age = age.min(since);
                 }
-                Err(ServerStepError::SshConnection(error)) => {
+                Err(ServerStepError::SshConnectionFailed(error)) => {
                     wrong.push(format!("{server} could not be checked ({error})"))
                 }
                 Err(ServerStepError::ScriptFailed(error)) => {
@@ -335,9 +349,11 @@ impl MemberApply<'_> {
         if !wrong.is_empty() {
             return Err(refuse(wrong));
         }
-        let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
+        let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(age);
         let waited = self.connections.sleep_unless_stopped(wait).await;
-        waited.map_err(|_| MemberApplyError::Interrupted { is_running: true })
+        waited.map_err(|_| MemberApplyError::Interrupted {
+            member_was_started: true,
+        })
     }
 
     /// Closes the other members' connections to this member, so that it shows at once whether they can dial it by its
@@ -349,8 +365,11 @@ impl MemberApply<'_> {
         let mut before = own.peer_urls.iter().filter_map(|url| ListenUrl::parse(url));
         let before = before.find_map(|url| Some((url.ip_address()?, url.port)));
         run_on_each_server(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
-            let place = self.topology.peer_endpoint_from(server, &self.member.server).ok();
-            let before = before.map(|(address, port)| (Address::from(address), port));
+            let place = self
+                .topology
+                .peer_endpoint_dialed_from(server, &self.member.server)
+                .ok();
+            let before = before.map(|(address, port)| (IpOrDnsName::from(address), port));
             let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
             let places: Vec<String> = places.map(|(address, port)| format!("{address} {port}")).collect();
             async move {
@@ -365,7 +384,7 @@ impl MemberApply<'_> {
 }
 
 /// Returns the hosts in this member's peer URLs in the member list, at which the other members dial it.
-fn listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
+fn own_listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
     let urls = own_member_list_entry(survey).into_iter().flat_map(|own| &own.peer_urls);
     urls.filter_map(|url| Some(ListenUrl::parse(url)?.host)).collect()
 }
@@ -374,7 +393,10 @@ fn listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
 mod tests {
     use std::process::Command;
 
-    use crate::host::{DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
+    use crate::host::{
+        DISK_SYNC_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, VALUE_REPORTING_SHELL_FUNCTIONS,
+        installed_shells_for_tests,
+    };
 
     /// Sets up a server whose previous etcd user has the ID 65534. Just before the recursive `chown`, that user tries
     /// to swap an entry of each directory for a symlink.
@@ -417,7 +439,7 @@ mod tests {
             "find \"$data\" ! -user daemon",
         );
         let script = [
-            REPORT_FUNCTIONS,
+            VALUE_REPORTING_SHELL_FUNCTIONS,
             DISK_SYNC_FUNCTIONS,
             PRIVILEGE_FUNCTIONS.text(),
             MOUNT_FUNCTIONS.text(),
@@ -426,7 +448,7 @@ mod tests {
             not_adopted,
         ]
         .concat();
-        for shell in test_shells() {
+        for shell in installed_shells_for_tests() {
             // The data stays, moves into a directory below, or moves elsewhere.
             for data in ["/var/lib/old", "/var/lib/old/main", "/var/lib/etcd/main"] {
                 let mut command = Command::new("unshare");

@@ -1,6 +1,6 @@
-//! The context of one create or update of a member. [`MemberApply::run`] in `perform.rs` is the entry point. The trait
-//! implementations in that file list each operation of the loop, and call the method that performs it. Those methods
-//! are in one file for each subject.
+//! The context of one create or update of a member. [`MemberApplyContext::run`] in `reconcile_backend.rs` is the entry
+//! point. The trait implementations in that file list each operation of the loop, and call the method that performs it.
+//! Those methods are in one file for each subject.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,15 +8,15 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::address_changes::AddressChanges;
 use super::binary::ExpectedBinary;
+use super::derived_settings::MemberModel;
 use super::errors::DesiredFilesError;
 use super::errors::MemberApplyError;
-use super::model::MemberModel;
-use super::moved_peers::AddressChanges;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -33,10 +33,10 @@ pub(crate) struct PriorMember {
 }
 
 /// The inputs and shared state of one create or update of a member.
-pub(crate) struct MemberApply<'a> {
+pub(crate) struct MemberApplyContext<'a> {
     pub connections: &'a Connections,
-    pub decoded: &'a super::DecodedMember,
-    /// The member's model. This field and the next three are the parts of `decoded`.
+    pub decoded_member: &'a super::DecodedMember,
+    /// The member's model. This field and the next three are the parts of `decoded_member`.
     pub member: &'a MemberModel,
     pub topology: &'a Topology,
     pub layout: &'a Layout,
@@ -45,19 +45,19 @@ pub(crate) struct MemberApply<'a> {
     /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
     /// Whether the member is already in Terraform's state, so that this is an update.
-    pub exists_in_state: bool,
-    pub prior: PriorMember,
+    pub exists_in_terraform_state: bool,
+    pub prior_member: PriorMember,
     /// Whether the state records that the member has been part of a quorum of this cluster.
-    pub had_quorum: bool,
+    pub was_ever_in_quorum: bool,
     /// Whether the plan, which had observed this machine, promised that the member does not restart.
     pub plan_promised_no_restart: bool,
     /// Whether the last refresh found that the member's data belongs to the member of another server.
-    pub may_have_copied_data: bool,
+    pub may_have_another_members_data: bool,
     /// The checksum and source of the binary that the member is to run.
     pub expected_binary: ExpectedBinary,
     /// The changed addresses of the member and its peers.
     pub address_changes: AddressChanges,
-    pub cluster_size: crate::core::membership::ordering::ClusterSize,
+    pub prior_and_planned_cluster_size: crate::core::membership::join_and_restart_order::PriorAndPlannedClusterSize,
     /// The time by which the whole create or update must be done.
     pub deadline: Instant,
     /// The claim of the Terraform object that is to own the member.
@@ -65,19 +65,19 @@ pub(crate) struct MemberApply<'a> {
     /// The etcd client for the cluster's members, created on first use.
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Notified when the member is about to start together with the other initial members.
-    pub bootstrap_signal: Notify,
+    pub bootstrap_start_notifier: Notify,
     /// A snapshot of an earlier cluster that was in the bucket when this cluster was bootstrapped empty.
-    pub earlier_cluster_snapshot: OnceLock<String>,
+    pub earlier_cluster_snapshot_url: OnceLock<String>,
 }
 
-impl MemberApply<'_> {
-    pub(crate) fn session(&self) -> Arc<Session> {
-        self.connections.session(self.member.cluster.token())
+impl MemberApplyContext<'_> {
+    pub(crate) fn cluster_session(&self) -> Arc<ClusterSession> {
+        self.connections.cluster_session(self.member.cluster.token())
     }
 
     pub(super) fn own_peer_url(&self) -> Result<String, MemberApplyError> {
         let (name, _) = self.topology.find_server(&self.member.server)?;
-        Ok(self.topology.peer_url(name)?)
+        Ok(self.topology.stable_peer_url(name)?)
     }
 
     /// Returns the etcd client, which uses one certificate and one connection to each member for the whole run.
@@ -87,7 +87,7 @@ impl MemberApply<'_> {
         }
         let cas = self.member.cluster.certificate_authorities.as_ref();
         let tls = cas
-            .map(|all| self.ca_keys.issue_provider_certificate(all))
+            .map(|all| self.ca_keys.issue_provider_client_certificate(all))
             .transpose()
             .map_err(DesiredFilesError::from)?;
         let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);

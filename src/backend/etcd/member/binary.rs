@@ -1,7 +1,7 @@
 //! Where a member's binaries come from, and how they get onto its server.
 
-pub(crate) mod owner;
-pub(crate) mod tools;
+pub(crate) mod download_tools;
+pub(crate) mod file_ownership;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,17 +10,18 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 
-use super::model::{BinaryModel, MemberModel};
+use super::derived_settings::{BinarySourceModel, MemberModel};
 use super::observation::ObservedMemberServer;
 use crate::etcd::layout::{PathError, ServerPath, binaries_dir, fallback_binaries_dir};
 use crate::etcd::release::{
-    Arch, Archive, FETCH_ETCD_FUNCTION, ReleaseError, Sha256Sum, built_in_checksum, fetch_arguments, official_url,
+    Arch, Archive, FETCH_ETCD_FUNCTION, ReleaseError, Sha256Sum, built_in_checksum, fetch_etcd_shell_arguments,
+    official_url,
 };
 use crate::etcd::version::Version;
-use crate::fleet::scripts::BINARIES_FUNCTIONS;
-use crate::host::shell::quote;
+use crate::fleet::shell_fragments::BINARY_OWNERSHIP_FUNCTIONS;
+use crate::host::shell_quoting::quote;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, Upload, UploadError};
-use owner::UploadedBinaries;
+use file_ownership::UploadedBinaries;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BinaryError {
@@ -37,11 +38,11 @@ pub(crate) enum BinaryError {
     #[error(transparent)]
     InvalidChecksum(#[from] ReleaseError),
     /// etcd is not built for the server's processor.
-    #[error("server {server} has a processor that etcd is not built for: {machine}")]
+    #[error("server {server} has a processor that etcd is not built for: {uname_machine}")]
     UnsupportedArch {
         server: String,
         /// The output of `uname -m`.
-        machine: String,
+        uname_machine: String,
     },
     /// There is no etcd at the path on the server.
     #[error(
@@ -49,26 +50,26 @@ pub(crate) enum BinaryError {
     )]
     MissingAtHostPath { server: String, path: String },
     #[error(
-        "the binary at {path} on server {server} is etcd {actual}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of \
+        "the binary at {path} on server {server} is etcd {actual_version}, but `version` is {desired_version}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
     )]
     VersionMismatch {
         server: String,
         path: String,
         /// The version that the binary reports; empty if it reports none.
-        actual: String,
-        desired: Version,
+        actual_version: String,
+        desired_version: Version,
     },
     #[error(
-        "{path} has the SHA-256 sum {actual}, but binary.sha256 is {expected}. This step changed nothing on server {server}. Check that the file is the build that \
+        "{path} has the SHA-256 sum {actual_checksum}, but binary.sha256 is {expected_checksum}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
     )]
     ChecksumMismatch {
         server: String,
         /// The path of the binary, on the local machine or on the server.
         path: String,
-        actual: String,
-        expected: String,
+        actual_checksum: String,
+        expected_checksum: String,
     },
     /// Neither the user nor the provider has a checksum to verify the release archive with.
     #[error(
@@ -85,7 +86,7 @@ pub(crate) enum BinaryError {
         "on server {server} {path} is a script. The member's service may execute only etcd, so give the path of the etcd binary itself. This step \
          changed nothing on this server"
     )]
-    IsScript {
+    BinaryIsScript {
         server: String,
         /// The configured location of the binaries.
         path: String,
@@ -131,28 +132,28 @@ pub(crate) enum BinaryError {
 ///
 /// # Errors
 ///
-/// [`BinaryError::WritableByNonRoot`], [`BinaryError::IsScript`] or [`BinaryError::ChecksumMismatch`].
-pub(super) fn check_binary_is_trusted(
+/// [`BinaryError::WritableByNonRoot`], [`BinaryError::BinaryIsScript`] or [`BinaryError::ChecksumMismatch`].
+pub(super) fn check_binary_is_safe_to_run(
     member: &MemberModel,
     version: &Version,
     observed: &ObservedMemberServer,
 ) -> Result<(), BinaryError> {
-    match &observed.non_root_writable_path {
-        None if observed.binary_is_script => Err(BinaryError::IsScript {
+    match &observed.binary_path_writable_by_non_root {
+        None if observed.binary_is_script => Err(BinaryError::BinaryIsScript {
             server: member.server.clone(),
-            path: actual_location(member, version, observed),
+            path: binary_location_on_server(member, version, observed),
         }),
-        None => check_host_binary_checksum(member, version, observed),
+        None => check_host_path_binary_checksum(member, version, observed),
         Some(loose) => Err(BinaryError::WritableByNonRoot {
             server: member.server.clone(),
-            path: actual_location(member, version, observed),
+            path: binary_location_on_server(member, version, observed),
             writable_path: loose.clone(),
         }),
     }
 }
 
 /// Refuses a binary at `binary.host_path` whose checksum differs from `binary.sha256`.
-fn check_host_binary_checksum(
+fn check_host_path_binary_checksum(
     member: &MemberModel,
     version: &Version,
     observed: &ObservedMemberServer,
@@ -164,9 +165,9 @@ fn check_host_binary_checksum(
     ) {
         (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
-            path: actual_location(member, version, observed),
-            actual: found.clone(),
-            expected: desired.clone(),
+            path: binary_location_on_server(member, version, observed),
+            actual_checksum: found.clone(),
+            expected_checksum: desired.clone(),
         }),
         _ => Ok(()),
     }
@@ -182,7 +183,7 @@ pub(crate) struct ExpectedBinary {
     /// Whether this run installed the binary. If so, the file on the server is the right one.
     was_installed_by_this_run: AtomicBool,
     /// The binaries that the last apply uploaded.
-    pub(crate) previous_upload: Option<UploadedBinaries>,
+    pub(crate) previously_uploaded_binaries: Option<UploadedBinaries>,
 }
 
 impl ExpectedBinary {
@@ -192,7 +193,7 @@ impl ExpectedBinary {
             checksum,
             source_has_changed,
             was_installed_by_this_run,
-            previous_upload: None,
+            previously_uploaded_binaries: None,
         }
     }
 
@@ -201,7 +202,7 @@ impl ExpectedBinary {
         self.checksum.is_some()
     }
 
-    pub(crate) fn record_installed(&self) {
+    pub(crate) fn mark_installed_by_this_run(&self) {
         self.was_installed_by_this_run.store(true, Ordering::Relaxed);
     }
 
@@ -214,7 +215,7 @@ impl ExpectedBinary {
     }
 
     /// Whether the member's process was started from the right path, but from a file with the wrong checksum.
-    pub(crate) fn running_binary_differs(&self, observed: &ObservedMemberServer) -> bool {
+    pub(crate) fn running_binary_has_wrong_checksum(&self, observed: &ObservedMemberServer) -> bool {
         let open = !self.was_installed_by_this_run.load(Ordering::Relaxed) && self.checksum.is_some();
         observed.running_binary_checksum.is_some()
             && if open {
@@ -234,14 +235,18 @@ impl ExpectedBinary {
 
 /// Returns the file or directory of the binaries on the server: `binary.host_path`, or else the default directory of
 /// this version.
-pub(crate) fn configured_location(member: &MemberModel, version: &Version) -> String {
+pub(crate) fn configured_binary_location(member: &MemberModel, version: &Version) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
     chosen.unwrap_or_else(|| binaries_dir(version).to_string())
 }
 
 /// Returns the location of the binaries on this server: `binary.host_path`, or else the provider's directory, which is
 /// the fallback one if the default can't be used there.
-pub(crate) fn actual_location(member: &MemberModel, version: &Version, observed: &ObservedMemberServer) -> String {
+pub(crate) fn binary_location_on_server(
+    member: &MemberModel,
+    version: &Version,
+    observed: &ObservedMemberServer,
+) -> String {
     let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
     chosen.unwrap_or_else(|| install_dir(version, observed).to_string())
 }
@@ -264,7 +269,7 @@ pub(crate) fn executable_path(
     version: &Version,
     observed: &ObservedMemberServer,
 ) -> Result<ServerPath, PathError> {
-    let chosen = actual_location(member, version, observed);
+    let chosen = binary_location_on_server(member, version, observed);
     let within = format!("{}/etcd", chosen.trim_end_matches('/'));
     // The executable is the chosen path or a file in it. A server can't report any other path.
     let found = observed.binary_path.as_ref().filter(|found| **found == chosen);
@@ -292,9 +297,12 @@ pub(super) async fn install_binaries(
         .as_ref()
         .is_some_and(|found| *found != version.to_string());
     let again = is_damaged || known.checksum_differs(&observed.binary_checksum);
-    let (directory, before) = (install_dir(version, observed), known.previous_upload.as_ref());
+    let (directory, before) = (
+        install_dir(version, observed),
+        known.previously_uploaded_binaries.as_ref(),
+    );
     match binary {
-        BinaryModel {
+        BinarySourceModel {
             host_path: Some(path), ..
         } => {
             let server = member.server.clone();
@@ -303,22 +311,22 @@ pub(super) async fn install_binaries(
                 Some(found) => BinaryError::VersionMismatch {
                     server,
                     path,
-                    actual: found.clone(),
-                    desired: version.clone(),
+                    actual_version: found.clone(),
+                    desired_version: version.clone(),
                 },
             })
         }
-        BinaryModel {
+        BinarySourceModel {
             upload: Some(local), ..
         } => upload_binaries(host, member, before, &local, &directory).await,
         _ => {
-            owner::check_no_user_file_is_replaced(host, member, before, &directory, &[]).await?;
+            file_ownership::check_no_user_file_is_replaced(host, member, before, &directory, &[]).await?;
             download_on_server(host, member, version, observed, again, within).await
         }
     }?;
     let label = Script::new("labelling the binaries").set("folder", install_dir(version, observed).as_str());
     host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
-    known.record_installed();
+    known.mark_installed_by_this_run();
     Ok(())
 }
 
@@ -330,7 +338,7 @@ async fn upload_binaries(
     directory: &ServerPath,
 ) -> Result<(), BinaryError> {
     let mut files = Vec::new();
-    for (from, name) in local_binaries(local)? {
+    for (from, name) in local_binaries_to_upload(local)? {
         let sha256 = sha256_of(&from).await?;
         files.push((from, name, sha256));
     }
@@ -341,21 +349,21 @@ async fn upload_binaries(
         return Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
             path: from.display().to_string(),
-            actual: found.clone(),
-            expected: desired.clone(),
+            actual_checksum: found.clone(),
+            expected_checksum: desired.clone(),
         });
     }
     let uploads: Vec<(&str, &str)> = files
         .iter()
         .map(|(_, name, checksum)| (*name, checksum.as_str()))
         .collect();
-    owner::check_no_user_file_is_replaced(host, member, before, directory, &uploads).await?;
+    file_ownership::check_no_user_file_is_replaced(host, member, before, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
         .include(PRIVILEGE_FUNCTIONS)
         .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
-        .include(BINARIES_FUNCTIONS)
+        .include(BINARY_OWNERSHIP_FUNCTIONS)
         .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
     host.run_checked(&prepare).await?;
     for (local_path, name, sha256) in files {
@@ -374,7 +382,7 @@ async fn upload_binaries(
 
 /// Returns the local binaries to upload, each with its name on the server: the file `local` itself, or the etcd
 /// binaries in that directory.
-fn local_binaries(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
+fn local_binaries_to_upload(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
     let path = PathBuf::from(local);
     let unreadable = |source| BinaryError::LocalFileUnreadable {
         path: local.to_owned(),
@@ -439,7 +447,7 @@ async fn download_on_server(
     within: Duration,
 ) -> Result<(), BinaryError> {
     let directory = install_dir(version, observed);
-    let arguments = fetch_arguments(
+    let arguments = fetch_etcd_shell_arguments(
         &release_archive(member, version, server_arch(&member.server, observed)?)?,
         version,
         &directory,
@@ -447,7 +455,7 @@ async fn download_on_server(
     let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
     let forget = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
     let script = Script::new("fetching etcd")
-        .timeout(within)
+        .with_fixed_timeout(within)
         .include(PRIVILEGE_FUNCTIONS)
         .line(format!("only_roots {}", quote(directory.as_str())))
         .line(if again { forget } else { String::new() })
@@ -467,7 +475,7 @@ async fn download_on_server(
 pub(crate) fn server_arch(server: &str, observed: &ObservedMemberServer) -> Result<Arch, BinaryError> {
     Arch::from_uname(&observed.uname_machine).ok_or_else(|| BinaryError::UnsupportedArch {
         server: server.to_owned(),
-        machine: observed.uname_machine.clone(),
+        uname_machine: observed.uname_machine.clone(),
     })
 }
 

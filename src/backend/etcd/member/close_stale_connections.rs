@@ -6,7 +6,7 @@
 
 use futures::future::join_all;
 
-use super::model::MemberModel;
+use super::derived_settings::MemberModel;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::fleet::members::stale_connections::StaleConnectionCloser;
@@ -15,7 +15,7 @@ use crate::fleet::servers::connections::Connections;
 
 /// If the member that is to be removed does not respond, closes the dead connections on the servers of all members that
 /// do.
-pub(super) async fn disconnect_dead_member(
+pub(super) async fn close_connections_to_dead_member(
     connections: &Connections,
     member: &MemberModel,
     topology: &Topology,
@@ -25,7 +25,7 @@ pub(super) async fn disconnect_dead_member(
     if survey
         .member_list
         .own_id
-        .is_none_or(|own| survey.healthy_statuses.contains_key(&own))
+        .is_none_or(|own| survey.healthy_statuses_by_member_id.contains_key(&own))
     {
         return;
     }
@@ -40,10 +40,10 @@ pub(super) async fn disconnect_dead_member(
         servers: &member.cluster.servers,
         unit_name: &layout.unit_name(),
         peer_ports: &topology.peer_ports(),
-        idle_timeout_ms: member.cluster.peer_idle_timeout_ms(),
+        idle_timeout_ms: member.cluster.silent_connection_timeout_ms(),
     };
     let each = servers.map(|(name, server)| async move {
-        let dead = topology.peer_endpoint_from(name, &member.server).ok();
+        let dead = topology.peer_endpoint_dialed_from(name, &member.server).ok();
         let outcome = match connections.connect(server, QUERY_TIMEOUT, false).await {
             Ok(host) => stale
                 .close_on_server(&host, dead, &[])

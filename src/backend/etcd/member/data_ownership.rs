@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use super::binary;
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT};
-use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState, OwnershipEvidence};
+use crate::core::membership::member::{ClusterAndMemberId, DataDirState, DataOwnershipEvidence, MemberServiceState};
 use crate::etcd::metrics::active_peers_by_member;
 use crate::etcd::restore;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::parallel::root_only_file;
+use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::host::{Host, MOUNT_FUNCTIONS, Script};
 
 /// How long to wait for the connection to the member's previous machine, which is usually gone.
@@ -20,7 +20,7 @@ const OLD_MACHINE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Data that a server had without the cluster's token, and that was accepted by its IDs.
 #[derive(Clone, Copy)]
-pub(crate) struct AcceptedData {
+pub(crate) struct DataAcceptedWithoutToken {
     pub ids: ClusterAndMemberId,
     /// Whether the data came from another machine, and no quorum could confirm that it is current.
     pub may_be_stale: bool,
@@ -28,12 +28,12 @@ pub(crate) struct AcceptedData {
     pub revision: Option<i64>,
 }
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Returns the IDs that the member's data should have: those in the state, or else those that it would get as an
     /// initial member.
-    pub(super) fn expected_ids(&self) -> Option<ClusterAndMemberId> {
-        self.prior.ids.or_else(|| {
-            let (member, cluster) = self.bootstrap_ids();
+    pub(super) fn expected_cluster_and_member_id(&self) -> Option<ClusterAndMemberId> {
+        self.prior_member.ids.or_else(|| {
+            let (member, cluster) = self.compute_ids_from_bootstrap();
             Some(ClusterAndMemberId {
                 cluster_id: cluster?.0,
                 member_id: member?.0,
@@ -45,23 +45,27 @@ impl MemberApply<'_> {
         &self,
         observed: &ObservedMemberServer,
         survey: Option<&Survey>,
-    ) -> Result<OwnershipEvidence, MemberApplyError> {
-        let id = observed.ids_in_data.map(|ids| ids.member_id);
-        let member_runs_elsewhere = self.runs_on_previous_machine(id).await;
+    ) -> Result<DataOwnershipEvidence, MemberApplyError> {
+        let id = observed.ids_in_data_dir.map(|ids| ids.member_id);
+        let member_runs_elsewhere = self.member_runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
-            return Ok(OwnershipEvidence {
+            return Ok(DataOwnershipEvidence {
                 cluster_id: None,
                 member_runs_elsewhere,
             });
         };
         let others = survey
-            .healthy_statuses
+            .healthy_statuses_by_member_id
             .keys()
             .filter_map(|id| survey.servers_by_member_id.get(id).cloned());
         let others: Vec<String> = others.collect();
         let connected = active_peers_by_member(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
-        Ok(OwnershipEvidence {
-            cluster_id: survey.healthy_statuses.values().next().map(|status| status.cluster_id),
+        Ok(DataOwnershipEvidence {
+            cluster_id: survey
+                .healthy_statuses_by_member_id
+                .values()
+                .next()
+                .map(|status| status.cluster_id),
             member_runs_elsewhere: member_runs_elsewhere
                 || survey.leader_id == id
                 || connected.values().any(|peers| peers.contains(&id)),
@@ -70,8 +74,8 @@ impl MemberApply<'_> {
 
     /// Whether a member with this ID still runs on the server's previous machine. Without a quorum at the new
     /// addresses, the whole cluster may still run at the old ones.
-    async fn runs_on_previous_machine(&self, id: Option<u64>) -> bool {
-        let Some(server) = &self.prior.server_at_old_address else {
+    async fn member_runs_on_previous_machine(&self, id: Option<u64>) -> bool {
+        let Some(server) = &self.prior_member.server_at_old_address else {
             return false;
         };
         let Ok(host) = self
@@ -86,24 +90,25 @@ impl MemberApply<'_> {
             ..ObserveOptions::default()
         };
         let observed = observe::observe(&host, self.member, self.layout, look).await;
-        observed
-            .is_ok_and(|observed| observed.service == MemberServiceState::Running && observed.member_id_in_data == id)
+        observed.is_ok_and(|observed| {
+            observed.service_state == MemberServiceState::Running && observed.member_id_in_data == id
+        })
     }
 
     /// Makes the member's user the owner of the existing data, and then writes the cluster token, so that an
     /// interrupted run starts over. Returns the accepted data, if there is any.
-    pub(super) async fn write_cluster_token(
+    pub(super) async fn chown_data_and_write_cluster_token(
         &self,
         host: &Host,
         observed: &ObservedMemberServer,
         has_quorum: bool,
-    ) -> Result<Option<AcceptedData>, MemberApplyError> {
+    ) -> Result<Option<DataAcceptedWithoutToken>, MemberApplyError> {
         let (layout, token) = (self.layout, self.member.cluster.token());
         let may_be_stale = observed.has_data_without_token() && !has_quorum;
         let mut script = Script::new("writing the cluster's token again")
-            .timeout(self.time_remaining())
+            .with_fixed_timeout(self.time_remaining())
             .set("data", layout.data_dir().as_str())
-            .set("user", layout.user_name())
+            .set("user", layout.system_user_name())
             .set("directory", layout.etc_dir().as_str())
             .set("pki", layout.pki_dir().as_str())
             .set("unit", layout.unit_name())
@@ -120,14 +125,17 @@ impl MemberApply<'_> {
                 .line("tell_database_status");
         }
         if has_quorum {
-            script = script.write_file(&root_only_file(layout.bootstrapped_marker().to_string(), token));
+            script = script.write_file(&root_only_one_line_file(
+                layout.had_quorum_marker_file().to_string(),
+                token,
+            ));
         }
-        let script = script.write_file(&root_only_file(format!("{}/token", layout.etc_dir()), token));
+        let script = script.write_file(&root_only_one_line_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;
         let ids = observed
-            .ids_in_data
-            .filter(|_| observed.data == DataDirState::MemberData);
-        Ok(ids.map(|ids| AcceptedData {
+            .ids_in_data_dir
+            .filter(|_| observed.data_dir_state == DataDirState::MemberData);
+        Ok(ids.map(|ids| DataAcceptedWithoutToken {
             ids,
             may_be_stale,
             revision: restore::database_revision(&output),

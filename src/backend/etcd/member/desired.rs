@@ -1,9 +1,9 @@
 //! Converts the member's plan to the input of the decisions in `core`.
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use crate::core::membership::member::DesiredMember;
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     pub(super) fn desired_member(&self) -> DesiredMember {
         DesiredMember {
             cluster_token: self.member.cluster.token().to_owned(),
@@ -14,17 +14,17 @@ impl MemberApply<'_> {
             allows_downgrade: self.member.allow_downgrade == Some(true),
             peer_addresses_changed: !self.address_changes.is_empty(),
             listed_peer_url_may_differ: self.address_changes.listed_peer_url_may_differ,
-            expected_ids: self.expected_ids(),
-            cluster_size: self.cluster_size,
-            restoring_server: self.restoring_server(),
+            expected_cluster_and_member_id: self.expected_cluster_and_member_id(),
+            prior_and_planned_cluster_size: self.prior_and_planned_cluster_size,
+            other_server_restoring_snapshot: self.other_server_restoring_snapshot(),
         }
     }
 
     /// Returns the server whose member starts the cluster after a rollback. `None` without a rollback, on that server
     /// itself, or once this member has been part of the restored cluster.
-    pub(super) fn restoring_server(&self) -> Option<String> {
+    pub(super) fn other_server_restoring_snapshot(&self) -> Option<String> {
         let mut initial_members = self.member.initial_members();
-        let waits = initial_members.len() == 1 && !self.member.is_initial_member() && !self.had_quorum;
+        let waits = initial_members.len() == 1 && !self.member.is_initial_member() && !self.was_ever_in_quorum;
         initial_members
             .pop_first()
             .filter(|_| waits && self.member.cluster.restored.is_some())

@@ -11,11 +11,11 @@ pub(super) const PROCESS_DRIFT_KEY: &str = "process";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DriftKind {
     /// A file or directory is missing.
-    Missing,
+    FileMissing,
     /// A file has other contents, another mode or another owner.
-    Differs,
+    FileDiffers,
     /// A file exists that the configuration does not call for.
-    ShouldNotExist,
+    FileShouldNotExist,
     BinaryMissing,
     BinaryDiffers,
     /// A user other than root can modify the binary.
@@ -39,28 +39,28 @@ pub(crate) enum DriftKind {
     /// Nothing is mounted at a mount point for the data.
     DataDiskNotMounted,
     /// The server has a member's data and no token, as a new machine with the volume of an old one.
-    TokenMissing,
+    DataWithoutClusterToken,
     /// The cluster's member list does not have the member.
     RemovedFromMemberList,
     /// The cluster's member list has a different peer URL for the member.
     ListedPeerUrlDiffers,
     /// The member's data belongs to the member of another server.
-    CopiedData,
+    DataOfAnotherMember,
     /// The member belongs to another Terraform object.
     OwnedByOtherResource,
     /// The server could not be reached when the member was to be changed.
     ServerUnreachable,
     /// The member still runs under the service that it is to be adopted from.
-    NotAdopted,
+    NotYetAdopted,
     /// The handover from the foreign service has begun, and is not finished.
     AdoptionUnfinished,
 }
 
 impl DriftKind {
     pub(crate) const ALL: [Self; 23] = [
-        Self::Missing,
-        Self::Differs,
-        Self::ShouldNotExist,
+        Self::FileMissing,
+        Self::FileDiffers,
+        Self::FileShouldNotExist,
         Self::BinaryMissing,
         Self::BinaryDiffers,
         Self::BinaryWritableByNonRoot,
@@ -73,22 +73,22 @@ impl DriftKind {
         Self::UnitStopped,
         Self::NoMemberData,
         Self::DataDiskNotMounted,
-        Self::TokenMissing,
+        Self::DataWithoutClusterToken,
         Self::RemovedFromMemberList,
         Self::ListedPeerUrlDiffers,
-        Self::CopiedData,
+        Self::DataOfAnotherMember,
         Self::OwnedByOtherResource,
         Self::ServerUnreachable,
-        Self::NotAdopted,
+        Self::NotYetAdopted,
         Self::AdoptionUnfinished,
     ];
 
     /// Returns the code of this kind in the attribute `drift`. Codes never change, since they are in users' states.
     fn code(self) -> &'static str {
         match self {
-            Self::Missing => "missing",
-            Self::Differs => "differs",
-            Self::ShouldNotExist => "not-wanted",
+            Self::FileMissing => "missing",
+            Self::FileDiffers => "differs",
+            Self::FileShouldNotExist => "not-wanted",
             Self::BinaryMissing => "program-missing",
             Self::BinaryDiffers => "program-differs",
             Self::BinaryWritableByNonRoot => "program-writable",
@@ -101,13 +101,13 @@ impl DriftKind {
             Self::UnitStopped => "stopped",
             Self::NoMemberData => "no-data",
             Self::DataDiskNotMounted => "not-mounted",
-            Self::TokenMissing => "token-missing",
+            Self::DataWithoutClusterToken => "token-missing",
             Self::RemovedFromMemberList => "removed",
             Self::ListedPeerUrlDiffers => "other-peer-url",
-            Self::CopiedData => "copied",
+            Self::DataOfAnotherMember => "copied",
             Self::OwnedByOtherResource => "other-object",
             Self::ServerUnreachable => "unreached",
-            Self::NotAdopted => "not-adopted",
+            Self::NotYetAdopted => "not-adopted",
             Self::AdoptionUnfinished => "adoption-begun",
         }
     }
@@ -119,7 +119,7 @@ impl DriftKind {
             Self::UnitNotEnabled => "the unit is not enabled, so it does not start at boot",
             Self::NoMemberData => "the data directory holds no member data",
             Self::DataDiskNotMounted => "the disk for the member's data is not mounted",
-            Self::TokenMissing => {
+            Self::DataWithoutClusterToken => {
                 "the token file is missing; an apply writes it again if the data belongs to this member"
             }
             Self::RemovedFromMemberList => "the member is no longer in the cluster's member list",
@@ -127,7 +127,7 @@ impl DriftKind {
                 "a different Terraform resource owns this member: a run was killed, or two states manage the member"
             }
             Self::ServerUnreachable => "the server could not be reached, so it does not have the latest changes yet",
-            Self::NotAdopted => "this service still runs the member, which has not been adopted yet",
+            Self::NotYetAdopted => "this service still runs the member, which has not been adopted yet",
             Self::AdoptionUnfinished => "the adoption of the member from this service was started, and is not finished",
             _ => return None,
         })
@@ -214,7 +214,7 @@ mod tests {
                 assert_eq!(DriftKind::from_drift_value(&one.to_string()), Some(kind), "{one}");
             }
         }
-        assert_eq!(DriftEntry::from(DriftKind::Differs).to_string(), "differs");
+        assert_eq!(DriftEntry::from(DriftKind::FileDiffers).to_string(), "differs");
         assert_eq!(
             DriftEntry::from(DriftKind::NoMemberData).to_string(),
             "no-data: the data directory holds no member data"

@@ -3,22 +3,22 @@
 use std::time::Duration;
 
 use super::binary::BinaryError;
-use super::observation::SnapshotSetting;
+use super::observation::FaultySnapshotSetting;
 use crate::config::model::ca_keys::CaKeyError;
-use crate::core::membership::joining::JoinRefusal;
+use crate::core::membership::join_checks::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::restart_reason::RestartReason;
+use crate::core::reconcile::cluster_change_turn::TimedOutWaitingForTurn;
 use crate::core::reconcile::member::{MAX_INSTALL_ATTEMPTS, ReconcileMemberError};
-use crate::core::reconcile::turn::TurnTimeout;
-use crate::core::topology::ViewError;
+use crate::core::topology::PeerAddressError;
 use crate::etcd::certificates::CertificateError;
 use crate::etcd::config::ConfigError;
 use crate::etcd::layout::PathError;
 use crate::etcd::version::VersionRefusal;
+use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, format_as_lines, unhealthy_members_paragraph};
-use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::{ClockRefusalCode, SevereClockSkew};
+use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -27,7 +27,7 @@ use crate::host::RunError;
 pub(crate) enum DesiredFilesError {
     /// The server is not part of the cluster.
     #[error(transparent)]
-    ServerNotInTopology(#[from] ViewError),
+    ServerNotInTopology(#[from] PeerAddressError),
     /// etcd would not start with the member's configuration.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     InvalidConfig(Vec<ConfigError>),
@@ -46,25 +46,25 @@ pub(crate) enum MemberApplyError {
     #[error(transparent)]
     ScriptFailed(#[from] RunError),
     #[error(transparent)]
-    Binary(#[from] BinaryError),
+    BinaryInstallOrCheckFailed(#[from] BinaryError),
     /// The member's desired files can't be rendered.
     #[error(transparent)]
-    DesiredFiles(#[from] DesiredFilesError),
+    RenderingFilesFailed(#[from] DesiredFilesError),
     #[error(transparent)]
     InvalidPath(#[from] PathError),
     /// The server is not part of the cluster.
     #[error(transparent)]
-    ServerNotInTopology(#[from] ViewError),
+    ServerNotInTopology(#[from] PeerAddressError),
     /// The member's user can't access a path that it needs.
     #[error("server {server}: {problem_and_remedy}. Then apply again. The member was not changed")]
     PathInaccessible { server: String, problem_and_remedy: String },
     #[error(
         "server {server}: {tmpfiles_rule}{}\n\nThen apply again. A new member can instead get a `data_dir` outside that directory. The member was not changed",
-        if *.is_already_inaccessible { .tmpfiles_rule.restore_access_command() } else { String::new() }
+        if *.is_already_inaccessible { .tmpfiles_rule.restore_access_command_suffix() } else { String::new() }
     )]
     PermissionsResetAtBoot {
         server: String,
-        tmpfiles_rule: crate::host::tmpfiles::LockoutRule,
+        tmpfiles_rule: crate::host::tmpfiles_lockout::DirLockoutRule,
         is_already_inaccessible: bool,
     },
     /// The server still reports differences after repeated installs: it does not keep the files, or reports them
@@ -74,7 +74,7 @@ pub(crate) enum MemberApplyError {
          files, or the server's sha256sum may be faulty. Correct that, and apply again",
         if .differing_files.is_empty() { String::new() } else { format!(" in {}", .differing_files.join(", ")) }
     )]
-    PersistentDrift {
+    DriftRemainsAfterInstalls {
         server: String,
         differing_files: Vec<String>,
     },
@@ -86,11 +86,11 @@ pub(crate) enum MemberApplyError {
         members_down: Vec<DownMember>,
     },
     /// The member's data belongs to the member of another server.
-    #[error("server {server}: {advice}")]
-    CopiedData {
+    #[error("server {server}: {repair_advice}")]
+    DataCopiedBetweenServers {
         server: String,
         /// The message that explains the copied data, how to repair it, and whether that is safe now.
-        advice: String,
+        repair_advice: String,
     },
     /// etcd rejects the member's configuration.
     #[error(
@@ -112,19 +112,19 @@ pub(crate) enum MemberApplyError {
         /// The server whose member's error has the full explanation.
         first_refused_server: String,
         /// The code of the refusal.
-        code: &'static str,
+        refusal_code: &'static str,
     },
     /// The member's service failed while the provider waited for it.
     #[error(
-        "the member's service on server {server} failed. Correct the cause that the log shows, and apply again. The last lines of its log:\n{log}"
+        "the member's service on server {server} failed. Correct the cause that the log shows, and apply again. The last lines of its log:\n{log_tail}"
     )]
     ServiceFailed {
         server: String,
         /// The last lines of the service's log.
-        log: String,
+        log_tail: String,
     },
     #[error(
-        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last_error}\n{advice}\nThe last lines of its log:\n{log}",
+        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last_error}\n{advice}\nThe last lines of its log:\n{log_tail}",
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
     HealthTimeout {
@@ -133,7 +133,7 @@ pub(crate) enum MemberApplyError {
         waited: Duration,
         last_error: Box<EtcdClientError>,
         /// The last lines of the service's log.
-        log: String,
+        log_tail: String,
     },
     /// The member runs, but the quorum needs other members that can't start.
     #[error(
@@ -141,7 +141,7 @@ pub(crate) enum MemberApplyError {
          `terraform plan` shows the next step",
         format_as_lines(.members_down)
     )]
-    OthersCannotStart {
+    QuorumMembersCannotStart {
         server: String,
         members_down: Vec<DownMember>,
     },
@@ -153,7 +153,7 @@ pub(crate) enum MemberApplyError {
         .received_bytes / 1_000_000,
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
-    TransferUnfinished {
+    DatabaseTransferUnfinished {
         server: String,
         waited: Duration,
         received_bytes: u64,
@@ -173,13 +173,13 @@ pub(crate) enum MemberApplyError {
     #[error(
         "the member of server {server} was not changed: {source}{}", .source.longer_timeout_advice()
     )]
-    TurnNotAcquired { server: String, source: TurnError },
+    ClusterTurnNotAcquired { server: String, source: ClusterTurnError },
     /// The rolling restart stopped before this member, because another member did not come back from its restart.
     #[error(
         "the member of server {server} was not restarted. The rolling restart stopped at the member of {failed_server}, which was not restarted or has not been \
          healthy since its restart. Fix the error that is reported for {failed_server}, and apply again"
     )]
-    EarlierRestartFailed {
+    OtherMembersRestartFailed {
         server: String,
         /// The server of the member that failed.
         failed_server: String,
@@ -190,7 +190,7 @@ pub(crate) enum MemberApplyError {
          time. So the provider can't tell whether the change is safe. Usually a member is slow, or another run is changing the list. If Terraform can't \
          reach a server, fix that first. Then apply again. If a plan reports a split brain, follow its advice"
     )]
-    MemberListUnconfirmed { server: String },
+    MemberListUnconfirmedByMajority { server: String },
     /// The snapshot that the member is to be restored from needs a newer etcd.
     #[error(
         "the member of server {server} is to be restored from a snapshot of etcd 3.{required_minor_version}, which etcd {version} can't read. Set `version` to 3.{required_minor_version}, \
@@ -212,49 +212,57 @@ pub(crate) enum MemberApplyError {
     JoinRefused { server: String, refusal: JoinRefusal },
     /// The member can't be adopted from the service that runs it.
     #[error(
-        "the member can't be adopted from {service} on server {server}: {why}. This step changed nothing on this server"
+        "the member can't be adopted from {old_service} on server {server}: {why}. This step changed nothing on this server"
     )]
     AdoptionRefused {
         server: String,
-        service: String,
+        old_service: String,
         why: String,
         /// The refusal code of the first etcd option that prevents the adoption, if an option is the cause.
-        code: Option<&'static str>,
+        option_refusal_code: Option<&'static str>,
     },
     #[error(
-        "the member's new service on server {server} exited or did not start, so the member was not adopted. Its old service {service} runs again, with \
+        "the member's new service on server {server} exited or did not start, so the member was not adopted. Its old service {old_service} runs again, with \
          its data. Correct the cause, and apply again. It may be an option in `config` with another server's address, or a drop-in of the new service \
-         that needs a missing unit. The last lines of the new service's log:\n{log}"
+         that needs a missing unit. The last lines of the new service's log:\n{log_tail}"
     )]
     AdoptionReverted {
         server: String,
-        service: String,
-        log: String,
+        old_service: String,
+        log_tail: String,
     },
     #[error(
         "the member on server {server} is down: its new service exited, and the return to its old service did not finish. No data was deleted. Correct \
-         the cause, and apply again, which continues from here.\n\n{why}\n\nThe last lines of the new service's log:\n{log}"
+         the cause, and apply again, which continues from here.\n\n{why}\n\nThe last lines of the new service's log:\n{log_tail}"
     )]
-    AdoptionRevertFailed { server: String, why: String, log: String },
+    AdoptionRevertFailed {
+        server: String,
+        why: String,
+        log_tail: String,
+    },
     /// The adopted member keeps its old peer URL, because other servers can't dial it by its name.
     #[error(
-        "the member of server {server} was adopted, but its peer URL stays {url} for now: {why}. The member keeps running at that URL. The provider \
+        "the member of server {server} was adopted, but its peer URL stays {old_peer_url} for now: {why}. The member keeps running at that URL. The provider \
          changes the URL to the member's DNS name only when all servers reach the member by that name. Correct the name resolution or the connection, and \
          apply again"
     )]
-    StablePeerUrlNotSet { server: String, url: String, why: String },
+    NameBasedPeerUrlNotSet {
+        server: String,
+        old_peer_url: String,
+        why: String,
+    },
     /// A problem on the server prevents scheduled snapshots.
     #[error(
         "server {server} can't take scheduled snapshots: {why}. This step changed nothing on this server. Correct that, and apply again"
     )]
     SnapshotScheduleBlocked {
         server: String,
-        setting: SnapshotSetting,
+        setting: FaultySnapshotSetting,
         why: String,
     },
     /// The etcd client failed, for example because it has no certificate to connect to the members with.
     #[error(transparent)]
-    EtcdClient(Box<EtcdClientError>),
+    EtcdClientFailed(Box<EtcdClientError>),
     /// Some members are not connected to each other. Each string describes one directed pair.
     #[error("this member runs, but not all members reach each other:\n{}", .0.join("\n"))]
     PeersNotConnected(Vec<String>),
@@ -263,15 +271,15 @@ pub(crate) enum MemberApplyError {
          Run `terraform plan` with a refresh, and apply that plan",
         reasons = .1.iter().map(|reason| <&str>::from(*reason)).collect::<Vec<_>>().join(", ")
     )]
-    ChangedSincePlan(String, Vec<RestartReason>),
-    /// Terraform asked the provider to stop. `is_running` is whether the member's process has been started.
+    UnplannedRestartNeeded(String, Vec<RestartReason>),
+    /// Terraform asked the provider to stop. `member_was_started` is whether the member's process has been started.
     #[error("stopped on request. The next apply continues from here")]
-    Interrupted { is_running: bool },
+    Interrupted { member_was_started: bool },
 }
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "member-")]
-pub(crate) enum StepErrorCode {
+pub(crate) enum MemberApplyErrorCode {
     TransferUnfinished,
     AdoptionUndone,
     ChangedSincePlan,
@@ -282,28 +290,34 @@ impl MemberApplyError {
     pub(crate) fn code(&self) -> &'static str {
         let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
-            Self::RefusalAlreadyReported { code, .. } | Self::AdoptionRefused { code: Some(code), .. } => return code,
+            Self::RefusalAlreadyReported { refusal_code, .. }
+            | Self::AdoptionRefused {
+                option_refusal_code: Some(refusal_code),
+                ..
+            } => return refusal_code,
             Self::VersionChangeRefused { refusal, .. } => return refusal.as_ref().into(),
-            Self::AdoptionReverted { .. } => return StepErrorCode::AdoptionUndone.into(),
-            Self::TransferUnfinished { .. } => return StepErrorCode::TransferUnfinished.into(),
-            Self::ChangedSincePlan(..) => return StepErrorCode::ChangedSincePlan.into(),
+            Self::AdoptionReverted { .. } => return MemberApplyErrorCode::AdoptionUndone.into(),
+            Self::DatabaseTransferUnfinished { .. } => return MemberApplyErrorCode::TransferUnfinished.into(),
+            Self::UnplannedRestartNeeded(..) => return MemberApplyErrorCode::ChangedSincePlan.into(),
             Self::JoinRefused { refusal, .. } => return refusal.into(),
             Self::VersionOlderThanSnapshot { .. } => return "version-older-than-snapshot",
             Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
-            Self::CopiedData { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
-            Self::EarlierRestartFailed { failed_server, .. } => {
-                ReconcileMemberError::EarlierRestartFailed(failed_server.clone())
+            Self::DataCopiedBetweenServers { .. } => {
+                ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)
             }
-            Self::TurnNotAcquired {
-                source: TurnError::TimedOut(_) | TurnError::BlockedByUnhealthyMember(_),
+            Self::OtherMembersRestartFailed { failed_server, .. } => {
+                ReconcileMemberError::OtherMembersRestartFailed(failed_server.clone())
+            }
+            Self::ClusterTurnNotAcquired {
+                source: ClusterTurnError::TimedOut(_) | ClusterTurnError::BlockedByUnhealthyMember(_),
                 ..
-            } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
-            Self::Interrupted { is_running } => ReconcileMemberError::Interrupted {
-                is_running: *is_running,
+            } => ReconcileMemberError::TimedOutWaitingForTurn(TimedOutWaitingForTurn),
+            Self::Interrupted { member_was_started } => ReconcileMemberError::Interrupted {
+                member_is_running: *member_was_started,
             },
-            Self::ConnectionFailed(ConnectionError::Interrupted) => {
-                ReconcileMemberError::Interrupted { is_running: false }
-            }
+            Self::ConnectionFailed(ConnectionError::Interrupted) => ReconcileMemberError::Interrupted {
+                member_is_running: false,
+            },
             other => ReconcileMemberError::StepFailed(other),
         };
         error.code()
@@ -312,14 +326,14 @@ impl MemberApplyError {
     pub(crate) fn lacks_ca_key(&self) -> bool {
         matches!(
             self,
-            Self::DesiredFiles(DesiredFilesError::CaKeyUnusable(CaKeyError::MissingKey(..)))
+            Self::RenderingFilesFailed(DesiredFilesError::CaKeyUnusable(CaKeyError::MissingKey(..)))
         )
     }
 
     /// Whether the member's server could not be reached, or the connection to it was lost.
     pub(crate) fn is_connection_failure(&self) -> bool {
         match self {
-            Self::ConnectionFailed(error) => matches!(error, ConnectionError::Connect(_)),
+            Self::ConnectionFailed(error) => matches!(error, ConnectionError::SshConnectFailed(_)),
             Self::ScriptFailed(error) => error.is_connection_error(),
             _ => false,
         }
@@ -328,14 +342,14 @@ impl MemberApplyError {
     /// Whether this error leaves an existing member as it was before the apply.
     pub(crate) fn left_member_unchanged(&self) -> bool {
         match self {
-            Self::TurnNotAcquired { .. }
-            | Self::EarlierRestartFailed { .. }
+            Self::ClusterTurnNotAcquired { .. }
+            | Self::OtherMembersRestartFailed { .. }
             | Self::RefusalAlreadyReported { .. }
             | Self::ServerClockFarOff(_)
-            | Self::ChangedSincePlan(..)
+            | Self::UnplannedRestartNeeded(..)
             | Self::VersionChangeRefused { .. }
             | Self::SnapshotScheduleBlocked { .. }
-            | Self::CopiedData { .. }
+            | Self::DataCopiedBetweenServers { .. }
             | Self::ConfigurationRejected { .. } => true,
             Self::Refused { refusal, .. } => {
                 refusal.is_transient()
@@ -348,6 +362,6 @@ impl MemberApplyError {
 
 impl From<EtcdClientError> for MemberApplyError {
     fn from(error: EtcdClientError) -> Self {
-        Self::EtcdClient(Box::new(error))
+        Self::EtcdClientFailed(Box::new(error))
     }
 }

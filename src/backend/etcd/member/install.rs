@@ -3,33 +3,36 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use super::binary::{self, BinaryError};
+use super::desired_file::{CertificateFiles, DesiredFile};
 use super::errors::MemberApplyError;
-use super::file::{CertificateFiles, DesiredFile};
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
 use super::parts::{
-    self, ApplyInputs, InstallStage, MEMBER_PARTS, MemberPart, PartContext, certificates, configuration, snapshots,
+    self, ApplyOnlyInputs, InstallStage, MEMBER_PARTS, MemberPart, PartContext, certificates, configuration,
+    scheduled_snapshots,
 };
 use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT};
 use crate::core::membership::member::{MemberServiceState, StartMode};
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::topology::timing;
+use crate::core::topology::raft_timing;
 use crate::etcd::config::dry_run;
 use crate::etcd::restore::{self, RESTORE_DATA_FUNCTION, RestoreInstructions, snapshot_upload_dir};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::{BINARIES_FUNCTIONS, START_MEMBER_SCRIPT};
-use crate::fleet::servers::parallel::root_only_file;
-use crate::host::hosts_file::watcher;
-use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, Output, PRIVILEGE_FUNCTIONS, RunError, Script, remote_text};
+use crate::fleet::servers::parallel::root_only_one_line_file;
+use crate::fleet::shell_fragments::{BINARY_OWNERSHIP_FUNCTIONS, START_MEMBER_SCRIPT};
+use crate::host::hosts_file::restore_watcher;
+use crate::host::{
+    Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ScriptOutput, ShellFragment, server_text_sanitizing,
+};
 
 /// The margin for how much longer etcd may take to start on one server than on another.
-const START_TIME_MARGIN: Duration = Duration::from_millis(50);
+const STARTUP_TIME_VARIATION: Duration = Duration::from_millis(50);
 /// The longest time that initial members wait so that the first one starts before them.
-const MAX_HEAD_START: Duration = Duration::from_secs(1);
-const RESTORE_SNAPSHOT_SCRIPT: Fragment = Fragment::commands(
+const MAX_BOOTSTRAP_START_DELAY: Duration = Duration::from_secs(1);
+const RESTORE_SNAPSHOT_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("restore.sh"),
     &[PRIVILEGE_FUNCTIONS, RESTORE_DATA_FUNCTION, HAS_WAL_FUNCTION],
 );
@@ -38,7 +41,7 @@ const RESTORE_SNAPSHOT_SCRIPT: Fragment = Fragment::commands(
 pub(super) struct InstallPlan {
     pub(super) files: Vec<DesiredFile>,
     pub(super) certificates: CertificateFiles,
-    pub(super) configuration: String,
+    pub(super) rendered_etcd_config: String,
     /// The parts whose script steps have to run.
     parts_needing_steps: Vec<&'static dyn MemberPart>,
     pub(super) is_up_to_date: bool,
@@ -48,32 +51,32 @@ pub(super) struct InstallPlan {
 impl InstallPlan {
     /// Whether certificates have expired that can be renewed without a change of the trusted CAs.
     pub(super) fn has_renewable_expired_certs(&self) -> bool {
-        !self.restart_reasons.contains(&RestartReason::TrustedCas)
-            && !self.certificates.replacements_for_expired.is_empty()
+        !self.restart_reasons.contains(&RestartReason::TrustedCasChanged)
+            && !self.certificates.files_replacing_expired_certs.is_empty()
     }
 
     pub(super) fn changes_configuration(&self) -> bool {
-        self.restart_reasons.contains(&RestartReason::Configuration)
+        self.restart_reasons.contains(&RestartReason::ConfigurationChanged)
     }
 
     /// Whether the trusted CAs or the revoked certificates change.
     fn changes_cas_or_revocations(&self) -> bool {
-        self.restart_reasons.contains(&RestartReason::TrustedCas)
+        self.restart_reasons.contains(&RestartReason::TrustedCasChanged)
             || self.restart_reasons.contains(&RestartReason::RevokedCertificates)
     }
 }
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     pub(crate) async fn observe(&self, host: &Host) -> Result<ObservedMemberServer, RunError> {
         let look = ObserveOptions {
-            binary_location: &binary::configured_location(self.member, self.version),
+            binary_location: &binary::configured_binary_location(self.member, self.version),
             may_skip_binary_checksum: !self.expected_binary.has_checksum(),
             checksum_files: true,
             check_ports_in_use: true,
-            borrow_certificate: false,
-            checks_blockers: true,
-            read_member_id_from_wal: self.may_have_copied_data,
-            check_incoming_peers: false,
+            borrow_client_certificate: false,
+            check_install_blockers: true,
+            read_member_id_from_wal: self.may_have_another_members_data,
+            check_incoming_peer_connections: false,
         };
         let mut observed = observe::observe(host, self.member, self.layout, look).await?;
         if observed.executable_was_replaced {
@@ -84,7 +87,7 @@ impl MemberApply<'_> {
         Ok(observed)
     }
 
-    /// The version that the running member reports.
+    /// Queries the version that the running member reports. `None` if it does not respond.
     pub(super) async fn running_version(&self) -> Option<String> {
         let (_, status) = self
             .etcd_client()
@@ -97,12 +100,12 @@ impl MemberApply<'_> {
 
     /// Compares the server's desired state with the observed one.
     pub(super) fn plan_install(&self, observed: &ObservedMemberServer) -> Result<InstallPlan, MemberApplyError> {
-        self.plan_install_with_hosts(observed, &[])
+        self.plan_install_with_extra_peer_cert_hosts(observed, &[])
     }
 
     /// Compares the server's desired state with the observed one, for a member whose peer certificate must also be
     /// valid for `hosts`.
-    pub(super) fn plan_install_with_hosts(
+    pub(super) fn plan_install_with_extra_peer_cert_hosts(
         &self,
         observed: &ObservedMemberServer,
         hosts: &[String],
@@ -111,7 +114,7 @@ impl MemberApply<'_> {
         if let Some(tmpfiles_rule) = observed
             .tmpfiles_lockout_rule
             .clone()
-            .filter(|_| observed.configuration.is_none() || observed.inaccessible_path_message.is_some())
+            .filter(|_| observed.config_file_contents.is_none() || observed.inaccessible_path_message.is_some())
         {
             let server = self.member.server.clone();
             return Err(MemberApplyError::PermissionsResetAtBoot {
@@ -123,39 +126,45 @@ impl MemberApply<'_> {
         if let Some(closed) = &observed.inaccessible_path_message {
             return Err(MemberApplyError::PathInaccessible {
                 server: self.member.server.clone(),
-                problem_and_remedy: remote_text::to_single_line(closed),
+                problem_and_remedy: server_text_sanitizing::to_single_line(closed),
             });
         }
-        binary::check_binary_is_trusted(self.member, self.version, observed)?;
-        let configuration = configuration::render_configs(self.decoded)?.normal;
-        let certificates = certificates::issue_certificates(self.decoded, self.ca_keys, observed, hosts)?;
+        binary::check_binary_is_safe_to_run(self.member, self.version, observed)?;
+        let rendered_etcd_config = configuration::render_configs(self.decoded_member)?.for_normal_start;
+        let certificates = certificates::issue_certificates(self.decoded_member, self.ca_keys, observed, hosts)?;
         let (mut files, mut parts_needing_steps) = (Vec::new(), Vec::new());
-        let mut restart_reasons =
-            BTreeSet::from_iter(observed.restart_pending.then_some(RestartReason::PendingRestart));
+        let mut restart_reasons = BTreeSet::from_iter(
+            observed
+                .restart_pending
+                .then_some(RestartReason::InterruptedBeforeRestart),
+        );
         for part in MEMBER_PARTS {
-            let found = part.compare(self.part_context(observed, &certificates))?;
+            let found = part.compare_with_desired(self.part_context(observed, &certificates))?;
             restart_reasons.extend(
                 found
                     .restart_reason
                     .into_iter()
                     .chain(parts::restart_reasons_for_drift(self.layout, found.drift.kinds())),
             );
-            files.extend(found.files);
+            files.extend(found.desired_files);
             parts_needing_steps.extend(found.needs_install_steps.then_some(part));
         }
         if self.plan_promised_no_restart
-            && observed.service == MemberServiceState::Running
+            && observed.service_state == MemberServiceState::Running
             && !observed.restart_pending
             && !restart_reasons.is_empty()
         {
             let reasons = restart_reasons.into_iter().collect();
-            return Err(MemberApplyError::ChangedSincePlan(self.member.server.clone(), reasons));
+            return Err(MemberApplyError::UnplannedRestartNeeded(
+                self.member.server.clone(),
+                reasons,
+            ));
         }
         Ok(InstallPlan {
             is_up_to_date: parts_needing_steps.is_empty() && files.iter().all(|file| file.is_up_to_date(observed)),
             files,
             certificates,
-            configuration,
+            rendered_etcd_config,
             parts_needing_steps,
             restart_reasons,
         })
@@ -168,9 +177,9 @@ impl MemberApply<'_> {
     ) -> PartContext<'s> {
         let expected_binary = &self.expected_binary;
         PartContext {
-            decoded: self.decoded,
+            decoded_member: self.decoded_member,
             observed,
-            apply_inputs: Some(ApplyInputs {
+            apply_only_inputs: Some(ApplyOnlyInputs {
                 expected_binary,
                 certificates,
             }),
@@ -191,15 +200,15 @@ impl MemberApply<'_> {
             .iter()
             .filter(|part| part.install_stage() == stage);
         parts.try_fold(script, |script, part| {
-            tracing::debug!(attributes = ?part.source_attributes(), "a part of the member differs");
+            tracing::debug!(attributes = ?part.terraform_attributes_used(), "a part of the member differs");
             part.add_install_steps(script, self.part_context(observed, &plan.certificates))
         })
     }
 
     /// Extends a script so that it starts the watcher that keeps the cluster's names in `/etc/hosts`, whatever else
     /// writes that file.
-    pub(super) fn add_hosts_watcher_steps(&self, script: Script) -> Script {
-        watcher::add_start_steps(script, self.topology, &self.member.server)
+    pub(super) fn add_hosts_file_watcher_steps(&self, script: Script) -> Script {
+        restore_watcher::add_steps_to_start_watcher(script, self.topology, &self.member.server)
     }
 
     /// Replaces the expired certificates on the server, and returns a new observation. This needs no restart, since
@@ -214,7 +223,7 @@ impl MemberApply<'_> {
             "certificates have expired: new ones are installed first"
         );
         let mut script = Script::new("renewing certificates that have expired");
-        for file in &plan.certificates.replacements_for_expired {
+        for file in &plan.certificates.files_replacing_expired_certs {
             script = file.add_write_steps(script, self.layout);
         }
         host.run_checked(&script).await?;
@@ -223,7 +232,7 @@ impl MemberApply<'_> {
 
     /// Uploads the binaries to a server of this cluster before the member takes its turn. Returns the time that took,
     /// which does not count against `timeouts`: on a slow line it would exceed them.
-    pub(super) async fn upload_binaries_early(&self, host: &Host) -> Result<Duration, MemberApplyError> {
+    pub(super) async fn upload_binaries_and_measure_time(&self, host: &Host) -> Result<Duration, MemberApplyError> {
         if self.member.binary.as_ref().is_none_or(|binary| binary.upload.is_none()) {
             return Ok(Duration::ZERO);
         }
@@ -280,11 +289,12 @@ impl MemberApply<'_> {
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
-        let as_it_is = start == StartMode::WithOldFiles;
+        let as_it_is = start == StartMode::ResumeWithOldFiles;
         if !as_it_is {
-            let earlier = snapshots::test_bucket_if_changed(host, self.decoded, observed).await?;
+            let earlier =
+                scheduled_snapshots::test_bucket_and_find_older_snapshot(host, self.decoded_member, observed).await?;
             if let Some(file) = earlier.filter(|_| start == StartMode::Bootstrap) {
-                self.earlier_cluster_snapshot.get_or_init(|| file);
+                self.earlier_cluster_snapshot_url.get_or_init(|| file);
             }
         }
         let observed = &match as_it_is {
@@ -298,11 +308,11 @@ impl MemberApply<'_> {
         } else {
             Some(self.plan_install(observed)?)
         };
-        let is_down = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
-        let mut script = Script::new("installing the member").timeout(self.time_remaining());
+        let is_down = matches!(start, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
+        let mut script = Script::new("installing the member").with_fixed_timeout(self.time_remaining());
         script = script
             .set("data", self.layout.data_dir().as_str())
-            .set("user", self.layout.user_name())
+            .set("user", self.layout.system_user_name())
             .set("directory", self.layout.etc_dir().as_str())
             .set("pki", self.layout.pki_dir().as_str())
             .set("unit", self.layout.unit_name())
@@ -324,7 +334,7 @@ impl MemberApply<'_> {
             tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
         });
         let asks = start != StartMode::KeepRunning && (!is_new || given || self.member.config.is_some());
-        let pending = root_only_file(self.layout.restart_pending_marker().to_string(), "");
+        let pending = root_only_one_line_file(self.layout.restart_pending_marker().to_string(), "");
         if let Some(plan) = plan.as_ref().filter(|_| start != StartMode::KeepRunning) {
             if marks && plan.changes_cas_or_revocations() {
                 script = script.write_file(&pending);
@@ -333,15 +343,18 @@ impl MemberApply<'_> {
                 script = self.add_config_check_steps(script, plan, observed)?;
             }
         }
-        if let Some(file) = self.ownership_claim.file_to_install(self.layout.etc_dir().as_str()) {
+        if let Some(file) = self
+            .ownership_claim
+            .claim_file_and_mark_written(self.layout.etc_dir().as_str())
+        {
             script = script.write_file(&file);
         }
         if !is_new {
-            script = script.include(BINARIES_FUNCTIONS);
-            script = binary::owner::add_ownership_marker_steps(
+            script = script.include(BINARY_OWNERSHIP_FUNCTIONS);
+            script = binary::file_ownership::add_ownership_marker_steps(
                 script,
                 self.member,
-                self.expected_binary.previous_upload.as_ref(),
+                self.expected_binary.previously_uploaded_binaries.as_ref(),
             );
         }
         if start == StartMode::Restart {
@@ -355,16 +368,16 @@ impl MemberApply<'_> {
         for file in plan.iter().flat_map(|plan| &plan.files).filter(|file| !is_there(file)) {
             script = file.add_write_steps(script, self.layout);
         }
-        script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::BeforePermit)?;
+        script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::BeforeStartPermit)?;
         if let (StartMode::Join, Some(survey)) = (start, survey) {
-            let joining = configuration::join_config_file(self.decoded, survey)?;
+            let joining = configuration::join_config_file(self.decoded_member, survey)?;
             script = joining.add_write_steps(script, self.layout);
             let token = self.member.cluster.token();
             for path in [
                 format!("{}/token", self.layout.etc_dir()),
                 self.layout.join_permit_file().to_string(),
             ] {
-                script = script.write_file(&root_only_file(path, token));
+                script = script.write_file(&root_only_one_line_file(path, token));
             }
         }
         let restores = match &observed.restore_instructions {
@@ -372,7 +385,7 @@ impl MemberApply<'_> {
             _ => None,
         };
         if let Some(order) = restores {
-            script = self.add_restore_steps(script, order, observed)?;
+            script = self.add_snapshot_restore_steps(script, order, observed)?;
         }
         script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::BeforeStart)?;
         let restarts_enabled = start == StartMode::Restart && observed.service_is_enabled;
@@ -395,7 +408,7 @@ impl MemberApply<'_> {
                 .include(START_MEMBER_SCRIPT);
         }
         script = self.add_part_steps(script, plan.as_ref(), observed, InstallStage::AfterStart)?;
-        script = self.add_hosts_watcher_steps(script);
+        script = self.add_hosts_file_watcher_steps(script);
         if start == StartMode::Restart {
             script = script.line("remove_unused \"$before\"");
         }
@@ -406,7 +419,7 @@ impl MemberApply<'_> {
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         // The ports are the member's own now, and the binary is what it was.
-        let after = self.run_and_observe(host, script, observed).await?;
+        let after = self.run_install_script_and_observe(host, script, observed).await?;
         // The process was not restarted, so it still runs the same binary.
         let running_binary_checksum = observed
             .running_binary_checksum
@@ -419,7 +432,7 @@ impl MemberApply<'_> {
     }
 
     /// Runs a script that installs the member, and observes its files in the same round trip.
-    pub(super) async fn run_and_observe(
+    pub(super) async fn run_install_script_and_observe(
         &self,
         host: &Host,
         script: Script,
@@ -427,7 +440,7 @@ impl MemberApply<'_> {
     ) -> Result<ObservedMemberServer, MemberApplyError> {
         // The checksum of a new member's binary is computed now, while etcd elects a leader.
         let binary = match observed.binary_checksum {
-            None => binary::configured_location(self.member, self.version),
+            None => binary::configured_binary_location(self.member, self.version),
             Some(_) => String::new(),
         };
         let look = ObserveOptions {
@@ -456,7 +469,7 @@ impl MemberApply<'_> {
         let file = DesiredFile {
             path: self.layout.dry_run_config_file().to_string(),
             mode: 0o640,
-            contents: dry_run::to_dry_run_configuration(&plan.configuration).into(),
+            contents: dry_run::to_dry_run_configuration(&plan.rendered_etcd_config).into(),
         };
         let arch = binary::server_arch(&self.member.server, observed)?;
         let script = script
@@ -476,33 +489,35 @@ impl MemberApply<'_> {
     /// # Errors
     ///
     /// If etcd could not be run, or rejected the configuration.
-    pub(super) fn check_config_was_accepted(&self, output: &Output) -> Result<(), MemberApplyError> {
-        if let Some(why) = dry_run::execution_error(output) {
-            return Err(MemberApplyError::Binary(BinaryError::NotExecutable {
-                server: self.member.server.clone(),
-                user: self.layout.user_name().to_owned(),
-                path: binary::configured_location(self.member, self.version),
-                why: remote_text::to_single_line(&why),
-            }));
+    pub(super) fn check_config_was_accepted(&self, output: &ScriptOutput) -> Result<(), MemberApplyError> {
+        if let Some(why) = dry_run::error_if_etcd_could_not_run(output) {
+            return Err(MemberApplyError::BinaryInstallOrCheckFailed(
+                BinaryError::NotExecutable {
+                    server: self.member.server.clone(),
+                    user: self.layout.system_user_name().to_owned(),
+                    path: binary::configured_binary_location(self.member, self.version),
+                    why: server_text_sanitizing::to_single_line(&why),
+                },
+            ));
         }
         let refused = |cause: String| MemberApplyError::ConfigurationRejected {
             server: self.member.server.clone(),
             version: self.version.to_string(),
-            cause: remote_text::to_single_line(&cause),
+            cause: server_text_sanitizing::to_single_line(&cause),
         };
-        dry_run::configuration_error(output).map_or(Ok(()), |cause| Err(refused(cause)))
+        dry_run::error_if_etcd_refused_config(output).map_or(Ok(()), |cause| Err(refused(cause)))
     }
 
     /// Extends a script so that it restores the member's data from the snapshot on its server, unless an earlier run
     /// did.
-    fn add_restore_steps(
+    fn add_snapshot_restore_steps(
         &self,
         script: Script,
         order: &RestoreInstructions,
         observed: &ObservedMemberServer,
     ) -> Result<Script, MemberApplyError> {
         if let Some(needs) = order
-            .min_minor_version
+            .min_etcd_minor_version
             .filter(|needs| self.version.major_minor().1 < *needs)
         {
             return Err(MemberApplyError::VersionOlderThanSnapshot {
@@ -518,7 +533,7 @@ impl MemberApply<'_> {
         let bump = order.bump_revision.filter(|_| bumps).map(|bump| bump.to_string());
         let initial_cluster = match order.starts_as_only_member {
             true => format!("{}={}", self.member.server, self.own_peer_url()?),
-            false => self.topology.initial_cluster_with_names(),
+            false => self.topology.initial_cluster_with_stable_names(),
         };
         Ok(script
             .set("cluster", &self.member.cluster.name)
@@ -528,7 +543,7 @@ impl MemberApply<'_> {
             .set("name", &self.member.server)
             .set("peer_url", self.own_peer_url()?)
             .set("initial_cluster", initial_cluster)
-            .set("token", &order.token)
+            .set("token", &order.new_cluster_token)
             .include(RESTORE_SNAPSHOT_SCRIPT))
     }
 
@@ -548,10 +563,14 @@ impl MemberApply<'_> {
         // A heartbeat is about a round trip.
         let heartbeat = cluster
             .heartbeat_interval
-            .unwrap_or(timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms);
-        let measured = self.connections.session(cluster.token()).measurements.max_round_trip();
+            .unwrap_or(raft_timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms);
+        let measured = self
+            .connections
+            .cluster_session(cluster.token())
+            .round_trip_measurements
+            .max_round_trip();
         let round_trip = measured.unwrap_or(Duration::from_millis(heartbeat.into()));
-        (round_trip.saturating_mul(others) + START_TIME_MARGIN).min(MAX_HEAD_START)
+        (round_trip.saturating_mul(others) + STARTUP_TIME_VARIATION).min(MAX_BOOTSTRAP_START_DELAY)
     }
 }
 

@@ -1,13 +1,13 @@
 //! Collects the database sizes and quotas that decide whether another member can join.
 
-use crate::core::membership::joining::JoinPreconditions;
+use crate::core::membership::join_checks::JoinPreconditions;
 use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
 /// Returns the database size and the quotas that decide whether a member with this `quota` (`None` if unknown) can
 /// join. The other members' quotas are queried only if the database does not fit into it.
-pub(crate) async fn query_join_preconditions(
+pub(crate) async fn query_database_size_and_quotas(
     etcd_client: &EtcdClient<'_>,
     quota: Option<u64>,
     others: &[(String, MemberApi, Status)],
@@ -15,7 +15,7 @@ pub(crate) async fn query_join_preconditions(
     let largest_db_size = others.iter().filter_map(|(_, _, status)| status.db_size).max();
     let mut facts = JoinPreconditions {
         largest_db_size,
-        quota,
+        joining_member_quota: quota,
         ..JoinPreconditions::default()
     };
     if let Some((_, size)) = quota.zip(largest_db_size).filter(|(quota, size)| quota <= size) {

@@ -7,26 +7,26 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
 use super::join_preconditions;
-use crate::core::membership::joining;
+use crate::core::membership::join_checks;
 use crate::core::membership::member::ListedPeerUrls;
 use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::members::etcd_client::EtcdClientError;
-use crate::fleet::members::list_changes::{UnconfirmedListChange, change_list_until_confirmed};
+use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::Survey;
-use crate::fleet::scripts::MOVE_DATA_ASIDE_FUNCTION;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, run_on_each_server};
-use crate::host::hosts_file::{REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
+use crate::fleet::shell_fragments::MOVE_DATA_ASIDE_FUNCTION;
+use crate::host::hosts_file::{GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age};
 use crate::host::{Host, RunError, Script};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Compares this member's peer URLs in the member list with the desired one.
-    pub(super) fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
+    pub(super) fn compare_listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
         match (own_member_list_entry(survey), self.own_peer_url()) {
             // A member keeps its previous peer URLs until its adoption is complete.
             (Some(own), Ok(desired))
@@ -70,8 +70,8 @@ impl MemberApply<'_> {
             let own = members.iter().find(|one| one.id == id);
             own.is_some_and(|one| one.peer_urls.iter().collect::<BTreeSet<_>>() == desired)
         };
-        let update = || survey.api.member_update(id, urls, QUERY_TIMEOUT);
-        self.change_list_until_confirmed(what, &survey.voter_apis, changed, update)
+        let update = || survey.responding_voter_api.member_update(id, urls, QUERY_TIMEOUT);
+        self.retry_member_change_until_confirmed(what, &survey.responding_voter_apis, changed, update)
             .await
     }
 
@@ -88,12 +88,12 @@ impl MemberApply<'_> {
     }
 
     /// Stops a member that was removed from the cluster, and moves its data aside.
-    pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), RunError> {
+    pub(super) async fn stop_and_move_data_aside(&self, host: &Host) -> Result<(), RunError> {
         let script = Script::new("moving the removed member's data aside")
             .set("unit", self.layout.unit_name())
             .set("cluster", self.layout.cluster().as_str())
             .set("data", self.layout.data_dir().as_str())
-            .set("user", self.layout.user_name())
+            .set("user", self.layout.system_user_name())
             .set("stamp", file_name_timestamp())
             .line("service_do stop \"$unit\" 2>/dev/null || true")
             .include(MOVE_DATA_ASIDE_FUNCTION)
@@ -110,8 +110,8 @@ impl MemberApply<'_> {
         };
         tracing::debug!(id, what);
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        self.change_list_until_confirmed(what, &survey.voter_apis, gone, remove)
+        let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
+        self.retry_member_change_until_confirmed(what, &survey.responding_voter_apis, gone, remove)
             .await
     }
 
@@ -119,22 +119,31 @@ impl MemberApply<'_> {
     pub(super) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let quota = Some(self.member.quota_bytes());
         let facts =
-            join_preconditions::query_join_preconditions(self.etcd_client()?, quota, &survey.healthy_members).await;
-        if let Some(refusal) = joining::join_refusal(&facts) {
+            join_preconditions::query_database_size_and_quotas(self.etcd_client()?, quota, &survey.healthy_members)
+                .await;
+        if let Some(refusal) = join_checks::join_refusal(&facts) {
             let server = self.member.server.clone();
             return Err(MemberApplyError::JoinRefused { server, refusal });
         }
         let urls = [self.own_peer_url()?];
-        self.change_list_until_confirmed(
+        self.retry_member_change_until_confirmed(
             "adding the member to the cluster as a learner",
-            &survey.voter_apis,
+            &survey.responding_voter_apis,
             |members| members.iter().any(|one| one.peer_urls == urls),
-            || async { survey.api.member_add_learner(&urls, QUERY_TIMEOUT).await.map(drop) },
+            || async {
+                survey
+                    .responding_voter_api
+                    .member_add_learner(&urls, QUERY_TIMEOUT)
+                    .await
+                    .map(drop)
+            },
         )
         .await?;
         self.wait_for_hosts_cache_expiry()
             .await
-            .map_err(|_| MemberApplyError::Interrupted { is_running: false })
+            .map_err(|_| MemberApplyError::Interrupted {
+                member_was_started: false,
+            })
     }
 
     /// Waits until the other members have read their hosts files again. If a server does not report its file's age,
@@ -143,20 +152,20 @@ impl MemberApply<'_> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
         let ages = run_on_each_server(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
-            let script = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
+            let script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
             match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
-                Ok(output) => Ok(parse_age(&output?)),
+                Ok(output) => Ok(parse_hosts_file_age(&output?)),
                 Err(_) => Ok(Duration::ZERO),
             }
         });
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
-        let wait = RESOLVER_CACHE_DELAY.saturating_sub(youngest.unwrap_or_default());
+        let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(youngest.unwrap_or_default());
         self.connections.sleep_unless_stopped(wait).await
     }
 
     /// Whether another listed member reports a member list that differs from the survey's. Each member returns its own
     /// copy, even without a leader.
-    pub(super) async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
+    pub(super) async fn any_peer_has_stale_member_list(&self, survey: &Survey) -> bool {
         let ids = |members: &[Member]| -> BTreeSet<u64> { members.iter().map(|one| one.id).collect() };
         let others = survey
             .servers_by_member_id
@@ -177,34 +186,38 @@ impl MemberApply<'_> {
             true => "promoting the learner to a voter",
             false => "promoting a learner that an earlier apply left",
         };
-        let leader = survey.leader_api.as_ref().unwrap_or(&survey.api);
-        self.change_list_until_confirmed(
+        let leader = survey.leader_api.as_ref().unwrap_or(&survey.responding_voter_api);
+        self.retry_member_change_until_confirmed(
             what,
-            &survey.voter_apis,
+            &survey.responding_voter_apis,
             |members| members.iter().any(|one| one.id == id && !one.is_learner),
             || leader.member_promote(id, QUERY_TIMEOUT),
         )
         .await
     }
 
-    pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
+    pub(super) async fn retry_member_change_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
         what: &'static str,
         voters: &[MemberApi],
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), MemberApplyError> {
-        let outcome = change_list_until_confirmed(self.connections, self.deadline, voters, done, ask, || {
+        let outcome = retry_member_change_until_confirmed(self.connections, self.deadline, voters, done, ask, || {
             self.close_stale_connections()
         })
         .await;
         outcome.map_err(|unlisted| match unlisted {
-            UnconfirmedListChange::Interrupted => MemberApplyError::Interrupted { is_running: false },
-            UnconfirmedListChange::TimedOut(last) => MemberApplyError::MembershipChangeFailed {
+            UnconfirmedMemberListChange::Interrupted => MemberApplyError::Interrupted {
+                member_was_started: false,
+            },
+            UnconfirmedMemberListChange::TimedOut(last) => MemberApplyError::MembershipChangeFailed {
                 server: self.member.server.clone(),
                 operation: what,
-                last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
-                    member: self.member.server.clone(),
+                last_error: Box::new(EtcdClientError::EtcdApiFailed(last.unwrap_or_else(|| {
+                    ApiError::NoLeader {
+                        member: self.member.server.clone(),
+                    }
                 }))),
             },
         })

@@ -2,43 +2,46 @@
 
 use std::time::Duration;
 
-use super::model::MemberModel;
+use super::derived_settings::MemberModel;
 use super::observation::{ObservedMemberServer, ServiceProcess, parse_observation};
 use super::parts::MEMBER_PARTS;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
-use crate::etcd::restore::RESTORED_FOR_FUNCTIONS;
+use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
 use crate::etcd::version::Version;
-use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_WAL_HEAD_FUNCTION};
-use crate::etcd::{binary, etcdctl_wrapper};
+use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
+use crate::etcd::{binary_version, etcdctl_wrapper};
 use crate::fleet::members::certificates;
-use crate::fleet::scripts::{AWAIT_START_FUNCTIONS, LEND_CERTIFICATE_FUNCTION, PERMIT_FUNCTION, TOKEN_FUNCTIONS};
-use crate::fleet::servers::ports;
+use crate::fleet::servers::ports_in_use;
+use crate::fleet::shell_fragments::{
+    AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REPORT_BOOTSTRAP_PERMIT_FUNCTION,
+    REPORT_CLIENT_CERT_AND_KEY_FUNCTION,
+};
 use crate::host::{
-    ETCD_PACKAGE_CHECK_FUNCTION, Fragment, Host, MOUNT_FUNCTIONS, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
-    Script, missing_mount, tmpfiles,
+    ETCD_PACKAGE_CHECK_FUNCTION, Host, MOUNT_FUNCTIONS, PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
+    Script, ShellFragment, missing_mount, tmpfiles_lockout,
 };
 
-const OBSERVE_SCRIPT: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("observe.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
         MOUNT_FUNCTIONS,
-        tmpfiles::REPORT_RULE_FUNCTION,
+        tmpfiles_lockout::REPORT_LOCKOUT_RULE_FUNCTION,
         ETCD_PACKAGE_CHECK_FUNCTION,
-        PATH_CHECK_FUNCTIONS,
+        PATH_USABILITY_SHELL_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
-        etcdctl_wrapper::WRAPPER_LINK_FUNCTIONS,
+        etcdctl_wrapper::WRAPPER_SYMLINK_SHELL_FUNCTIONS,
         READ_CONFIG_FUNCTIONS,
-        binary::BINARY_VERSION_FUNCTIONS,
-        RESTORED_FOR_FUNCTIONS,
+        binary_version::BINARY_VERSION_FUNCTIONS,
+        RESTORED_CLUSTER_TOKEN_FUNCTIONS,
         HAS_WAL_FUNCTION,
-        REPORT_WAL_HEAD_FUNCTION,
+        REPORT_FIRST_WAL_BYTES_FUNCTION,
         certificates::REPORT_CERTIFICATES_FUNCTION,
-        AWAIT_START_FUNCTIONS,
-        PERMIT_FUNCTION,
-        TOKEN_FUNCTIONS,
-        ports::REPORT_PORTS_FUNCTION,
+        AWAIT_FIRST_START_FUNCTIONS,
+        REPORT_BOOTSTRAP_PERMIT_FUNCTION,
+        CLUSTER_TOKEN_FILE_FUNCTIONS,
+        ports_in_use::REPORT_PORTS_IN_USE_FUNCTION,
     ],
 );
 
@@ -54,14 +57,14 @@ pub(crate) struct ObserveOptions<'a> {
     /// Whether to look for other processes on the member's ports.
     pub check_ports_in_use: bool,
     /// Whether to read the server's client certificate and key for connecting to etcd.
-    pub borrow_certificate: bool,
+    pub borrow_client_certificate: bool,
     /// Whether to look for problems on the server that would prevent the install.
-    pub checks_blockers: bool,
+    pub check_install_blockers: bool,
     /// Whether to read the member ID from the write-ahead log even if the member runs. Without a quorum, etcd may not
     /// report its ID.
     pub read_member_id_from_wal: bool,
     /// Whether to check if any peer has a connection to the member.
-    pub check_incoming_peers: bool,
+    pub check_incoming_peer_connections: bool,
 }
 
 /// Observes a member's files, data and service on its server. Changes nothing.
@@ -89,7 +92,7 @@ pub(crate) fn add_observe_steps(
     look: ObserveOptions<'_>,
 ) -> Script {
     let ports = member
-        .server()
+        .server_model()
         .filter(|_| look.check_ports_in_use)
         .map(|server| format!("{} {}", server.peer_port, server.client_port))
         .map(|ports| match member.metrics {
@@ -97,19 +100,19 @@ pub(crate) fn add_observe_steps(
             None => ports,
         })
         .unwrap_or_default();
-    let dialed = member.server().filter(|_| look.check_incoming_peers);
+    let dialed = member.server_model().filter(|_| look.check_incoming_peer_connections);
     let hex_port = dialed.map(|server| format!("{:04X}", server.peer_port));
     let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !is_given);
     let former = member.cluster.adopted_from.as_deref();
     let compared = MEMBER_PARTS.iter().filter(|_| look.checksum_files);
     let files: Vec<String> = compared
-        .flat_map(|part| part.compared_file_paths(member, layout))
+        .flat_map(|part| part.file_paths_to_checksum(member, layout))
         .collect();
     MEMBER_PARTS
         .iter()
         .fold(script, |script, part| {
-            part.add_observe_steps(script, member, layout, look.checks_blockers)
+            part.add_observe_steps(script, member, layout, look.check_install_blockers)
         })
         .set(
             "other_place",
@@ -117,12 +120,12 @@ pub(crate) fn add_observe_steps(
                 .map(|version| fallback_binaries_dir(&version).to_string())
                 .unwrap_or_default(),
         )
-        .set("obstacles", if look.checks_blockers { "yes" } else { "" })
+        .set("obstacles", if look.check_install_blockers { "yes" } else { "" })
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
-        .set("user", layout.user_name())
-        .set("head", wal::HEAD_LEN.to_string())
+        .set("user", layout.system_user_name())
+        .set("head", wal::METADATA_PREFIX_BYTES.to_string())
         .set("read_log", if look.read_member_id_from_wal { "yes" } else { "" })
         .set("former", former.unwrap_or_default())
         .set("ports", ports)
@@ -130,8 +133,8 @@ pub(crate) fn add_observe_steps(
         .set("binary", look.binary_location)
         .set("sum_can_wait", if look.may_skip_binary_checksum { "yes" } else { "" })
         .set("files", files.join(" "))
-        .set("with_key", if look.borrow_certificate { "yes" } else { "no" })
-        .include(LEND_CERTIFICATE_FUNCTION)
+        .set("with_key", if look.borrow_client_certificate { "yes" } else { "no" })
+        .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .include(OBSERVE_SCRIPT)
 }
 
@@ -142,7 +145,7 @@ pub(crate) async fn observe_process(
     within: Duration,
 ) -> Result<Option<ServiceProcess>, RunError> {
     let script = Script::new("checking that the member has not restarted")
-        .timeout(within)
+        .with_fixed_timeout(within)
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
     Ok(ServiceProcess::from_output(&host.run_checked(&script).await?))

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
 
-use super::apply_context::MemberApply;
-use super::data_ownership::AcceptedData;
-use super::verify::PeerVerification;
-use crate::core::membership::identity::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
+use super::apply_context::MemberApplyContext;
+use super::data_ownership::DataAcceptedWithoutToken;
+use super::verify::PeerVerificationReport;
+use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
 use crate::etcd::api::Status;
-use crate::etcd::reconnect::ObservedReconnect;
+use crate::etcd::reconnect::ObservedReconnectService;
 use crate::etcd::release::Arch;
-use crate::fleet::members::ownership_claim::ClaimInEtcd;
+use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 
-pub(crate) struct MemberOutcome {
+pub(crate) struct MemberApplyOutcome {
     /// The member's ID, if it was reported or can be computed.
     pub member_id: Option<MemberId>,
     /// The cluster's ID, if it was reported or can be computed.
@@ -23,30 +23,30 @@ pub(crate) struct MemberOutcome {
     pub responded_with_quorum: bool,
     /// The status that the member reported, if it responded.
     pub status: Option<Status>,
-    pub configuration: String,
+    pub rendered_etcd_config: String,
     /// The SHA-256 of the member's binary.
     pub binary_checksum: Option<String>,
     /// The CPU architecture of the member's server, if etcd is built for it.
     pub arch: Option<Arch>,
-    /// The member's certificates in PEM, by file name.
-    pub certificates: BTreeMap<String, String>,
+    /// The member's certificates in PEM, by file name without extension.
+    pub certificate_pems_by_name: BTreeMap<String, String>,
     pub certificate_expiry: BTreeMap<&'static str, OffsetDateTime>,
-    pub verification: PeerVerification,
+    pub peer_verification: PeerVerificationReport,
     /// Warnings about the moved peers that the member could not reconnect to.
-    pub redial_warnings: Vec<String>,
+    pub peer_redial_warnings: Vec<String>,
     /// The data that the member runs with, if this run accepted it by its IDs although the token was missing.
-    pub accepted_data: Option<AcceptedData>,
+    pub data_accepted_without_token: Option<DataAcceptedWithoutToken>,
     /// The last observation of the service that closes silent connections.
-    pub reconnect_service: ObservedReconnect,
+    pub reconnect_service_state: ObservedReconnectService,
     pub lacks_etcdctl: bool,
     /// The mount point of the member's snapshot directory, if nothing is mounted there.
-    pub unmounted_snapshot_mount: Option<String>,
+    pub unmounted_snapshot_mount_point: Option<String>,
 }
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Computes the member ID and the cluster ID that the bootstrap assigns. Both are `None` for an adopted cluster,
     /// and the member ID is `None` unless this is an initial member.
-    pub(super) fn bootstrap_ids(&self) -> (Option<MemberId>, Option<ClusterId>) {
+    pub(super) fn compute_ids_from_bootstrap(&self) -> (Option<MemberId>, Option<ClusterId>) {
         let initial_members = self.member.initial_members();
         if initial_members.is_empty() {
             // The provider can't compute the IDs of a cluster that was made by other means.
@@ -59,7 +59,7 @@ impl MemberApply<'_> {
             .filter(|server| initial_members.iter().any(|name| name == server.as_str()));
         let ids: BTreeMap<&str, MemberId> = servers
             .filter_map(|server| {
-                let url = self.topology.peer_url(server).ok()?;
+                let url = self.topology.stable_peer_url(server).ok()?;
                 Some((server.as_str(), initial_member_id(&url, self.member.cluster.token())))
             })
             .collect();
@@ -71,23 +71,23 @@ impl MemberApply<'_> {
     }
 
     /// Stores in etcd which Terraform object owns the member, for times when its server can't be reached.
-    pub(super) async fn record_owner_in_cluster(&self, status: Option<&Status>) {
+    pub(super) async fn record_owner_in_etcd(&self, status: Option<&Status>) {
         let Ok(etcd_client) = self.etcd_client() else { return };
         let id = match status {
             Some(status) => Some(status.member_id),
             None => self
-                .healthy_status(etcd_client, false)
+                .query_status_requiring_health(etcd_client, false)
                 .await
                 .ok()
                 .map(|now| now.member_id),
         };
-        let in_cluster = ClaimInEtcd {
+        let in_cluster = OwnershipClaimInEtcd {
             cluster: &self.member.cluster.name,
             server: &self.member.server,
         };
         if let (Some(id), Ok(api)) = (id, etcd_client.member_api(&self.member.server, QUERY_TIMEOUT).await) {
             in_cluster
-                .record_owner(&api, id, self.ownership_claim.object_id())
+                .record_owner(&api, id, self.ownership_claim.terraform_object_id())
                 .await;
         }
     }

@@ -2,35 +2,36 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::RESTART_VARIABLES_SCRIPT;
+use crate::backend::etcd::member::CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::reboot::MachineRebootInfo;
-use crate::host::{Host, RunError, Script, remote_text};
+use crate::host::{Host, RunError, Script, server_text_sanitizing};
 
-fn member_script(title: &str, cluster: &ClusterModel) -> Script {
+fn new_script_with_token_check(title: &str, cluster: &ClusterModel) -> Script {
     Script::new(title)
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
-        .include(RESTART_VARIABLES_SCRIPT)
+        .include(CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT)
 }
 
 pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -> Result<MachineRebootInfo, RunError> {
-    let script = member_script("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
+    let script =
+        new_script_with_token_check("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
-    let other_workloads: BTreeSet<String> = output
+    let other_workloads_on_machine: BTreeSet<String> = output
         .values("shares")
         .take(20)
-        .map(remote_text::to_single_line)
+        .map(server_text_sanitizing::to_single_line)
         .collect();
     Ok(MachineRebootInfo {
-        boot_id: remote_text::sanitize_name(output.value("boot").unwrap_or_default()),
-        other_workloads,
+        boot_id: server_text_sanitizing::sanitize_name(output.value("boot").unwrap_or_default()),
+        other_workloads_on_machine,
         member_starts_at_boot: output.value("not-enabled").is_none(),
-        has_data_in_memory: output.value("in-memory").is_some(),
+        data_dir_is_on_tmpfs: output.value("in-memory").is_some(),
     })
 }
 
 pub(crate) async fn reboot(host: &Host, cluster: &ClusterModel) -> Result<(), RunError> {
-    let script = member_script("rebooting the machine", cluster).line("reboot_soon");
+    let script = new_script_with_token_check("rebooting the machine", cluster).line("reboot_soon");
     host.run_checked(&script).await.map(drop)
 }

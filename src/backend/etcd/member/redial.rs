@@ -2,37 +2,41 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::apply_context::MemberApply;
+use super::address_changes::peer_endpoints;
+use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
-use super::moved_peers::peer_endpoints;
 use crate::core::topology::Endpoint;
-use crate::host::hosts_file::{DNS_LOOKUP_FUNCTIONS, REPORT_AGE_SCRIPT, RESOLVER_CACHE_DELAY, parse_age};
-use crate::host::{Fragment, Host, Script};
+use crate::host::hosts_file::{
+    DNS_LOOKUP_FUNCTIONS, GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age,
+};
+use crate::host::{Host, Script, ShellFragment};
 
 /// How long the member may take to connect to its moved peers, in tenths of a second. etcd retries every 100 ms, and a
 /// connection with TLS takes a few round trips.
 const REDIAL_TIMEOUT_DECISECONDS: u32 = 100;
-const REDIAL_SCRIPT: Fragment = Fragment::commands(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
+const REDIAL_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("redial.sh"), &[DNS_LOOKUP_FUNCTIONS]);
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Closes the member's connections to addresses that no longer belong to peers, and waits until it has dialed the
     /// moved peers at their new ones. Returns a warning for each stale or missing connection.
     ///
     /// # Errors
     ///
     /// If the script can't run, or Terraform asks to stop.
-    pub(super) async fn redial_moved_peers(&self, host: &Host) -> Result<Vec<String>, MemberApplyError> {
-        let look = Script::new("checking the age of the hosts file").line(REPORT_AGE_SCRIPT);
-        let age = parse_age(&host.run_checked(&look).await?);
+    pub(super) async fn redial_peers_at_new_addresses(&self, host: &Host) -> Result<Vec<String>, MemberApplyError> {
+        let look = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
+        let age = parse_hosts_file_age(&host.run_checked(&look).await?);
         // Until etcd reads the new file, it would connect to the old address again.
-        let wait = RESOLVER_CACHE_DELAY.saturating_sub(age);
+        let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(age);
         if self.connections.sleep_unless_stopped(wait).await.is_err() {
-            return Err(MemberApplyError::Interrupted { is_running: true });
+            return Err(MemberApplyError::Interrupted {
+                member_was_started: true,
+            });
         }
         let peers = peer_endpoints(&self.member.server, self.topology);
-        let own = self.member.server();
+        let own = self.member.server_model();
         let list = |all: &mut dyn Iterator<Item = String>| all.collect::<Vec<_>>().join(" ");
-        let previous = &self.address_changes.previous_peer_ports;
+        let previous = &self.address_changes.previous_ports_by_peer;
         let at_previous = |name: &String, place: &Endpoint| {
             let (address, port) = (place.address.clone(), *previous.get(name)?);
             Some(Endpoint { address, port })
@@ -55,14 +59,14 @@ impl MemberApply<'_> {
             .collect();
         // It is not known here on which port a peer listens whose port changes too. The script sees no connection to
         // the near end of a link.
-        let awaited = self.address_changes.moved_peers.iter().filter(|(name, place)| {
+        let awaited = self.address_changes.new_peer_endpoints.iter().filter(|(name, place)| {
             !previous.contains_key(*name) && !place.address.ip().is_some_and(|ip| ip.is_loopback())
         });
         let script = Script::new("dialing the peers that moved")
             .set("unit", self.layout.unit_name())
             .set("ports", list(&mut ports.iter().map(ToString::to_string)))
             .set("addresses", both(&peers))
-            .set("moved", both(&self.address_changes.moved_peers))
+            .set("moved", both(&self.address_changes.new_peer_endpoints))
             .set("awaited", list(&mut awaited.map(|(_, address)| address.to_string())))
             .set(
                 "all",
@@ -87,7 +91,7 @@ impl MemberApply<'_> {
             })
             .collect();
         let missing: Vec<&str> = output.values("missing").collect();
-        for (name, address) in &self.address_changes.moved_peers {
+        for (name, address) in &self.address_changes.new_peer_endpoints {
             if missing.contains(&address.to_string().as_str()) {
                 left.push(format!(
                     "the member has not reached {name} at {address}. Allow TCP from {} to that address, and check that the member on {name} is running",

@@ -4,27 +4,27 @@
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::close_stale_connections::disconnect_dead_member;
-use super::member_resource_key;
-use super::model::MemberModel;
+use super::close_stale_connections::close_connections_to_dead_member;
+use super::derived_settings::MemberModel;
+use super::member_key_in_process;
 use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
-use super::parts::add_removal_functions;
-use crate::config::distribution::Distribution;
+use super::parts::add_removal_shell_functions;
+use crate::config::distribution_wording::Distribution;
 use crate::core::membership::leaving::LeaveDecision;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::fleet::members::etcd_client::{BorrowedCertificate, EtcdClient};
-use crate::fleet::members::member_removal::{LeavingMember, OtherServerUsage, RemovalSteps};
+use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
+use crate::fleet::members::member_removal::{DistributionRemovalSteps, LeavingMember, MemberPresenceOnOtherServer};
 use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::scripts::TOKEN_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
-use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file};
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
+use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::host::{Host, RunError, Script, missing_mount};
 
 pub(crate) struct MemberRemoval<'a> {
@@ -36,7 +36,7 @@ pub(crate) struct MemberRemoval<'a> {
 }
 
 #[async_trait]
-impl RemovalSteps for MemberRemoval<'_> {
+impl DistributionRemovalSteps for MemberRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
         let (cluster, server) = (&self.member.cluster, &self.member.server);
         LeavingMember {
@@ -47,9 +47,9 @@ impl RemovalSteps for MemberRemoval<'_> {
             topology: self.topology,
             server,
             member_id: self.member.adopted_member_id(),
-            resource_key: member_resource_key(cluster.token(), server),
+            key_in_process: member_key_in_process(cluster.token(), server),
             unit_name: self.layout.unit_name(),
-            has_etcd: true,
+            runs_etcd_member: true,
         }
     }
 
@@ -57,32 +57,34 @@ impl RemovalSteps for MemberRemoval<'_> {
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>> {
         let own = match host {
             Some(host) => self
-                .observe(host, true)
+                .observe_member_on_server(host, true)
                 .await
                 .ok()
-                .and_then(|observed| observed.borrowed_certificate),
+                .and_then(|observed| observed.borrowed_client_certificate),
             None => None,
         };
-        match self.client_with_certificate(own) {
+        match self.etcd_client_with_certificate(own) {
             Some(etcd_client) => Some(etcd_client),
-            None => self.client_from_other_server().await,
+            None => self.etcd_client_with_other_servers_cert().await,
         }
     }
 
-    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
-        let observed = self.observe(host, false).await?;
+    async fn observe_other_server(&self, host: &Host) -> Result<MemberPresenceOnOtherServer, RunError> {
+        let observed = self.observe_member_on_server(host, false).await?;
         // A stopped member still counts as a voter.
-        let has_data = observed.data == DataDirState::MemberData || observed.unmounted_mount_point.is_some();
-        let holds = observed.service == MemberServiceState::Running || (has_data && !observed.is_stopped_with_data);
-        Ok(OtherServerUsage {
-            has_owned_member: holds && !observed.was_left_running_by_delete,
-            has_stopped_member: observed.is_stopped_with_data,
+        let has_data =
+            observed.data_dir_state == DataDirState::MemberData || observed.unmounted_data_mount_point.is_some();
+        let holds = observed.service_state == MemberServiceState::Running
+            || (has_data && !observed.was_stopped_by_delete_with_data);
+        Ok(MemberPresenceOnOtherServer {
+            has_terraform_owned_member: holds && !observed.was_left_running_by_delete,
+            has_stopped_member: observed.was_stopped_by_delete_with_data,
         })
     }
 
-    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
+    async fn check_removable_from_server(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         let script = self
-            .removal_script()
+            .new_removal_script()
             .line("nothing_mounted_in \"$cluster\" \"$mode\" || :");
         let script = script
             .set("data", self.layout.data_dir().as_str())
@@ -91,7 +93,7 @@ impl RemovalSteps for MemberRemoval<'_> {
             .line("has_log \"$data\" || tell_missing_mount \"$data/member\"")
             .line("has_disk_in \"$data\" || :");
         let output = host.run_checked(&script).await?;
-        if let Some(point) = missing_mount::parse(&output) {
+        if let Some(point) = missing_mount::reported_missing_mount_point(&output) {
             return Err(RemovalStepError::DataDiskUnmounted(point));
         }
         let mounted = mounts::parse_blocking_mounts(&output);
@@ -103,8 +105,8 @@ impl RemovalSteps for MemberRemoval<'_> {
         disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
     }
 
-    async fn disconnect_member(&self, survey: &Survey) {
-        disconnect_dead_member(self.connections, self.member, self.topology, self.layout, survey).await;
+    async fn disconnect_peers_from_silent_member(&self, survey: &Survey) {
+        close_connections_to_dead_member(self.connections, self.member, self.topology, self.layout, survey).await;
     }
 
     async fn close_stale_connections(&self, _: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>) {
@@ -113,54 +115,64 @@ impl RemovalSteps for MemberRemoval<'_> {
 
     async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let script = self
-            .removal_script()
+            .new_removal_script()
             .set("token", self.member.cluster.token())
-            .include(TOKEN_FUNCTIONS)
+            .include(CLUSTER_TOKEN_FILE_FUNCTIONS)
             .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
-        if !matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) {
+        if !matches!(
+            how,
+            LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
+        ) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
-            if *how == LeaveDecision::RemoveAndStop {
+            if *how == LeaveDecision::RemoveFromMemberListAndStop {
                 // A quorum agreed to the removal. The members that remain may be too few to show that the cluster was
                 // bootstrapped.
                 let token = self.member.cluster.token();
-                script = script.write_file(&root_only_file(self.layout.bootstrapped_marker().to_string(), token));
+                script = script.write_file(&root_only_one_line_file(
+                    self.layout.had_quorum_marker_file().to_string(),
+                    token,
+                ));
             }
             return Ok(RemovalOutcome::from_output(&host.run_checked(&script).await?));
         }
         let step = match how {
-            LeaveDecision::LeaveRunning => "leave_running",
+            LeaveDecision::LeaveRunningForClusterDelete => "leave_running",
             _ => "rest_member",
         };
         let script = script.line(format!("{step} \"$cluster\" \"$mode\""));
         let output = host.run_checked(&script).await?;
-        let session = self.connections.session(self.member.cluster.token());
+        let session = self.connections.cluster_session(self.member.cluster.token());
         if output.value("runs").is_some() {
             return Ok(RemovalOutcome::LeftRunning);
         }
-        let leaving = session.member_changes.leaving_members();
+        let leaving = session.member_changes.members_to_remove_permanently();
         if output.value("rests").is_none() || self.member.cluster.servers.keys().all(|name| leaving.contains(name)) {
             return Ok(RemovalOutcome::Removed);
         }
-        Ok(RemovalOutcome::StoppedWithData)
+        Ok(RemovalOutcome::LastMemberStoppedWithDataKept)
     }
 }
 
 impl MemberRemoval<'_> {
-    async fn observe(&self, host: &Host, borrow_certificate: bool) -> Result<ObservedMemberServer, RunError> {
+    async fn observe_member_on_server(
+        &self,
+        host: &Host,
+        borrow_client_certificate: bool,
+    ) -> Result<ObservedMemberServer, RunError> {
         let look = ObserveOptions {
-            borrow_certificate,
+            borrow_client_certificate,
             ..ObserveOptions::default()
         };
         observe::observe(host, self.member, self.layout, look).await
     }
 
-    fn client_with_certificate(&self, borrowed: Option<BorrowedCertificate>) -> Option<EtcdClient<'_>> {
+    fn etcd_client_with_certificate(&self, borrowed: Option<BorrowedClientCertificate>) -> Option<EtcdClient<'_>> {
         EtcdClient::with_borrowed_certificate(self.connections, &self.member.cluster, self.topology, borrowed)
     }
 
     /// Returns an etcd client with a certificate borrowed from another server, for when this member's server has none
     /// or is unreachable.
-    async fn client_from_other_server(&self) -> Option<EtcdClient<'_>> {
+    async fn etcd_client_with_other_servers_cert(&self) -> Option<EtcdClient<'_>> {
         let others = self
             .member
             .cluster
@@ -170,11 +182,14 @@ impl MemberRemoval<'_> {
         let mut asked: FuturesUnordered<_> = others
             .map(|(_, server)| async move {
                 let host = self.connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
-                self.observe(&host, true).await.ok()?.borrowed_certificate
+                self.observe_member_on_server(&host, true)
+                    .await
+                    .ok()?
+                    .borrowed_client_certificate
             })
             .collect();
         while let Some(found) = asked.next().await {
-            if let Some(etcd_client) = self.client_with_certificate(found) {
+            if let Some(etcd_client) = self.etcd_client_with_certificate(found) {
                 return Some(etcd_client);
             }
         }
@@ -182,13 +197,13 @@ impl MemberRemoval<'_> {
     }
 
     /// Starts a script with the variables and functions that removing the member from its server needs.
-    fn removal_script(&self) -> Script {
+    fn new_removal_script(&self) -> Script {
         let script = Script::new("taking the member off the server")
             .set("cluster", &self.member.cluster.name)
             .set("stamp", file_name_timestamp())
             .set("mode", self.member.on_destroy.as_deref().unwrap_or("keep_data"))
             .set("server", &self.member.server);
-        let script = add_removal_functions(script, self.layout.cluster());
-        super::binary::owner::add_markers_before_removal(script, self.member)
+        let script = add_removal_shell_functions(script, self.layout.cluster());
+        super::binary::file_ownership::add_ownership_markers_for_removal(script, self.member)
     }
 }

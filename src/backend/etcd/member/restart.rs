@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use crate::backend::etcd::member::RESTART_VARIABLES_SCRIPT;
+use crate::backend::etcd::member::CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
-use crate::fleet::scripts::START_MEMBER_SCRIPT;
+use crate::fleet::shell_fragments::START_MEMBER_SCRIPT;
 use crate::host::{Host, RunError, Script};
 
 pub(crate) async fn restart(host: &Host, cluster: &ClusterModel, within: Duration) -> Result<(), RunError> {
     let script = Script::new("restarting the member")
-        .timeout(within)
+        .with_fixed_timeout(within)
         .set("cluster", &cluster.name)
         .set("token", cluster.token())
-        .include(RESTART_VARIABLES_SCRIPT)
+        .include(CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT)
         .include(START_MEMBER_SCRIPT);
     host.run_checked(&script).await.map(drop)
 }

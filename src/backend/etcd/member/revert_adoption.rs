@@ -1,18 +1,18 @@
 //! Returns a member to its old service if the provider's service exits during the adoption.
 
-use super::apply_context::MemberApply;
+use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
-use crate::etcd::other_installation::blocking_drop_in_path;
+use crate::etcd::other_installation::old_service_blocker_path;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::host::{Fragment, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script};
+use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
-const REVERT_ADOPTION_SCRIPT: Fragment = Fragment::commands(
+const REVERT_ADOPTION_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("go_back.sh"),
     &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, HAS_WAL_FUNCTION],
 );
 
-impl MemberApply<'_> {
+impl MemberApplyContext<'_> {
     /// Returns the path of the file that records the owners and modes from before the handover. Without that file, the
     /// adoption can't be reverted.
     pub(super) fn revert_record_path(&self) -> String {
@@ -26,21 +26,31 @@ impl MemberApply<'_> {
         host: &Host,
         observed: &ObservedMemberServer,
     ) -> Result<MemberApplyError, MemberApplyError> {
-        let (server, log) = (self.member.server.clone(), self.log_with_advice(host).await);
-        if !observed.handover.can_revert && !observed.handover.is_reverting {
-            return Err(MemberApplyError::ServiceFailed { server, log });
+        let (server, log_tail) = (
+            self.member.server.clone(),
+            self.service_log_with_repair_advice(host).await,
+        );
+        if !observed.unfinished_adoption.can_revert_to_old_service && !observed.unfinished_adoption.is_reverting {
+            return Err(MemberApplyError::ServiceFailed { server, log_tail });
         }
-        let service = self.member.cluster.adopted_from.clone().unwrap_or_default();
+        let old_service = self.member.cluster.adopted_from.clone().unwrap_or_default();
         let script = self
-            .adoption_script("returning the member to its previous service", &service)
-            .set("drop_in", blocking_drop_in_path(&service, &self.member.cluster.name))
+            .new_adoption_script("returning the member to its previous service", &old_service)
+            .set(
+                "drop_in",
+                old_service_blocker_path(&old_service, &self.member.cluster.name),
+            )
             .include(REVERT_ADOPTION_SCRIPT);
         match host.run_checked(&script).await {
-            Ok(_) => Ok(MemberApplyError::AdoptionReverted { server, service, log }),
+            Ok(_) => Ok(MemberApplyError::AdoptionReverted {
+                server,
+                old_service,
+                log_tail,
+            }),
             Err(error) => Err(MemberApplyError::AdoptionRevertFailed {
                 server,
                 why: error.to_string(),
-                log,
+                log_tail,
             }),
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::core::topology::ClusterName;
 use crate::etcd::snapshot::name::SnapshotName;
-use crate::host::{Output, ServiceState};
+use crate::host::{ScriptOutput, UnitProperties};
 
 /// The observed state of a server's scheduled snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) struct NewestSnapshot {
 
 impl ScheduledSnapshotsStatus {
     /// Reads the output of `look.sh`; `None` if the server takes no snapshots.
-    pub(crate) fn from_output(output: &Output, cluster: &ClusterName) -> Option<Self> {
+    pub(crate) fn from_output(output: &ScriptOutput, cluster: &ClusterName) -> Option<Self> {
         let directory = output.value("snapshots.directory")?.to_owned();
         let file = |line: &str| {
             let (size, path) = line.split_once(' ')?;
@@ -60,7 +60,7 @@ impl ScheduledSnapshotsStatus {
         let uncopied = uncopied.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| SnapshotName::parse(cluster.as_str(), name));
-        let timer = ServiceState::snapshot_timer(output);
+        let timer = UnitProperties::for_snapshot_timer(output);
         let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
@@ -78,7 +78,7 @@ mod tests {
 
     fn parse_status(stdout: &str) -> Option<ScheduledSnapshotsStatus> {
         ScheduledSnapshotsStatus::from_output(
-            &Output::from_reported_lines(stdout),
+            &ScriptOutput::from_reported_lines(stdout),
             &ClusterName::parse("main").unwrap(),
         )
     }

@@ -11,48 +11,52 @@ use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
-use crate::core::membership::server_location::{LocatedServer, MachineIdentity};
+use crate::core::membership::server_location::{MachineIdentity, ServerWithObservedMachine};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
-use crate::core::topology::{ClusterName, translation};
+use crate::core::topology::{ClusterName, k3s_address_translation};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::survey::{Survey, survey_for_member};
-use crate::fleet::scripts::TOKEN_FUNCTIONS;
+use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{
-    ResultsByServer, file_name_timestamp, run_on_each_server, with_classified_failures,
+    ResultsByServer, errors_to_server_failures, file_name_timestamp, run_on_each_server,
 };
-use crate::fleet::servers::{cleanup_report, server_location};
-use crate::host::{Fragment, MOUNT_FUNCTIONS, Script, ServiceState, missing_mount};
+use crate::fleet::servers::{cleanup_report, machine_identity};
+use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
+use crate::host::{MOUNT_FUNCTIONS, Script, ShellFragment, UnitProperties, missing_mount};
 
-const CLEANUP_SCRIPT: Fragment = Fragment::commands(
+const CLEANUP_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("clear.sh"),
     &[
         missing_mount::SHELL_FUNCTIONS,
         MOUNT_FUNCTIONS,
         HAS_WAL_FUNCTION,
-        TOKEN_FUNCTIONS,
+        CLUSTER_TOKEN_FILE_FUNCTIONS,
         REMOVE_K3S_FUNCTIONS,
-        super::REMOVE_TRANSLATION_FUNCTION,
-        crate::etcd::reconnect::REMOVE_FUNCTION,
+        super::REMOVE_ADDRESS_TRANSLATION_FUNCTION,
+        crate::etcd::reconnect::REMOVE_SERVICE_SHELL_FUNCTION,
     ],
 );
 
 /// A k3s cluster as recorded in Terraform's prior state.
 pub(crate) struct PriorK3sCluster {
-    pub decoded: DecodedK3sCluster,
+    pub decoded_cluster: DecodedK3sCluster,
     pub is_bootstrapped: bool,
 }
 
 impl PriorK3sCluster {
     /// Returns the name of the server whose member runs on this machine. A machine that an earlier provider version set
     /// up records only its member address, which is looked up.
-    fn server_name_of(&self, machine: &MachineIdentity) -> Option<String> {
-        let said = machine.member_name.as_ref()?;
+    fn server_name_of_machine(&self, machine: &MachineIdentity) -> Option<String> {
+        let said = machine.installed_member_name.as_ref()?;
         let Some(address) = said.strip_prefix('@') else {
             return Some(said.clone());
         };
-        let mut members = self.decoded.translation.iter().flat_map(|all| all.member_addresses());
+        let mut members = self
+            .decoded_cluster
+            .member_address_translation
+            .iter()
+            .flat_map(|all| all.member_addresses());
         let found = members.find(|(_, own)| own.to_string() == address);
         found.map(|(name, _)| name.to_string())
     }
@@ -64,37 +68,43 @@ impl PriorK3sCluster {
         connections: &Connections,
         through: &DecodedK3sCluster,
     ) -> Option<Survey> {
-        let tls = etcd_client::borrow_certificate(connections, &through.cluster, "").await?;
-        let etcd_client = EtcdClient::new(connections, &through.as_etcd_cluster, &through.topology, Some(tls));
-        let etcd_client = etcd_client.with_address_translation(self.decoded.translation.as_ref()?);
-        survey_for_member(&etcd_client, "", None, &through.topology).await
+        let tls = etcd_client::borrow_client_certificate(connections, &through.cluster, "").await?;
+        let etcd_client = EtcdClient::new(
+            connections,
+            &through.embedded_etcd_as_cluster_model,
+            &through.topology,
+            Some(tls),
+        );
+        let etcd_client =
+            etcd_client.with_address_translation(self.decoded_cluster.member_address_translation.as_ref()?);
+        survey_cluster_for_member(&etcd_client, "", None, &through.topology).await
     }
 }
 
 /// Returns each server of the cluster with its location and, if it was reached, the identity of its machine.
-pub(crate) fn locate_servers(
+pub(crate) fn server_locations_and_machines(
     decoded: &DecodedK3sCluster,
     before: Option<&PriorK3sCluster>,
     observed: &ResultsByServer<K3sServerObservation>,
-) -> BTreeMap<String, LocatedServer> {
-    let moved = |name: &str| before.is_none_or(|before| !before.decoded.cluster.servers.contains_key(name));
-    server_location::located_servers(&decoded.topology, moved, |name| {
+) -> BTreeMap<String, ServerWithObservedMachine> {
+    let moved = |name: &str| before.is_none_or(|before| !before.decoded_cluster.cluster.servers.contains_key(name));
+    machine_identity::server_locations_and_machines(&decoded.topology, moved, |name| {
         let seen = observed.get(name)?.as_ref().ok()?;
-        let mut machine = seen.machine.clone();
-        let holds = seen.contents.is_running || seen.contents.data == DatastoreState::EtcdData;
-        let ours = seen.contents.cluster_id.as_deref() == Some(decoded.cluster.id());
-        machine.member_name = before
+        let mut machine = seen.machine_identity.clone();
+        let holds = seen.k3s_state.is_running || seen.k3s_state.datastore_state == DatastoreState::EtcdData;
+        let ours = seen.k3s_state.cluster_id.as_deref() == Some(decoded.cluster.id());
+        machine.installed_member_name = before
             .filter(|_| holds && ours)
-            .and_then(|before| before.server_name_of(&machine));
+            .and_then(|before| before.server_name_of_machine(&machine));
         Some(machine)
     })
 }
 
 /// Returns whether the cluster was bootstrapped, or `None` if its servers give no evidence. Queries the servers unless
 /// this run knows that it was, since another run may have bootstrapped it.
-pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
-    let session = connections.session(cluster.id());
-    if session.observations.is_bootstrapped() == Some(true) {
+pub(crate) async fn query_is_bootstrapped(connections: &Connections, cluster: &K3sClusterModel) -> Option<bool> {
+    let session = connections.cluster_session(cluster.id());
+    if session.cluster_observations.is_bootstrapped() == Some(true) {
         return Some(true);
     }
     let observed = run_on_each_server(
@@ -105,22 +115,22 @@ pub(crate) async fn query_bootstrapped(connections: &Connections, cluster: &K3sC
         |_, host| async move { observe::observe(&host, cluster).await },
     );
     is_bootstrapped(&observe::to_decision_input(&observed.await))
-        .inspect(|bootstrapped| session.observations.record_bootstrapped(*bootstrapped))
+        .inspect(|bootstrapped| session.cluster_observations.record_bootstrapped(*bootstrapped))
 }
 
 /// A service that needs the address translation, and the servers that run it.
-pub(crate) struct TranslationUser {
+pub(crate) struct ServiceUsingAddressTranslation {
     pub service: String,
     pub running_on_servers: Vec<String>,
 }
 
 /// Returns the service other than k3s that still uses the address translation, and its servers. All servers are checked
 /// before any cleanup, since a server without the translation would lose its peers.
-pub(crate) async fn find_translation_user(
+pub(crate) async fn find_service_using_translation(
     connections: &Connections,
     cluster: &K3sClusterModel,
     within: Duration,
-) -> Option<TranslationUser> {
+) -> Option<ServiceUsingAddressTranslation> {
     let service = cluster.service_name();
     if service == "k3s.service" || cluster.datastore.is_some() {
         return None;
@@ -135,10 +145,10 @@ pub(crate) async fn find_translation_user(
     let running = asked.into_iter().filter(|(_, observed)| {
         observed
             .as_ref()
-            .is_ok_and(|observed| !ServiceState::main_unit(observed).is_stopped())
+            .is_ok_and(|observed| !UnitProperties::for_main_unit(observed).is_stopped())
     });
     let running: Vec<String> = running.map(|(name, _)| name).collect();
-    (!running.is_empty()).then(|| TranslationUser {
+    (!running.is_empty()).then(|| ServiceUsingAddressTranslation {
         service: service.to_owned(),
         running_on_servers: running,
     })
@@ -148,7 +158,7 @@ pub(crate) async fn find_translation_user(
 pub(crate) struct K3sClusterCleanup<'a> {
     pub connections: &'a Connections,
     /// Whether the cluster was bootstrapped. `None` if the state does not settle that.
-    pub known_bootstrapped: Option<bool>,
+    pub is_bootstrapped_if_known: Option<bool>,
     pub cluster: &'a K3sClusterModel,
     pub connect_timeout: Duration,
 }
@@ -156,21 +166,21 @@ pub(crate) struct K3sClusterCleanup<'a> {
 #[async_trait]
 impl CleanupBackend for K3sClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        match self.known_bootstrapped {
-            None => query_bootstrapped(self.connections, self.cluster).await,
+        match self.is_bootstrapped_if_known {
+            None => query_is_bootstrapped(self.connections, self.cluster).await,
             known => known,
         }
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        let table = ClusterName::parse(&self.cluster.name).map(|name| translation::nft_table_name(&name));
+        let table = ClusterName::parse(&self.cluster.name).map(|name| k3s_address_translation::nft_table_name(&name));
         let data = match members {
             LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
-            LeftoverMemberPolicy::RefuseIfRunning => "aside",
+            LeftoverMemberPolicy::RefuseIfRunningAndManaged => "aside",
             LeftoverMemberPolicy::StopAndMoveDataAside => "take",
         };
         let script = &Script::new("taking the cluster off the server")
@@ -189,6 +199,6 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             false,
             |_, host| async move { Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?)) },
         );
-        with_classified_failures(done.await)
+        errors_to_server_failures(done.await)
     }
 }

@@ -10,59 +10,62 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::DecodedK3sCluster;
-use super::cleanup::{K3sClusterCleanup, PriorK3sCluster, TranslationUser, find_translation_user, locate_servers};
-use super::member_identity::member_identifier;
-use super::prepare::{OptionalWrites, write_cluster_files};
+use super::cleanup::{
+    K3sClusterCleanup, PriorK3sCluster, ServiceUsingAddressTranslation, find_service_using_translation,
+    server_locations_and_machines,
+};
+use super::cluster_files::{OptionalClusterFiles, write_cluster_files};
+use super::member_identity::member_identity_probe;
 use crate::backend::k3s::etcd_client::close_stale_connections;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
-use crate::config::model::server::servers_with_new_ssh_route;
-use crate::core::membership::bootstrap::ServerContents;
+use crate::config::model::server::servers_with_changed_ssh_route;
+use crate::core::membership::bootstrap::ClusterFilesOnServer;
 use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::member_list::MemberList;
+use crate::core::membership::peer_address_change::NewPeerAddressTest;
 use crate::core::membership::preflight::PreflightMeasurements;
-use crate::core::membership::rerouting::NewPathTest;
-use crate::core::membership::server_location::{LocatedServer, LocationError};
+use crate::core::membership::server_location::{ServerWithObservedMachine, WrongMachineError};
+use crate::core::reconcile::backend_traits::EtcdAdmin;
+use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::reconcile::cluster::{
-    self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedClusterServer, ObservedFleet,
+    self, Backend, BootstrapPermit, ClusterChange, ClusterKind, ObservedClusterServer, ObservedClusterServers,
 };
-use crate::core::reconcile::limits::CallLimits;
-use crate::core::reconcile::ports::EtcdAdmin;
-use crate::core::topology::routes::{self, ChangedRoute};
+use crate::core::topology::route_changes::{self, ChangedPeerRoute};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
-use crate::fleet::links::FailedLink;
-use crate::fleet::members::list_changes::{self, change_list_until_confirmed};
+use crate::fleet::members::cluster_turn::take_cluster_lock;
+use crate::fleet::members::member_list_changes::{self, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::turn::take_cluster_lock;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::new_paths::NewPathTester;
-use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server, with_classified_failures};
+use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
+use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
+use crate::fleet::ssh_links::FailedSshLink;
 
 pub(crate) struct K3sClusterBackend<'a> {
-    pub prior_cleanup: K3sClusterCleanup<'a>,
-    pub prior: Option<&'a PriorK3sCluster>,
-    pub decoded: &'a DecodedK3sCluster,
+    pub prior_cluster_cleanup: K3sClusterCleanup<'a>,
+    pub prior_cluster: Option<&'a PriorK3sCluster>,
+    pub desired_cluster: &'a DecodedK3sCluster,
     /// The servers whose location changes. `None` if the cluster is new.
-    pub moved_servers: Option<BTreeSet<String>>,
-    /// See [`ClusterChange::readdressed_k3s_servers`].
+    pub servers_with_changed_location: Option<BTreeSet<String>>,
+    /// See [`ClusterChange::k3s_servers_with_new_member_address`].
     pub readdressed_servers: BTreeSet<String>,
-    pub failed_final_check: OnceLock<FailedCheck>,
+    pub failed_pre_write_check: OnceLock<FailedPreWriteCheck>,
     /// The last observation of each desired server that was reached.
     pub last_observations: Mutex<BTreeMap<String, K3sServerObservation>>,
 }
 
 /// The reason why the final checks refuse a change of a k3s cluster.
-pub(crate) enum FailedCheck {
-    TranslationInUse(TranslationUser),
+pub(crate) enum FailedPreWriteCheck {
+    AddressTranslationInUse(ServiceUsingAddressTranslation),
     /// These servers can't reach the member addresses that they are to get.
-    MemberAddressesBlocked(BTreeMap<String, Ipv4Addr>),
-    LinksDown(Vec<FailedLink>),
+    MemberAddressesFirewalled(BTreeMap<String, Ipv4Addr>),
+    SshLinksDown(Vec<FailedSshLink>),
 }
 
-pub(crate) struct FleetObservations {
+pub(crate) struct K3sServerObservations {
     desired_servers: ResultsByServer<K3sServerObservation>,
     removed_servers: ResultsByServer<K3sServerObservation>,
 }
@@ -71,22 +74,22 @@ pub(crate) struct FleetObservations {
 /// names of their members.
 fn to_decision_input(
     all: &ResultsByServer<K3sServerObservation>,
-    places: &BTreeMap<String, LocatedServer>,
+    places: &BTreeMap<String, ServerWithObservedMachine>,
 ) -> cluster::ObservationsByServer {
     let observed = |name: &String, seen: &K3sServerObservation| ObservedClusterServer {
-        contents: ServerContents {
+        cluster_files: ClusterFilesOnServer {
             member_data_dir: matches!(
-                seen.contents.data,
+                seen.k3s_state.datastore_state,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
             .then(|| DEFAULT_DATA_DIR.to_owned()),
-            ..ServerContents::default()
+            ..ClusterFilesOnServer::default()
         },
-        member_is_running: seen.contents.is_running,
+        member_is_running: seen.k3s_state.is_running,
         machine: places
             .get(name)
-            .and_then(|place| place.machine.as_ref())
-            .unwrap_or(&seen.machine)
+            .and_then(|place| place.responding_machine.as_ref())
+            .unwrap_or(&seen.machine_identity)
             .clone(),
         moved_aside_data_dirs: seen.moved_aside_data_dirs.clone(),
     };
@@ -98,45 +101,50 @@ fn to_decision_input(
 }
 
 impl K3sClusterBackend<'_> {
-    pub(crate) fn cluster_change(&self, stranded: bool) -> ClusterChange {
+    pub(crate) fn to_cluster_change(&self, stranded: bool) -> ClusterChange {
         ClusterChange {
-            kind: match self.decoded.translation {
+            kind: match self.desired_cluster.member_address_translation {
                 Some(_) => ClusterKind::K3s {
-                    needs_new_permit: stranded,
+                    needs_new_bootstrap_permit: stranded,
                 },
                 None => ClusterKind::K3sWithoutEtcd,
             },
-            token: self.decoded.cluster.id().to_owned(),
-            servers: self.locate_servers(&ResultsByServer::new()),
-            prior_state: self.prior.map(|before| cluster::PriorClusterState {
-                servers: before.decoded.cluster.servers.keys().cloned().collect(),
+            token: self.desired_cluster.cluster.id().to_owned(),
+            desired_servers: self.server_locations_and_machines(&ResultsByServer::new()),
+            prior_state: self.prior_cluster.map(|before| cluster::PriorClusterState {
+                servers: before.decoded_cluster.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
-                needs_new_permits: stranded,
-                is_recovering: false,
+                needs_new_bootstrap_permits: stranded,
+                is_recovering_from_quorum_loss: false,
             }),
             // k3s has no preflight of the network and the disks.
             new_or_moved_servers: BTreeSet::new(),
             servers_with_new_peer_port: BTreeSet::new(),
-            changes_peer_addresses: !self.changed_routes().is_empty(),
-            servers_with_new_ssh_address: (self.prior.iter())
+            changes_peer_addresses: !self.changed_peer_routes().is_empty(),
+            servers_with_new_ssh_address: (self.prior_cluster.iter())
                 .flat_map(|before| {
-                    servers_with_new_ssh_route(&before.decoded.cluster.servers, &self.decoded.cluster.servers)
+                    servers_with_changed_ssh_route(
+                        &before.decoded_cluster.cluster.servers,
+                        &self.desired_cluster.cluster.servers,
+                    )
                 })
                 .collect(),
-            readdressed_k3s_servers: self.readdressed_servers.clone(),
+            k3s_servers_with_new_member_address: self.readdressed_servers.clone(),
         }
     }
 
     /// Returns the directed pairs whose addresses change, except those over SSH links, which
-    /// [`Self::first_failed_check`] tests.
-    fn changed_routes(&self) -> Vec<ChangedRoute> {
-        let Some((before, rules)) = self
-            .prior
-            .and_then(|before| Some((&before.decoded, before.decoded.translation.as_ref()?)))
-        else {
+    /// [`Self::check_before_writes_and_open_links`] tests.
+    fn changed_peer_routes(&self) -> Vec<ChangedPeerRoute> {
+        let Some((before, rules)) = self.prior_cluster.and_then(|before| {
+            Some((
+                &before.decoded_cluster,
+                before.decoded_cluster.member_address_translation.as_ref()?,
+            ))
+        }) else {
             return Vec::new();
         };
-        let mut routes = routes::changed_routes(&before.topology, &self.decoded.topology);
+        let mut routes = route_changes::changed_peer_routes(&before.topology, &self.desired_cluster.topology);
         routes.retain(|route| !route.uses_ssh_link);
         for route in &mut routes {
             // The present rules would send a connection to a member address along the old path, but only one to etcd's
@@ -157,9 +165,11 @@ impl K3sClusterBackend<'_> {
     }
 
     /// Returns the servers that can't take the nftables rules for pods, each with the reason.
-    pub(crate) fn servers_without_pod_rules(&self) -> BTreeMap<String, String> {
+    pub(crate) fn servers_unable_to_take_pod_nft_rules(&self) -> BTreeMap<String, String> {
         let observed = self.lock_observations();
-        let lacking = observed.iter().filter(|_| self.decoded.pod_translation.is_some());
+        let lacking = observed
+            .iter()
+            .filter(|_| self.desired_cluster.pod_address_translation.is_some());
         lacking
             .filter_map(|(name, observed)| Some((name.clone(), observed.nftables_problem.clone()?)))
             .collect()
@@ -167,39 +177,42 @@ impl K3sClusterBackend<'_> {
 
     /// Whether the server's service for silent connections differs from the desired one. `true` for a server that has
     /// not been observed.
-    fn has_reconnect_drift(&self, server: &str) -> bool {
-        let desired = self.decoded.reconnect_service();
+    fn has_reconnect_service_drift(&self, server: &str) -> bool {
+        let desired = self.desired_cluster.desired_reconnect_service();
         self.lock_observations()
             .get(server)
-            .is_none_or(|observed| desired.drift(&observed.reconnect_service).is_some())
+            .is_none_or(|observed| desired.drift(&observed.reconnect_service_state).is_some())
     }
 
     fn connections(&self) -> &Connections {
-        self.prior_cleanup.connections
+        self.prior_cluster_cleanup.connections
     }
 
-    fn locate_servers(&self, observed: &ResultsByServer<K3sServerObservation>) -> BTreeMap<String, LocatedServer> {
-        locate_servers(self.decoded, self.prior, observed)
+    fn server_locations_and_machines(
+        &self,
+        observed: &ResultsByServer<K3sServerObservation>,
+    ) -> BTreeMap<String, ServerWithObservedMachine> {
+        server_locations_and_machines(self.desired_cluster, self.prior_cluster, observed)
     }
 
     /// Returns the prior cluster's model with only the servers that this change removes.
     fn cluster_of_removed_servers(&self) -> K3sClusterModel {
-        let mut leaving = self.prior_cleanup.cluster.clone();
+        let mut leaving = self.prior_cluster_cleanup.cluster.clone();
         leaving
             .servers
-            .retain(|name, _| !self.decoded.cluster.servers.contains_key(name));
+            .retain(|name, _| !self.desired_cluster.cluster.servers.contains_key(name));
         leaving
     }
 
     /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
     /// yet.
-    pub(crate) async fn close_removed_servers_links(&self, remaining: &BTreeSet<String>) {
-        if let Some(before) = self.prior {
-            self.decoded
-                .close_removed_servers_links(
+    pub(crate) async fn close_ssh_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
+        if let Some(before) = self.prior_cluster {
+            self.desired_cluster
+                .close_ssh_links_of_removed_servers(
                     self.connections(),
-                    &before.decoded,
-                    self.prior_cleanup.connect_timeout,
+                    &before.decoded_cluster,
+                    self.prior_cluster_cleanup.connect_timeout,
                     remaining,
                 )
                 .await;
@@ -208,36 +221,39 @@ impl K3sClusterBackend<'_> {
 
     /// Runs the final checks before any write, and returns the first that fails. The SSH links come last, since
     /// checking them creates them.
-    async fn first_failed_check(&self) -> Option<FailedCheck> {
+    async fn check_before_writes_and_open_links(&self) -> Option<FailedPreWriteCheck> {
         let (previous, within) = (
-            self.prior.map(|before| &before.decoded),
-            self.prior_cleanup.connect_timeout,
+            self.prior_cluster.map(|before| &before.decoded_cluster),
+            self.prior_cluster_cleanup.connect_timeout,
         );
         if let Some(service) =
-            find_translation_user(self.connections(), &self.cluster_of_removed_servers(), within).await
+            find_service_using_translation(self.connections(), &self.cluster_of_removed_servers(), within).await
         {
-            return Some(FailedCheck::TranslationInUse(service));
+            return Some(FailedPreWriteCheck::AddressTranslationInUse(service));
         }
         let blocked = self
-            .decoded
-            .find_blocked_member_addresses(self.connections(), previous, within)
+            .desired_cluster
+            .find_firewalled_member_addresses(self.connections(), previous, within)
             .await;
         if !blocked.is_empty() {
-            return Some(FailedCheck::MemberAddressesBlocked(blocked));
+            return Some(FailedPreWriteCheck::MemberAddressesFirewalled(blocked));
         }
-        let down = self.decoded.create_links(self.connections(), previous, within).await;
-        (!down.is_empty()).then_some(FailedCheck::LinksDown(down))
+        let down = self
+            .desired_cluster
+            .create_ssh_links_or_restore_prior(self.connections(), previous, within)
+            .await;
+        (!down.is_empty()).then_some(FailedPreWriteCheck::SshLinksDown(down))
     }
 
     async fn observe_servers(&self, of: &K3sClusterModel) -> ResultsByServer<K3sServerObservation> {
         run_on_each_server(
             self.connections(),
             &of.servers,
-            self.prior_cleanup.connect_timeout,
+            self.prior_cluster_cleanup.connect_timeout,
             false,
             |name, host| async move {
-                let observed = observe::observe(&host, &self.decoded.cluster).await?;
-                Ok(self.decoded.flag_missing_fib_module(name, observed))
+                let observed = observe::observe(&host, &self.desired_cluster.cluster).await?;
+                Ok(self.desired_cluster.flag_missing_nft_fib_kernel_module(name, observed))
             },
         )
         .await
@@ -247,31 +263,33 @@ impl K3sClusterBackend<'_> {
 #[async_trait]
 impl CleanupBackend for K3sClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
-        self.prior_cleanup.is_bootstrapped().await
+        self.prior_cluster_cleanup.is_bootstrapped().await
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        self.prior_cleanup.clean_up(servers, members).await
+        self.prior_cluster_cleanup.remove_cluster_files(servers, members).await
     }
 }
 
 #[async_trait]
 impl EtcdAdmin for K3sClusterBackend<'_> {
-    type Survey = Survey;
+    type MemberSurvey = Survey;
     type Lock = Lock;
     type Error = String;
 
-    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
-        let Some(before) = self.prior else { return Ok(None) };
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+        let Some(before) = self.prior_cluster else {
+            return Ok(None);
+        };
         // A previous machine may still run, and must not count as the server's healthy member.
         let through = if self.readdressed_servers.is_empty() {
-            &before.decoded
+            &before.decoded_cluster
         } else {
-            self.decoded
+            self.desired_cluster
         };
         Ok(before.survey_members(self.connections(), through).await)
     }
@@ -282,12 +300,12 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
         let mut list = survey.member_list.clone();
         list.entries
             .iter_mut()
-            .filter(|one| !one.server_is_in_state)
+            .filter(|one| !one.server_is_in_terraform_state)
             .for_each(|one| one.server = None);
         list
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<Lock, String> {
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, String> {
         let lock = take_cluster_lock(survey, limits.deadline, Distribution::K3s).await;
         lock.map_err(|error| error.to_string())
     }
@@ -295,136 +313,170 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
 
 #[async_trait]
 impl Backend for K3sClusterBackend<'_> {
-    type Observations = FleetObservations;
+    type RawServerObservations = K3sServerObservations;
     type Snapshot = Infallible;
 
     async fn read_snapshot(&self) -> Result<Option<Infallible>, String> {
         Ok(None)
     }
 
-    async fn observe(&self, _: &BTreeSet<String>) -> FleetObservations {
+    async fn observe_and_start_test_listeners(&self, _: &BTreeSet<String>) -> K3sServerObservations {
         let leaving = self.cluster_of_removed_servers();
         let (mut desired_servers, leaving) = tokio::join!(
-            self.observe_servers(&self.decoded.cluster),
+            self.observe_servers(&self.desired_cluster.cluster),
             self.observe_servers(&leaving)
         );
-        self.recognize_own_data(&mut desired_servers).await;
+        self.set_cluster_id_where_data_matches(&mut desired_servers).await;
         let reached = desired_servers
             .iter()
             .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.clone())));
         self.lock_observations().extend(reached);
-        FleetObservations {
+        K3sServerObservations {
             desired_servers,
             removed_servers: leaving,
         }
     }
 
-    fn observed_fleet(&self, look: &FleetObservations) -> ObservedFleet {
-        let places = self.locate_servers(&look.desired_servers);
-        ObservedFleet {
+    fn parse_server_observations(&self, look: &K3sServerObservations) -> ObservedClusterServers {
+        let places = self.server_locations_and_machines(&look.desired_servers);
+        ObservedClusterServers {
             desired_servers: to_decision_input(&look.desired_servers, &places),
             removed_servers: to_decision_input(&look.removed_servers, &places),
             k3s_servers: observe::to_decision_input(&look.desired_servers),
         }
     }
 
-    async fn find_misdirected_addresses(
+    async fn find_addresses_of_wrong_members(
         &self,
-        look: &FleetObservations,
+        look: &K3sServerObservations,
         _: &cluster::ObservationsByServer,
-    ) -> BTreeMap<String, Vec<LocationError>> {
-        let responding = member_identifier(
+    ) -> BTreeMap<String, Vec<WrongMachineError>> {
+        let responding = member_identity_probe(
             self.connections(),
-            self.decoded,
-            &self.locate_servers(&look.desired_servers),
+            self.desired_cluster,
+            &self.server_locations_and_machines(&look.desired_servers),
             &look.desired_servers,
         );
-        match responding.zip(self.moved_servers.as_ref()) {
-            Some((responding, moved)) => responding.find_misdirected_addresses(moved).await,
+        match responding.zip(self.servers_with_changed_location.as_ref()) {
+            Some((responding, moved)) => responding.find_addresses_of_wrong_members(moved).await,
             None => BTreeMap::new(),
         }
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
-        let mut old = self.prior_cleanup.cluster.clone();
+        let mut old = self.prior_cluster_cleanup.cluster.clone();
         old.servers.retain(|name, _| names.contains(name));
         let observed = self.observe_servers(&old).await;
-        to_decision_input(&observed, &self.locate_servers(&observed))
+        to_decision_input(&observed, &self.server_locations_and_machines(&observed))
     }
 
-    async fn probe_new_paths(&self, look: &FleetObservations, _: &BTreeSet<String>) -> Vec<NewPathTest> {
-        let places = self.locate_servers(&look.desired_servers);
-        let new_paths = NewPathTester {
+    async fn test_new_peer_addresses(
+        &self,
+        look: &K3sServerObservations,
+        _: &BTreeSet<String>,
+    ) -> Vec<NewPeerAddressTest> {
+        let places = self.server_locations_and_machines(&look.desired_servers);
+        let new_paths = NewPeerAddressTester {
             connections: self.connections(),
-            servers: &self.decoded.cluster.servers,
-            topology: &self.decoded.topology,
-            interface_addresses: cluster::interface_addresses(&to_decision_input(&look.desired_servers, &places)),
-            member_identifier: member_identifier(self.connections(), self.decoded, &places, &look.desired_servers),
-            timeout: self.prior_cleanup.connect_timeout,
+            desired_servers: &self.desired_cluster.cluster.servers,
+            topology: &self.desired_cluster.topology,
+            interface_addresses_by_server: cluster::interface_addresses(&to_decision_input(
+                &look.desired_servers,
+                &places,
+            )),
+            member_identity_probe: member_identity_probe(
+                self.connections(),
+                self.desired_cluster,
+                &places,
+                &look.desired_servers,
+            ),
+            timeout: self.prior_cluster_cleanup.connect_timeout,
         };
         // A new machine has no member that could lose a path.
-        let has_member = |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(observed)) if !observed.contents.is_running);
-        let mut routes = self.changed_routes();
+        let has_member = |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(observed)) if !observed.k3s_state.is_running);
+        let mut routes = self.changed_peer_routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
         new_paths.test_routes(&routes).await
     }
 
-    async fn preflight(&self, _: &FleetObservations, _: &BTreeSet<String>) -> PreflightMeasurements {
+    async fn collect_preflight_measurements(
+        &self,
+        _: &K3sServerObservations,
+        _: &BTreeSet<String>,
+    ) -> PreflightMeasurements {
         PreflightMeasurements::default()
     }
 
-    async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
-        let (connections, deadline) = (self.connections(), Instant::now() + self.prior_cleanup.connect_timeout);
-        let stored = self.prior.and_then(|before| before.decoded.translation.as_ref());
-        let close_stale =
-            || close_stale_connections(connections, &self.decoded.cluster, stored, &survey.servers_by_member_id);
+    async fn remove_replaced_machines_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
+        let (connections, deadline) = (
+            self.connections(),
+            Instant::now() + self.prior_cluster_cleanup.connect_timeout,
+        );
+        let stored = self
+            .prior_cluster
+            .and_then(|before| before.decoded_cluster.member_address_translation.as_ref());
+        let close_stale = || {
+            close_stale_connections(
+                connections,
+                &self.desired_cluster.cluster,
+                stored,
+                &survey.servers_by_member_id,
+            )
+        };
         close_stale().await;
         let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
-        let remove = || survey.api.member_remove(id, QUERY_TIMEOUT);
-        let outcome =
-            change_list_until_confirmed(connections, deadline, &survey.voter_apis, gone, remove, close_stale).await;
-        outcome.map_err(|unlisted| list_changes::removal_error_message(&unlisted))
+        let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
+        let outcome = retry_member_change_until_confirmed(
+            connections,
+            deadline,
+            &survey.responding_voter_apis,
+            gone,
+            remove,
+            close_stale,
+        )
+        .await;
+        outcome.map_err(|unlisted| member_list_changes::removal_error_message(&unlisted))
     }
 
-    async fn run_final_checks(&self) -> bool {
-        let failed = self.first_failed_check().await;
+    async fn run_backend_checks_before_writes(&self) -> bool {
+        let failed = self.check_before_writes_and_open_links().await;
         failed
-            .map(|failed| self.failed_final_check.get_or_init(|| failed))
+            .map(|failed| self.failed_pre_write_check.get_or_init(|| failed))
             .is_none()
     }
 
-    async fn stop_preflight_listeners(&self, _: &FleetObservations) {}
+    async fn stop_preflight_listeners(&self, _: &K3sServerObservations) {}
 
     async fn upload_snapshot(&self, snapshot: &Infallible) -> BTreeMap<String, String> {
         match *snapshot {}
     }
 
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
-        _: Option<&FleetObservations>,
+        _: Option<&K3sServerObservations>,
         permit: Option<BootstrapPermit<'_, Infallible>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
-        let without_rules = &self.servers_without_pod_rules();
-        let agent_token_marker = self.decoded.cluster.agent_token_id.is_some()
+        let without_rules = &self.servers_unable_to_take_pod_nft_rules();
+        let write_agent_token_marker = self.desired_cluster.cluster.agent_token_id.is_some()
             || self
                 .lock_observations()
                 .values()
-                .any(|observed| observed.had_agent_token);
+                .any(|observed| observed.has_or_had_agent_token);
         let written = run_on_each_server(
             self.connections(),
-            &self.decoded.cluster.servers,
-            self.prior_cleanup.connect_timeout,
+            &self.desired_cluster.cluster.servers,
+            self.prior_cluster_cleanup.connect_timeout,
             false,
             |name, host| async move {
-                let parts = OptionalWrites {
-                    nft_rules: !without_rules.contains_key(name),
-                    bootstrap_permit: permit.is_some_and(|permit| permit.initial_members.contains(name)),
-                    agent_token_marker,
-                    update_reconnect_service: self.has_reconnect_drift(name),
+                let parts = OptionalClusterFiles {
+                    write_nft_rules: !without_rules.contains_key(name),
+                    write_bootstrap_permit: permit.is_some_and(|permit| permit.initial_members.contains(name)),
+                    write_agent_token_marker,
+                    update_reconnect_service: self.has_reconnect_service_drift(name),
                 };
-                write_cluster_files(&host, self.decoded, name, parts).await
+                write_cluster_files(&host, self.desired_cluster, name, parts).await
             },
         );
-        with_classified_failures(written.await)
+        errors_to_server_failures(written.await)
     }
 }

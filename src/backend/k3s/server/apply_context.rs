@@ -6,40 +6,40 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::binary::K3sBinary;
+use super::config_files::K3sServerModel;
 use super::errors::K3sApplyError;
-use super::install::{self, K3sInstallation};
-use super::model::K3sServerModel;
+use super::install::{self, ObservedK3sInstallation};
 use crate::backend::k3s::etcd_client;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::k3s::API_PORT;
-use crate::core::membership::k3s::{K3sChangeRefusal, K3sRefusal};
+use crate::config::model::k3s::KUBERNETES_API_PORT;
+use crate::core::membership::join_and_restart_order::PriorAndPlannedClusterSize;
+use crate::core::membership::k3s::{K3sChangeRefusal, K3sStartRefusal};
 use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::ordering::ClusterSize;
 use crate::core::membership::quorum;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::member::ReconcileMemberError;
-use crate::core::reconcile::session::Session;
-use crate::core::topology::{AddressTranslation, Topology};
+use crate::core::topology::{K3sAddressTranslation, Topology};
+use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::SevereClockSkew;
+use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, manual_commands};
 
 /// The inputs of one create or update of a k3s server.
-pub(crate) struct K3sServerApply<'a> {
+pub(crate) struct K3sServerApplyContext<'a> {
     pub connections: &'a Connections,
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
     /// The address translation for the members of the embedded etcd. `None` with an external datastore.
-    pub translation: Option<&'a AddressTranslation>,
+    pub member_address_translation: Option<&'a K3sAddressTranslation>,
     /// The k3s cluster as an etcd cluster's model, for the etcd client.
-    pub as_etcd_cluster: &'a ClusterModel,
-    pub configuration: &'a str,
-    pub token: Option<&'a Secret>,
+    pub embedded_etcd_as_cluster_model: &'a ClusterModel,
+    pub rendered_k3s_config: &'a str,
+    pub server_token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
-    pub cluster_size: ClusterSize,
+    pub prior_and_planned_cluster_size: PriorAndPlannedClusterSize,
     pub deadline: Instant,
     /// The claim of the Terraform object that is to own this k3s server.
     pub ownership_claim: &'a OwnershipClaim,
@@ -47,7 +47,7 @@ pub(crate) struct K3sServerApply<'a> {
     pub prior_version: Option<&'a str>,
     /// The path of the server's k3s binary and its expected SHA-256: the configured one, or else that of the last
     /// apply.
-    pub expected_binary_and_checksum: Option<(&'a str, &'a str)>,
+    pub expected_binary_path_and_checksum: Option<(&'a str, &'a str)>,
     pub planned_restart: PlannedRestart,
 }
 
@@ -62,16 +62,16 @@ pub(crate) enum PlannedRestart {
 }
 
 /// The result of a successful create or update of a k3s server.
-pub(crate) struct K3sServerOutcome {
-    pub installation: K3sInstallation,
+pub(crate) struct K3sServerApplyOutcome {
+    pub installation: ObservedK3sInstallation,
     pub binary: K3sBinary,
     /// The servers whose connections could not be verified.
-    pub unverified_servers: Vec<String>,
+    pub servers_with_unverified_connections: Vec<String>,
 }
 
-impl K3sServerApply<'_> {
-    pub(crate) fn session(&self) -> Arc<Session> {
-        self.connections.session(self.server.cluster.id())
+impl K3sServerApplyContext<'_> {
+    pub(crate) fn cluster_session(&self) -> Arc<ClusterSession> {
+        self.connections.cluster_session(self.server.cluster.id())
     }
 
     /// Returns the URL of a healthy server to join through, in this server's network if possible, and that server's
@@ -94,7 +94,7 @@ impl K3sServerApply<'_> {
         for name in ways {
             let Some(address) = self
                 .topology
-                .peer_endpoint_from(&self.server.server, &name)
+                .peer_endpoint_dialed_from(&self.server.server, &name)
                 .ok()
                 .and_then(|place| place.socket_addr())
             else {
@@ -103,14 +103,17 @@ impl K3sServerApply<'_> {
             let host = self.connect_to_server(&name).await?;
             if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
                 // The translation leads a member's address to the near end of its link.
-                let linked = self.translation.filter(|_| address.ip().is_loopback());
+                let linked = self.member_address_translation.filter(|_| address.ip().is_loopback());
                 let member =
                     linked.and_then(|all| all.member_addresses().get(self.topology.find_server(&name).ok()?.0));
-                let url = std::net::SocketAddr::new(member.map_or(address.ip(), |member| (*member).into()), API_PORT);
+                let url = std::net::SocketAddr::new(
+                    member.map_or(address.ip(), |member| (*member).into()),
+                    KUBERNETES_API_PORT,
+                );
                 return Ok((format!("https://{url}"), token));
             }
         }
-        Err(self.not_changed_error(
+        Err(self.server_not_changed_error(
             "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token. Check that k3s runs on the other servers, \
              and apply again"
                 .to_owned(),
@@ -121,7 +124,7 @@ impl K3sServerApply<'_> {
         let Some(server) = self.server.cluster.servers.get(name) else {
             return Err(K3sApplyError::Refused {
                 server: name.to_owned(),
-                refusal: K3sRefusal::Unreachable("the server is not in `servers` of the cluster".to_owned()),
+                refusal: K3sStartRefusal::Unreachable("the server is not in `servers` of the cluster".to_owned()),
             });
         };
         Ok(self
@@ -140,12 +143,16 @@ impl K3sServerApply<'_> {
 
     /// Refuses a server whose clock is so far off that the run would wait in vain, unless its k3s works. k3s issues its
     /// own certificates, and older ones may be valid there.
-    pub(super) async fn check_clock(&self, host: &Host, observed: &K3sInstallation) -> Result<(), K3sApplyError> {
+    pub(super) async fn check_clock_skew(
+        &self,
+        host: &Host,
+        observed: &ObservedK3sInstallation,
+    ) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
         let Some(far_off) = SevereClockSkew::detect(host, name).await else {
             return Ok(());
         };
-        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, name).await;
+        let tls = etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, name).await;
         let works = match self.etcd_client(tls.as_ref()) {
             Some(etcd_client) => etcd_client.query_status(name, QUERY_TIMEOUT).await.is_ok(),
             None => !self.server.has_embedded_etcd() && observed.is_running(),
@@ -161,23 +168,24 @@ impl K3sServerApply<'_> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    pub(super) fn not_changed_error(&self, why: String) -> K3sApplyError {
-        K3sApplyError::NotChanged {
+    pub(super) fn server_not_changed_error(&self, why: String) -> K3sApplyError {
+        K3sApplyError::ServerNotChanged {
             server: self.server.server.clone(),
             why,
             members_down: Vec::new(),
-            code: None,
+            reconcile_error_code: None,
         }
     }
 
     /// Returns the other members that are down.
     pub(super) async fn other_members_down(&self) -> Vec<DownMember> {
-        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await;
+        let tls =
+            etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, &self.server.server).await;
         let etcd_client = self.etcd_client(tls.as_ref());
         let mut down = observe_member_states(
             etcd_client.as_ref(),
             self.connections,
-            self.as_etcd_cluster,
+            self.embedded_etcd_as_cluster_model,
             "k3s.service",
         )
         .await
@@ -188,21 +196,21 @@ impl K3sServerApply<'_> {
 
     pub(crate) async fn to_apply_error(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
         let server = self.server.server.clone();
-        let code = obstacle.code();
-        let not_now = |why: String, members_down: Vec<DownMember>| K3sApplyError::NotChanged {
+        let refusal_code = obstacle.code();
+        let not_now = |why: String, members_down: Vec<DownMember>| K3sApplyError::ServerNotChanged {
             server: self.server.server.clone(),
             why,
             members_down,
-            code: Some(code),
+            reconcile_error_code: Some(refusal_code),
         };
         match obstacle {
             ReconcileMemberError::StepFailed(error) => error,
             ReconcileMemberError::Interrupted { .. } => ConnectionError::Interrupted.into(),
-            ReconcileMemberError::TurnTimedOut(_) => K3sApplyError::TurnNotAcquired {
+            ReconcileMemberError::TimedOutWaitingForTurn(_) => K3sApplyError::ClusterTurnNotAcquired {
                 server,
-                source: TurnError::timed_out(&self.session()),
+                source: ClusterTurnError::timed_out(&self.cluster_session()),
             },
-            ReconcileMemberError::EarlierRestartFailed(failed) => {
+            ReconcileMemberError::OtherMembersRestartFailed(failed) => {
                 let why = format!(
                     "the rolling restart stopped, because {failed} did not get its k3s binary, or did not become healthy after its restart. Fix the error that is reported for \
                         {failed}, and apply again"
@@ -210,25 +218,29 @@ impl K3sServerApply<'_> {
                 not_now(why, Vec::new())
             }
             ReconcileMemberError::Refused(_, Some(damage)) => {
-                let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &server).await;
+                let tls = etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, &server).await;
                 self.damaged_data_error(tls.as_ref(), &damage).await
             }
             ReconcileMemberError::Refused(
-                MemberRefusal::K3s(K3sChangeRefusal::BlockedByServer(server, refusal)),
+                MemberRefusal::K3s(K3sChangeRefusal::StartRefusedBecauseOfServer(server, refusal)),
                 _,
             ) => K3sApplyError::Refused { server, refusal },
             ReconcileMemberError::Refused(
-                MemberRefusal::K3s(K3sChangeRefusal::SharedOptionsDiffer(other_server, differences)),
+                MemberRefusal::K3s(K3sChangeRefusal::ClusterWideOptionsDiffer(other_server, differences)),
                 _,
-            ) => K3sApplyError::SharedOptionsDiffer {
+            ) => K3sApplyError::ClusterWideOptionsDiffer {
                 server,
                 other_server,
                 differences,
-                code,
+                refusal_code,
             },
             // Of several servers that waited for the same members, the first one names them.
             ReconcileMemberError::Refused(refusal, _) if refusal.is_transient() => {
-                match self.session().once_per_run.record_refusal(&server) {
+                match self
+                    .cluster_session()
+                    .once_per_run
+                    .record_refusal_and_get_earlier_member(&server)
+                {
                     Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
                         let down = self.other_members_down().await;
@@ -254,7 +266,7 @@ fn k3s_refusal_message(refusal: &MemberRefusal, down: &[DownMember]) -> String {
         names.join(", ")
     };
     match *refusal {
-        MemberRefusal::NoQuorum => format!(
+        MemberRefusal::NoQuorumForRestart => format!(
             "the cluster has no quorum: no server that responds has an etcd leader. Bring back {names} first. Then apply again.\n\nThe cluster may also be \
              down because of a setting that this apply corrects. In that case, run `{}` on this server before you apply: a stopped k3s keeps its data, and \
              the apply starts it with the new settings",
@@ -263,17 +275,23 @@ fn k3s_refusal_message(refusal: &MemberRefusal, down: &[DownMember]) -> String {
         MemberRefusal::NoClusterToJoin => format!(
             "no server that responds has an etcd leader, so there is no cluster to join. Bring back {names} first, and apply again"
         ),
-        MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy } => format!(
+        MemberRefusal::NoQuorumToRemoveOldMember {
+            other_voters,
+            healthy_other_voters,
+        } => format!(
             "its old etcd member has lost its data, and can't be removed without a quorum. {} of the {other_voters} other voters have to agree, but only \
-             {healthy} are healthy. Bring back {names} first, and apply again",
+             {healthy_other_voters} are healthy. Bring back {names} first, and apply again",
             quorum(other_voters)
         ),
-        MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => format!(
-            "only {healthy} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
+        MemberRefusal::TooFewHealthyToAddMember { voters, healthy_voters } => format!(
+            "only {healthy_voters} of {voters} voters are healthy, so no member can be added. Bring back {names} first, or remove dead servers from the \
              configuration. Then apply again"
         ),
-        MemberRefusal::RestartWouldLoseQuorum { voters, healthy } => format!(
-            "a restart would cause quorum loss. Of {voters} voting members, {} have to stay healthy during the restart, but only {healthy} of the other \
+        MemberRefusal::RestartWouldLoseQuorum {
+            voters,
+            healthy_other_voters,
+        } => format!(
+            "a restart would cause quorum loss. Of {voters} voting members, {} have to stay healthy during the restart, but only {healthy_other_voters} of the other \
              members are healthy. Bring back {names} first, and apply again",
             quorum(voters)
         ),

@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use super::config_files::{K3sBinarySourceModel, K3sServerModel, binary_path_for_checksum};
 use super::errors::K3sApplyError;
-use super::install::{K3sInstallation, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, with_v_prefix};
-use super::model::{InstallModel, K3sServerModel, binary_path_for_checksum};
+use super::install::{ObservedK3sInstallation, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, with_v_prefix};
 use super::release;
-use crate::host::shell::quote;
-use crate::host::{DOWNLOAD_FUNCTION, Fragment, Host, RunError, Script, Upload};
+use crate::host::shell_quoting::quote;
+use crate::host::{DOWNLOAD_FUNCTION, Host, RunError, Script, ShellFragment, Upload};
 
-const DOWNLOAD_K3S_FUNCTIONS: Fragment = Fragment::functions(include_str!("fetch.sh"), &[DOWNLOAD_FUNCTION]);
+const DOWNLOAD_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("fetch.sh"), &[DOWNLOAD_FUNCTION]);
 
 /// The k3s binary that a server is to run.
 #[derive(Clone)]
@@ -67,15 +67,15 @@ pub(super) async fn install_binary(
     };
     let fetch = async |command: String| {
         let script = Script::new("fetching k3s")
-            .timeout(within)
+            .with_fixed_timeout(within)
             .include(DOWNLOAD_K3S_FUNCTIONS);
         host.run_checked(&script.line(command)).await
     };
     let path = match install {
-        InstallModel {
+        K3sBinarySourceModel {
             host_path: Some(path), ..
         } => path.clone(),
-        InstallModel {
+        K3sBinarySourceModel {
             upload: Some(local), ..
         } => {
             let checksum = local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
@@ -83,7 +83,7 @@ pub(super) async fn install_binary(
             let to = binary_path_for_checksum(&checksum);
             let upload = Upload {
                 local_path: local.into(),
-                remote_path: create_binary_dir(host, &to).await?,
+                remote_path: create_dir_and_get_binary_path(host, &to).await?,
                 mode: 0o755,
                 sha256: checksum,
                 skip_if_present: true,
@@ -91,7 +91,7 @@ pub(super) async fn install_binary(
             host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
             to
         }
-        InstallModel {
+        K3sBinarySourceModel {
             url: Some(url),
             sha256: Some(checksum),
             ..
@@ -100,7 +100,7 @@ pub(super) async fn install_binary(
                 checksum.to_ascii_lowercase(),
                 binary_path_for_checksum(&checksum.to_ascii_lowercase()),
             );
-            let place = create_binary_dir(host, &to).await?;
+            let place = create_dir_and_get_binary_path(host, &to).await?;
             fetch(format!(
                 "fetch_k3s {} {} {}",
                 quote(url),
@@ -113,7 +113,7 @@ pub(super) async fn install_binary(
         _ => {
             let version = server.version.as_deref().unwrap_or_default();
             let to = release::install_path(version);
-            let place = create_binary_dir(host, &to).await?;
+            let place = create_dir_and_get_binary_path(host, &to).await?;
             fetch(format!(
                 "fetch_release {} {}",
                 quote(&release::download_base_url(version)),
@@ -123,9 +123,9 @@ pub(super) async fn install_binary(
             to
         }
     };
-    let K3sInstallation {
-        version: found,
-        non_root_writable_path: loose,
+    let ObservedK3sInstallation {
+        binary_version: found,
+        binary_path_writable_by_non_root: loose,
         binary_checksum: checksum,
         ..
     } = observe_installation(host, server, &path).await?;
@@ -152,7 +152,10 @@ pub(super) async fn install_binary(
 }
 
 /// Uploads the k3s binary if the server lacks it. Returns the time that took, which does not count against `timeouts`.
-pub(super) async fn upload_binary_early(host: &Host, server: &K3sServerModel) -> Result<Duration, K3sApplyError> {
+pub(super) async fn upload_binary_and_measure_time(
+    host: &Host,
+    server: &K3sServerModel,
+) -> Result<Duration, K3sApplyError> {
     let began = Instant::now();
     if server.install.as_ref().is_some_and(|install| install.upload.is_some())
         && let Some((path, _)) = desired_path_and_checksum(server)
@@ -167,7 +170,7 @@ pub(super) async fn upload_binary_early(host: &Host, server: &K3sServerModel) ->
 }
 
 /// Creates the directory for a k3s binary, and returns the binary's path on this server: `usual`, or the fallback path.
-async fn create_binary_dir(host: &Host, usual: &str) -> Result<String, RunError> {
+async fn create_dir_and_get_binary_path(host: &Host, usual: &str) -> Result<String, RunError> {
     let script = Script::new("creating the directory for k3s").set("usual", usual).include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
     Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
@@ -177,7 +180,7 @@ async fn create_binary_dir(host: &Host, usual: &str) -> Result<String, RunError>
 }
 
 /// Checks that a binary's SHA-256 is the one in `install.sha256`, if that is set.
-fn check_checksum(install: &InstallModel, path: &str, found: Option<&str>) -> Result<(), String> {
+fn check_checksum(install: &K3sBinarySourceModel, path: &str, found: Option<&str>) -> Result<(), String> {
     match (&install.sha256, found) {
         (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(format!(
             "{path} has the SHA-256 {found}, but `sha256` is {desired}. This step changed nothing on this server. Check that the file is the build that you want. \

@@ -2,36 +2,36 @@
 
 use std::time::Duration;
 
-use super::apply_context::K3sServerApply;
+use super::apply_context::K3sServerApplyContext;
+use super::config_files::{TOKEN_FILE, parse_cluster_wide_options};
 use super::errors::K3sApplyError;
-use super::install::{self, K3sInstallation};
-use super::model::{TOKEN_FILE, parse_shared_options};
-use crate::backend::k3s::peers::{NodeObject, delete_node_object, query_versions_and_tokens};
-use crate::core::membership::k3s::requirements::{StartRequirement, requirements_to_check};
+use super::install::{self, ObservedK3sInstallation};
+use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object, query_versions_and_tokens};
+use crate::core::membership::k3s::start_requirements::{StartRequirement, requirements_to_check};
 use crate::core::membership::k3s::tokens;
-use crate::core::membership::k3s::versions::{VersionRefusal, first_incompatible_server};
+use crate::core::membership::k3s::versions::{VersionRefusal, first_server_with_incompatible_version};
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::parallel::{root_only_file, run_on_each_server};
+use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
 use crate::host::{Host, Script, Secret};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const TEST_WIREGUARD_SCRIPT: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
 
-impl K3sServerApply<'_> {
+impl K3sServerApplyContext<'_> {
     /// Refuses a server that lacks something that its k3s options need: the encryption key file, the flannel interface,
     /// or WireGuard.
     pub(super) async fn check_start_requirements(
         &self,
         host: &Host,
-        observed: &K3sInstallation,
+        observed: &ObservedK3sInstallation,
     ) -> Result<(), K3sApplyError> {
-        let before = observed.configuration.as_deref();
+        let before = observed.config_file_contents.as_deref();
         // With an external datastore, the token file is the sign that k3s has run.
-        let has_data = observed.has_data || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
-        let is_as_wanted = observed.service_state().is_active() && before == Some(self.configuration);
+        let has_data = observed.has_etcd_wal || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
+        let is_as_wanted = observed.service_state().is_active() && before == Some(self.rendered_k3s_config);
         let (desired, before) = (
-            parse_shared_options(self.configuration),
-            before.map(parse_shared_options),
+            parse_cluster_wide_options(self.rendered_k3s_config),
+            before.map(parse_cluster_wide_options),
         );
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
         for requirement in requirements_to_check(
@@ -43,17 +43,19 @@ impl K3sServerApply<'_> {
             interface.is_some(),
         ) {
             // The others take the file from the datastore when they restart.
-            if requirement == StartRequirement::EncryptionKeyFile
+            if requirement == StartRequirement::SecretsEncryptionKeyFile
                 && query_versions_and_tokens(self.connections, &self.server.cluster)
                     .await
                     .values()
-                    .any(|peer| peer.has_encryption_file)
+                    .any(|peer| peer.has_secrets_encryption_key_file)
             {
                 continue;
             }
             let trial = match requirement {
-                StartRequirement::EncryptionKeyFile => "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]",
-                StartRequirement::FlannelInterface => "ip link show dev \"$interface\" >/dev/null 2>&1",
+                StartRequirement::SecretsEncryptionKeyFile => {
+                    "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]"
+                }
+                StartRequirement::FlannelInterfaceExists => "ip link show dev \"$interface\" >/dev/null 2>&1",
                 StartRequirement::WireGuardSupport => TEST_WIREGUARD_SCRIPT,
             };
             let script = Script::new("checking the requirements of k3s")
@@ -62,7 +64,7 @@ impl K3sServerApply<'_> {
                 .line(format!("if {trial}; then tell has yes; fi"));
             if host.run_checked(&script).await?.value("has").is_none() {
                 let server = self.server.server.clone();
-                return Err(K3sApplyError::RequirementMissing { server, requirement });
+                return Err(K3sApplyError::StartRequirementMissing { server, requirement });
             }
             if requirement == StartRequirement::WireGuardSupport
                 && before
@@ -91,7 +93,7 @@ impl K3sServerApply<'_> {
                 .is_ok_and(|reported| reported.value("lacks").is_some())
         });
         lacking.map_or(Ok(()), |(server, _)| {
-            Err(K3sApplyError::RequirementMissing {
+            Err(K3sApplyError::StartRequirementMissing {
                 server,
                 requirement: StartRequirement::WireGuardSupport,
             })
@@ -100,8 +102,8 @@ impl K3sServerApply<'_> {
 
     /// Writes a rotated token to the server. This happens before the server's turn, since any restart needs the new
     /// token.
-    pub(super) async fn update_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
-        let (cluster, token) = (&self.server.cluster, self.token.map(Secret::expose));
+    pub(super) async fn write_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
+        let (cluster, token) = (&self.server.cluster, self.server_token.map(Secret::expose));
         if let (true, Some(token)) = (
             tokens::needs_token_update(
                 token,
@@ -114,7 +116,7 @@ impl K3sServerApply<'_> {
                 &install::mark_restart_pending_script(&cluster.name)
                     .set("given", TOKEN_FILE)
                     .line("write_text \"$etc/former-token\" \"$(cat \"$given\")\"")
-                    .write_file(&root_only_file(TOKEN_FILE.to_owned(), token)),
+                    .write_file(&root_only_one_line_file(TOKEN_FILE.to_owned(), token)),
             )
             .await?;
         }
@@ -123,9 +125,9 @@ impl K3sServerApply<'_> {
 
     /// Refuses a version that is too far from those of the other servers. For a new node, deletes the node password of
     /// a previous machine with this name.
-    pub(super) async fn check_skew_and_reset_password(
+    pub(super) async fn check_version_and_reset_node_password(
         &self,
-        observed: &K3sInstallation,
+        observed: &ObservedK3sInstallation,
         version: &str,
     ) -> Result<(), K3sApplyError> {
         let is_new_node = self.server.runs_agent() && !observed.is_running() && !observed.has_node_password;
@@ -140,7 +142,8 @@ impl K3sServerApply<'_> {
             .iter()
             .filter_map(|(name, peer)| Some((name.as_str(), peer.running_k3s_version.as_deref()?)))
             .collect();
-        match first_incompatible_server(version, &versions, self.server.has_embedded_etcd()).filter(|_| is_new_version)
+        match first_server_with_incompatible_version(version, &versions, self.server.has_embedded_etcd())
+            .filter(|_| is_new_version)
         {
             // A server that is behind may catch up.
             Some((.., VersionRefusal::Downgrade)) if !observed.was_never_installed() => {}
@@ -157,9 +160,15 @@ impl K3sServerApply<'_> {
         if is_new_node {
             // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
             let (on, node) = (Vec::from_iter(running.keys()), self.server.node_name());
-            delete_node_object(self.connections, cluster, &on, node, NodeObject::PasswordSecret)
-                .await
-                .ok();
+            delete_node_object(
+                self.connections,
+                cluster,
+                &on,
+                node,
+                KubernetesNodeObject::PasswordSecret,
+            )
+            .await
+            .ok();
             // With a datastore, no member depends on the Node.
             if !self.server.has_embedded_etcd()
                 && let Some(own) = cluster.servers.get(&self.server.server)
@@ -169,7 +178,7 @@ impl K3sServerApply<'_> {
                     cluster,
                     &on,
                     node,
-                    NodeObject::StaleNode(&own.private_address),
+                    KubernetesNodeObject::NodeUnlessCurrentAt(&own.private_address),
                 )
                 .await
                 .ok();
@@ -181,13 +190,13 @@ impl K3sServerApply<'_> {
     /// Deletes the Node object of a previous machine before the server joins. k3s' network policy controller exits if
     /// the Node has that machine's address. And once k3s finalizes a deleted Node, it removes the member that the Node
     /// names by then.
-    pub(super) async fn delete_stale_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
+    pub(super) async fn delete_stale_kubernetes_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
         let (node, responding) = (self.server.node_name(), survey.member_list.healthy_servers());
         let has_member = survey
             .members
             .iter()
             .any(|one| one.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
-        let address = self.translation.and_then(|all| {
+        let address = self.member_address_translation.and_then(|all| {
             all.member_addresses()
                 .get(self.topology.find_server(&self.server.server).ok()?.0)
         });
@@ -205,7 +214,7 @@ impl K3sServerApply<'_> {
         };
         let on: Vec<&String> = responding.iter().filter(has_api).collect();
         loop {
-            let stale = NodeObject::StaleNode(&address);
+            let stale = KubernetesNodeObject::NodeUnlessCurrentAt(&address);
             let Err(why) = delete_node_object(self.connections, &self.server.cluster, &on, node, stale).await else {
                 return Ok(());
             };
@@ -213,7 +222,7 @@ impl K3sServerApply<'_> {
             if self.time_remaining() < RETRY_INTERVAL * 2
                 || self.connections.sleep_unless_stopped(RETRY_INTERVAL).await.is_err()
             {
-                return Err(self.not_changed_error(format!(
+                return Err(self.server_not_changed_error(format!(
                     "a server joins only if Kubernetes has no outdated Node of its name, and `kubectl` could not confirm that for {node}. Check with \
                      `k3s kubectl get node {node}` on a running server, and apply again. The last error was: {why}"
                 )));

@@ -1,17 +1,17 @@
 //! The errors of a k3s server's create or update, with the messages that users read.
 
-use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::k3s::requirements::StartRequirement;
-use crate::core::membership::k3s::shared_options::OptionDifference;
+use crate::core::membership::k3s::K3sStartRefusal;
+use crate::core::membership::k3s::cluster_wide_options::OptionDifference;
+use crate::core::membership::k3s::start_requirements::StartRequirement;
 use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::reconcile::cluster_change_turn::TimedOutWaitingForTurn;
 use crate::core::reconcile::member::ReconcileMemberError;
-use crate::core::reconcile::turn::TurnTimeout;
+use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, unhealthy_members_paragraph};
-use crate::fleet::members::turn::TurnError;
-use crate::fleet::servers::clock::{ClockRefusalCode, SevereClockSkew};
+use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -48,7 +48,7 @@ pub(crate) enum K3sApplyError {
         refusal: VersionRefusal,
     },
     #[error("server {server} {requirement}.")]
-    RequirementMissing {
+    StartRequirementMissing {
         server: String,
         requirement: StartRequirement,
     },
@@ -59,53 +59,53 @@ pub(crate) enum K3sApplyError {
     Refused {
         /// The server whose state causes the refusal, which may be another one.
         server: String,
-        refusal: K3sRefusal,
+        refusal: K3sStartRefusal,
     },
     /// The server has a copy of another server's data, or another server has a copy of its data.
-    #[error("server {server}: {advice}")]
-    CopiedData {
+    #[error("server {server}: {repair_advice}")]
+    DataCopiedBetweenServers {
         server: String,
         /// The message that explains the copied data, how to repair it, and whether that is safe now.
-        advice: String,
+        repair_advice: String,
     },
     #[error("server {server} was not changed: {why}.{}", unhealthy_members_paragraph(.members_down))]
-    NotChanged {
+    ServerNotChanged {
         server: String,
         why: String,
         /// The members that are down, and that the server waited for.
         members_down: Vec<DownMember>,
         /// The code of the loop's error, or `None` if a step failed.
-        code: Option<&'static str>,
+        reconcile_error_code: Option<&'static str>,
     },
     /// k3s would refuse the server's join, since options that all servers must share differ.
     #[error(
         "server {server} did not join, because its options differ: {}, which is the value on server {other_server}. k3s refuses a server whose \
          options differ from the cluster's. If the other servers have restarted with the new options by now, apply again. If not, revert that \
          change and apply, so that this server joins. Then make the change in a second apply",
-        format_differences(.differences)
+        format_option_differences(.differences)
     )]
-    SharedOptionsDiffer {
+    ClusterWideOptionsDiffer {
         server: String,
         /// A server that is already in the cluster, and whose options differ.
         other_server: String,
         differences: Vec<OptionDifference>,
         /// The code of the refusal.
-        code: &'static str,
+        refusal_code: &'static str,
     },
     /// The server's clock is far from the provider's.
     #[error("k3s was not changed: {0}. Then apply again")]
     ServerClockFarOff(SevereClockSkew),
     /// The server did not get its turn to change the cluster, which includes the cluster lock.
     #[error("server {server} was not changed: {source}{}", .source.longer_timeout_advice())]
-    TurnNotAcquired { server: String, source: TurnError },
+    ClusterTurnNotAcquired { server: String, source: ClusterTurnError },
     /// The service failed, or did not become ready.
-    #[error("k3s on server {server} {failure}. The last lines of its log:\n{log}")]
-    NotReady {
+    #[error("k3s on server {server} {failure_description}. The last lines of its log:\n{log_tail}")]
+    ServiceNotReady {
         server: String,
         /// How k3s failed, as the end of a sentence.
-        failure: String,
+        failure_description: String,
         /// The last lines of k3s' log.
-        log: String,
+        log_tail: String,
     },
     /// The cluster's etcd did not carry out a change of the member list.
     #[error("{operation} did not succeed for server {server}: {last_error}")]
@@ -131,7 +131,7 @@ pub(crate) enum K3sApplyError {
     PrivateNetworkDown(Vec<String>),
 }
 
-fn format_differences(differences: &[OptionDifference]) -> String {
+fn format_option_differences(differences: &[OptionDifference]) -> String {
     let all: Vec<String> = differences.iter().map(ToString::to_string).collect();
     all.join(", ")
 }
@@ -139,7 +139,7 @@ fn format_differences(differences: &[OptionDifference]) -> String {
 impl K3sApplyError {
     /// Whether the server that is to be created or updated was not reached, so that nothing was changed.
     pub(crate) fn own_server_is_unreachable(&self) -> bool {
-        matches!(self, Self::OwnServerUnreachable(ConnectionError::Connect(_)))
+        matches!(self, Self::OwnServerUnreachable(ConnectionError::SshConnectFailed(_)))
     }
 
     /// Returns the diagnostic code of this error.
@@ -147,19 +147,25 @@ impl K3sApplyError {
         let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
             Self::VersionChangeRefused { refusal, .. } | Self::VersionSkew { refusal, .. } => return refusal.into(),
-            Self::RequirementMissing { requirement, .. } => return requirement.into(),
+            Self::StartRequirementMissing { requirement, .. } => return requirement.into(),
             Self::WrongToken(mismatch) => return mismatch.into(),
-            Self::NotChanged { code: Some(code), .. } | Self::SharedOptionsDiffer { code, .. } => return code,
-            Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
-            Self::CopiedData { .. } => ReconcileMemberError::Refused(MemberRefusal::CopiedData, None),
-            Self::TurnNotAcquired {
-                source: TurnError::TimedOut(_) | TurnError::BlockedByUnhealthyMember(_),
+            Self::ServerNotChanged {
+                reconcile_error_code: Some(refusal_code),
                 ..
-            } => ReconcileMemberError::TurnTimedOut(TurnTimeout),
-            Self::ConnectionFailed(ConnectionError::Interrupted)
-            | Self::OwnServerUnreachable(ConnectionError::Interrupted) => {
-                ReconcileMemberError::Interrupted { is_running: false }
             }
+            | Self::ClusterWideOptionsDiffer { refusal_code, .. } => return refusal_code,
+            Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
+            Self::DataCopiedBetweenServers { .. } => {
+                ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)
+            }
+            Self::ClusterTurnNotAcquired {
+                source: ClusterTurnError::TimedOut(_) | ClusterTurnError::BlockedByUnhealthyMember(_),
+                ..
+            } => ReconcileMemberError::TimedOutWaitingForTurn(TimedOutWaitingForTurn),
+            Self::ConnectionFailed(ConnectionError::Interrupted)
+            | Self::OwnServerUnreachable(ConnectionError::Interrupted) => ReconcileMemberError::Interrupted {
+                member_is_running: false,
+            },
             other => ReconcileMemberError::StepFailed(other),
         };
         error.code()

@@ -5,72 +5,75 @@ use std::time::Duration;
 
 use time::OffsetDateTime;
 
+use super::config_files::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use super::flannel;
-use super::model::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use crate::ambient::clock;
 use crate::backend::k3s::{
-    BINARY_INFO_FUNCTIONS, DATASTORE_CA_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, REPORT_K3S_FUNCTIONS,
-    cluster_config_dir, unit,
+    BINARY_INFO_FUNCTIONS, DATASTORE_CA_CHANGE_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, REPORT_K3S_FACTS_FUNCTIONS,
+    cluster_config_dir, service_units,
 };
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::etcd::certificates::{expired_by_purpose, parse};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::etcd::certificates::{expiry_of_expired_by_purpose, parse};
 use crate::etcd::wal;
-use crate::etcd::wal::{HAS_WAL_FUNCTION, REPORT_WAL_HEAD_FUNCTION};
-use crate::fleet::scripts::AWAIT_START_FUNCTIONS;
+use crate::etcd::wal::{HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
 use crate::fleet::servers::parallel::file_name_timestamp;
+use crate::fleet::shell_fragments::AWAIT_FIRST_START_FUNCTIONS;
 use crate::host::{
-    FileSpec, Fragment, Host, Output, PATH_CHECK_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, Secret, ServiceState,
+    FileToWrite, Host, PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ScriptOutput, Secret,
+    ShellFragment, UnitProperties,
 };
 
-pub(super) const RESOLVE_BINARY_PATH_FUNCTION: Fragment = Fragment::functions(
+pub(super) const RESOLVE_BINARY_PATH_FUNCTION: ShellFragment = ShellFragment::functions(
     include_str!("place.sh"),
-    &[PATH_CHECK_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS],
+    &[PATH_USABILITY_SHELL_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS],
 );
-const OBSERVE_SCRIPT: Fragment = Fragment::commands(
+const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("look.sh"),
     &[
-        AWAIT_START_FUNCTIONS,
+        AWAIT_FIRST_START_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
-        REPORT_WAL_HEAD_FUNCTION,
-        REPORT_K3S_FUNCTIONS,
+        REPORT_FIRST_WAL_BYTES_FUNCTION,
+        REPORT_K3S_FACTS_FUNCTIONS,
         BINARY_INFO_FUNCTIONS,
         RESOLVE_BINARY_PATH_FUNCTION,
-        DATASTORE_CA_FUNCTIONS,
+        DATASTORE_CA_CHANGE_FUNCTIONS,
     ],
 );
-const MOVE_OLD_CAS_ASIDE_SCRIPT: Fragment = Fragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION]);
-const CANCEL_JOIN_SCRIPT: Fragment = Fragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
+const MOVE_OLD_CAS_ASIDE_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION]);
+const REMOVE_JOIN_PERMIT_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct K3sInstallation {
-    pub configuration: Option<String>,
+pub(crate) struct ObservedK3sInstallation {
+    pub config_file_contents: Option<String>,
     /// The contents of k3s' service unit, and of the guard script that it starts.
-    pub unit_and_guard: (Option<String>, Option<String>),
+    pub unit_and_guard_file_contents: (Option<String>, Option<String>),
     pub binary_path: Option<String>,
     /// The version that the requested k3s binary reports.
-    pub version: Option<String>,
+    pub binary_version: Option<String>,
     /// The SHA-256 of the requested k3s binary.
     pub binary_checksum: Option<String>,
     /// The path of the requested binary or of a parent directory, if a user other than root can modify it.
-    pub non_root_writable_path: Option<String>,
+    pub binary_path_writable_by_non_root: Option<String>,
     /// The service's state, as systemd names it.
     pub service_active_state: Option<String>,
     /// Whether systemd keeps restarting k3s.
     pub is_crash_looping: bool,
     /// The Terraform object that owns this k3s server.
-    pub owning_object: Option<TerraformObjectId>,
+    pub owning_terraform_object: Option<TerraformObjectId>,
     /// Whether k3s was marked for a restart that has not happened yet.
     pub restart_pending: bool,
     /// Whether k3s reports that its etcd member was removed from the cluster.
-    pub member_was_removed: bool,
+    pub etcd_member_was_removed: bool,
     /// The purpose and expiry time of each expired certificate of k3s' etcd.
     pub expired_certificates: BTreeMap<&'static str, OffsetDateTime>,
     pub expiring_certificates: Option<ExpiringCertificates>,
     /// Whether the server has a write-ahead log of etcd.
-    pub has_data: bool,
+    pub has_etcd_wal: bool,
     pub runs_without_wal: bool,
     /// The ID of the etcd member whose data the server has.
     pub member_id_in_data: Option<u64>,
@@ -84,12 +87,12 @@ pub(crate) struct K3sInstallation {
     pub agent_token: Option<Secret>,
     /// Whether the server's file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
     pub encryption_config_lacks_key: bool,
-    pub interfaces: NetworkInterfaces,
+    pub network_interfaces: NetworkInterfaces,
 }
 
-impl K3sInstallation {
-    pub(crate) fn service_state(&self) -> ServiceState<'_> {
-        ServiceState::from_active_state(self.service_active_state.as_deref())
+impl ObservedK3sInstallation {
+    pub(crate) fn service_state(&self) -> UnitProperties<'_> {
+        UnitProperties::from_active_state(self.service_active_state.as_deref())
     }
 
     /// Whether k3s runs, or is being started.
@@ -98,18 +101,18 @@ impl K3sInstallation {
     }
 
     pub(crate) fn was_never_installed(&self) -> bool {
-        self.binary_path.is_none() && self.configuration.is_none()
+        self.binary_path.is_none() && self.config_file_contents.is_none()
     }
 
     /// Whether the installed options, binary path, unit and flannel interface are exactly the desired ones. The guard
     /// is not compared: it is read at each start, so a new one needs no restart.
     pub(crate) fn matches_desired(&self, server: &K3sServerModel, configuration: &str, binary: &str) -> bool {
-        let unit = unit::render_k3s_unit(&server.cluster.name, server.has_embedded_etcd());
-        self.configuration.as_deref() == Some(configuration)
+        let unit = service_units::render_k3s_unit(&server.cluster.name, server.has_embedded_etcd());
+        self.config_file_contents.as_deref() == Some(configuration)
             && self.binary_path.as_deref() == Some(binary)
-            && self.unit_and_guard.0.as_ref() == Some(&unit)
-            && self.interfaces.written_flannel_iface.as_deref()
-                == flannel::interface_to_write(server, configuration, &self.interfaces)
+            && self.unit_and_guard_file_contents.0.as_ref() == Some(&unit)
+            && self.network_interfaces.flannel_iface_set_by_provider.as_deref()
+                == flannel::flannel_iface_to_write(server, configuration, &self.network_interfaces)
     }
 
     /// Whether k3s runs and needs a restart: one is pending, a certificate has expired, or the installed files differ
@@ -135,8 +138,9 @@ impl K3sInstallation {
     }
 
     /// Whether the server has a guard script that differs from the one that this provider version writes.
-    pub(super) fn has_outdated_guard(&self, cluster: &str) -> bool {
-        self.unit_and_guard.1.is_some() && self.unit_and_guard.1 != Some(unit::render_guard(cluster))
+    pub(super) fn has_outdated_guard_script(&self, cluster: &str) -> bool {
+        self.unit_and_guard_file_contents.1.is_some()
+            && self.unit_and_guard_file_contents.1 != Some(service_units::render_start_guard_script(cluster))
     }
 }
 
@@ -149,25 +153,25 @@ pub(crate) async fn observe_installation(
     host: &Host,
     server: &K3sServerModel,
     desired: &str,
-) -> Result<K3sInstallation, RunError> {
+) -> Result<ObservedK3sInstallation, RunError> {
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
         .set("wanted", desired)
-        .set("head", wal::HEAD_LEN.to_string())
+        .set("head", wal::METADATA_PREFIX_BYTES.to_string())
         .include(OBSERVE_SCRIPT);
     Ok(parse_installation(
         &host.run_checked(&flannel::add_observe_steps(script, server)).await?,
     ))
 }
 
-fn parse_installation(output: &Output) -> K3sInstallation {
+fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
     let text = |key| output.multiline_value(key).map(str::to_owned);
     let certificates = [
         ("peers", output.multiline_value("certificate-peer")),
         ("clients", output.multiline_value("certificate-server")),
         ("k3s itself", output.multiline_value("certificate-client")),
     ];
-    let service = ServiceState::main_unit(output);
+    let service = UnitProperties::for_main_unit(output);
     let of_kubernetes = [
         output.multiline_value("certificate-api"),
         output.multiline_value("certificate-admin"),
@@ -175,41 +179,41 @@ fn parse_installation(output: &Output) -> K3sInstallation {
     let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
     let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
-    K3sInstallation {
+    ObservedK3sInstallation {
         expiring_certificates: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
-        expired_certificates: expired_by_purpose(certificates, clock::now()),
+        expired_certificates: expiry_of_expired_by_purpose(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
-        has_data: output.value("log-head").is_some(),
+        has_etcd_wal: output.value("log-head").is_some(),
         member_id_in_data: output.value("log-head").and_then(wal::member_id_from_hex),
-        configuration: text("options"),
-        unit_and_guard: (text("unit"), text("guard")),
+        config_file_contents: text("options"),
+        unit_and_guard_file_contents: (text("unit"), text("guard")),
         binary_path: output.value("binary").map(str::to_owned),
-        version: output.value("version").map(str::to_owned),
+        binary_version: output.value("version").map(str::to_owned),
         binary_checksum: output
             .value("sum")
             .filter(|checksum| !checksum.is_empty())
             .map(str::to_owned),
-        non_root_writable_path: output
+        binary_path_writable_by_non_root: output
             .value("loose")
             .filter(|loose| !loose.is_empty())
             .map(str::to_owned),
         service_active_state: service.active_state().map(str::to_owned),
         is_crash_looping: service.is_starting() && service.was_restarted_often(),
-        owning_object: output.value("object").and_then(TerraformObjectId::parse),
+        owning_terraform_object: output.value("object").and_then(TerraformObjectId::parse),
         restart_pending: output.value("pending").is_some(),
         has_node_password: output.value("node-password").is_some(),
-        member_was_removed: output.value("removed").is_some(),
+        etcd_member_was_removed: output.value("removed").is_some(),
         kubeconfig: text("kubeconfig").map(Secret::new),
         join_token: text("join-token").map(|token| Secret::new(token.trim())),
         agent_token: text("agent-token").map(|token| Secret::new(token.trim())),
         encryption_config_lacks_key: output.value("encryption-without-key").is_some(),
-        interfaces: flannel::parse_interfaces(output),
+        network_interfaces: flannel::parse_interfaces(output),
     }
 }
 
 /// Whether k3s failed, or systemd keeps restarting it. `output` has `ActiveState` and `NRestarts`.
-pub(crate) fn service_has_failed(output: &Output) -> bool {
-    let service = ServiceState::main_unit(output);
+pub(crate) fn service_has_failed(output: &ScriptOutput) -> bool {
+    let service = UnitProperties::for_main_unit(output);
     service.has_failed() || (!service.is_active() && service.restart_count().is_some_and(|count| count >= 4))
 }
 
@@ -238,30 +242,30 @@ pub(super) enum StartPermit {
 
 /// Returns a script that removes k3s' joining permit. It must run before the server's member is removed, or a k3s
 /// without data would add itself again at once.
-pub(super) fn cancel_join_script(cluster: &str) -> Script {
+pub(super) fn script_to_remove_join_permit(cluster: &str) -> Script {
     Script::new("keeping k3s from joining by itself")
         .set("etc", cluster_config_dir(cluster))
         .set("data", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
-        .include(CANCEL_JOIN_SCRIPT)
+        .include(REMOVE_JOIN_PERMIT_SCRIPT)
 }
 
 /// Returns a script that updates the guard, which k3s' next start reads.
-pub(super) fn update_guard_script(cluster: &str) -> Script {
+pub(super) fn script_to_update_start_guard(cluster: &str) -> Script {
     let etc = cluster_config_dir(cluster);
     Script::new("writing what starts k3s")
         .include(PRIVILEGE_FUNCTIONS)
         .set("etc", &etc)
         .line("only_roots \"$etc\"")
-        .write_file(&FileSpec::owned_by_root(
+        .write_file(&FileToWrite::owned_by_root(
             format!("{etc}/guard"),
             0o755,
-            unit::render_guard(cluster),
+            service_units::render_start_guard_script(cluster),
         ))
 }
 
 /// The tokens that are written to the server before k3s starts.
 #[derive(Clone, Copy)]
-pub(super) struct StartTokens<'a> {
+pub(super) struct TokensToWrite<'a> {
     /// The server token to write. `None` leaves the token on the server as it is.
     pub server_token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
@@ -271,16 +275,16 @@ pub(super) struct StartTokens<'a> {
 pub(super) fn install_and_start_script(
     server: &K3sServerModel,
     configuration: &str,
-    observed: &K3sInstallation,
+    observed: &ObservedK3sInstallation,
     binary: &str,
-    tokens: StartTokens<'_>,
+    tokens: TokensToWrite<'_>,
     permit: &StartPermit,
-    object: Option<FileSpec>,
+    object: Option<FileToWrite>,
 ) -> Script {
     let cluster = &server.cluster.name;
     let etc = cluster_config_dir(cluster);
     let mut script = Script::new("starting k3s")
-        .extend_timeout(Duration::from_secs(180))
+        .extend_timeout_unless_fixed(Duration::from_secs(180))
         .set("etc", &etc)
         .set("binary", binary)
         .include(PRIVILEGE_FUNCTIONS)
@@ -291,16 +295,20 @@ pub(super) fn install_and_start_script(
     // The agent token is written before the options that name its file.
     let agent_file = server.agent_token_file();
     if let Some((file, token)) = agent_file.as_ref().zip(tokens.agent_token) {
-        script = script.write_file(&FileSpec::owned_by_root(file, 0o600, format!("{}\n", token.expose())));
+        script = script.write_file(&FileToWrite::owned_by_root(
+            file,
+            0o600,
+            format!("{}\n", token.expose()),
+        ));
     }
-    script = flannel::add_write_interface_steps(script, flannel::interface_to_write(server, configuration, &observed.interfaces))
-        .write_file(&FileSpec::owned_by_root(CONFIG_FILE, 0o600, configuration))
-        .write_file(&FileSpec::owned_by_root(
-            crate::host::unit::unit_path("k3s.service"),
+    script = flannel::add_write_interface_steps(script, flannel::flannel_iface_to_write(server, configuration, &observed.network_interfaces))
+        .write_file(&FileToWrite::owned_by_root(CONFIG_FILE, 0o600, configuration))
+        .write_file(&FileToWrite::owned_by_root(
+            crate::host::unit_file_builder::unit_path("k3s.service"),
             0o644,
-            unit::render_k3s_unit(cluster, server.has_embedded_etcd()),
+            service_units::render_k3s_unit(cluster, server.has_embedded_etcd()),
         ))
-        .write_file(&FileSpec::owned_by_root(format!("{etc}/guard"), 0o755, unit::render_guard(cluster)))
+        .write_file(&FileToWrite::owned_by_root(format!("{etc}/guard"), 0o755, service_units::render_start_guard_script(cluster)))
         .include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("binary=$(place_of \"$binary\"); relabel \"$binary\"; label_k3s \"$binary\"; write_text \"$etc/binary\" \"$binary\"")
         .set("agent_file", agent_file.unwrap_or_default())
@@ -308,7 +316,7 @@ pub(super) fn install_and_start_script(
             "for file in {AGENT_TOKEN_FILE_PREFIX}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
         ));
     if let Some(token) = tokens.server_token {
-        script = script.write_file(&FileSpec::owned_by_root(
+        script = script.write_file(&FileToWrite::owned_by_root(
             TOKEN_FILE,
             0o600,
             format!("{}\n", token.expose()),
@@ -324,21 +332,21 @@ pub(super) fn install_and_start_script(
         script = script.write_file(&object);
     }
     if let Some(expiring) = observed.expiring_certificates {
-        script = script.write_file(&FileSpec::owned_by_root(
+        script = script.write_file(&FileToWrite::owned_by_root(
             format!("{etc}/restarted-with"),
             0o644,
             format!("{}\n", expiring.earliest_expiry),
         ));
     }
     if !server.has_embedded_etcd() {
-        script = script.write_file(&FileSpec::owned_by_root(format!("{etc}/external"), 0o644, ""));
+        script = script.write_file(&FileToWrite::owned_by_root(format!("{etc}/external"), 0o644, ""));
     }
     script = match permit {
         StartPermit::None => script,
         StartPermit::Bootstrap => {
             script
                 .line("remove_files \"$etc/joining-permit\"")
-                .write_file(&FileSpec::owned_by_root(
+                .write_file(&FileToWrite::owned_by_root(
                     format!("{etc}/founding-permit"),
                     0o600,
                     format!("{}\n", server.cluster.id()),
@@ -347,7 +355,7 @@ pub(super) fn install_and_start_script(
         StartPermit::Join(url) => {
             script
                 .line("remove_files \"$etc/founding-permit\"")
-                .write_file(&FileSpec::owned_by_root(
+                .write_file(&FileToWrite::owned_by_root(
                     format!("{etc}/joining-permit"),
                     0o600,
                     format!("server: {url}\n"),
@@ -364,7 +372,7 @@ pub(super) fn install_and_start_script(
             .set("stamp", file_name_timestamp())
             .include(MOVE_OLD_CAS_ASIDE_SCRIPT);
     }
-    flannel::add_delete_old_interfaces_steps(script, configuration, observed.configuration.as_deref())
+    flannel::add_delete_old_interfaces_steps(script, configuration, observed.config_file_contents.as_deref())
         .line("service_begin start k3s.service")
 }
 

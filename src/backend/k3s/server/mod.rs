@@ -3,17 +3,17 @@
 pub(crate) mod apply_context;
 pub(crate) mod binary;
 mod compatibility;
-pub(crate) mod damage;
+pub(crate) mod config_files;
+pub(crate) mod damaged_data;
 pub(crate) mod errors;
 pub(crate) mod flannel;
 pub(crate) mod install;
-pub(crate) mod model;
-mod perform;
+mod reconcile_backend;
 pub(crate) mod release;
 pub(crate) mod removal;
 mod steps;
 
 /// Returns the key that identifies a k3s server within this process, whichever Terraform object owns it.
-pub(crate) fn server_resource_key(id: &str, server: &str) -> String {
+pub(crate) fn k3s_server_key_in_process(id: &str, server: &str) -> String {
     format!("k3s {id}/{server}")
 }

@@ -2,8 +2,8 @@
 
 use sha2::{Digest as _, Sha256};
 
+use super::config_files::binary_path_for_checksum;
 use super::install::with_v_prefix;
-use super::model::binary_path_for_checksum;
 
 const RELEASES_BASE_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
 

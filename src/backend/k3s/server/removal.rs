@@ -3,19 +3,19 @@
 
 use async_trait::async_trait;
 
-use super::install::cancel_join_script;
-use super::model::K3sServerModel;
-use super::server_resource_key;
-use crate::backend::k3s::peers::{NodeObject, delete_node_object};
+use super::config_files::K3sServerModel;
+use super::install::script_to_remove_join_permit;
+use super::k3s_server_key_in_process;
+use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, observe};
-use crate::config::distribution::Distribution;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::leaving::LeaveDecision;
-use crate::core::topology::{AddressTranslation, Topology};
+use crate::core::topology::{K3sAddressTranslation, Topology};
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::member_removal::{LeavingMember, OtherServerUsage, RemovalSteps};
+use crate::fleet::members::member_removal::{DistributionRemovalSteps, LeavingMember, MemberPresenceOnOtherServer};
 use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::connections::Connections;
@@ -28,58 +28,64 @@ pub(crate) struct K3sServerRemoval<'a> {
     pub server: &'a K3sServerModel,
     pub topology: &'a Topology,
     /// The address translation for the members of the embedded etcd. `None` with an external datastore.
-    pub translation: Option<&'a AddressTranslation>,
+    pub member_address_translation: Option<&'a K3sAddressTranslation>,
     /// The k3s cluster as an etcd cluster's model, for the etcd client.
-    pub as_etcd_cluster: &'a ClusterModel,
+    pub embedded_etcd_as_cluster_model: &'a ClusterModel,
 }
 
 #[async_trait]
-impl RemovalSteps for K3sServerRemoval<'_> {
+impl DistributionRemovalSteps for K3sServerRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
         let (cluster, server) = (&self.server.cluster, &self.server.server);
         LeavingMember {
             distribution: Distribution::K3s,
             connections: self.connections,
-            cluster: self.as_etcd_cluster,
+            cluster: self.embedded_etcd_as_cluster_model,
             configured_cluster_name: &cluster.name,
             topology: self.topology,
             server,
             member_id: None,
-            resource_key: server_resource_key(cluster.id(), server),
+            key_in_process: k3s_server_key_in_process(cluster.id(), server),
             unit_name: "k3s.service".to_owned(),
-            has_etcd: self.translation.is_some(),
+            runs_etcd_member: self.member_address_translation.is_some(),
         }
     }
 
     /// Returns an etcd client with a certificate borrowed from any server.
     async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
-        let all = self.translation?;
-        let tls = etcd_client::borrow_certificate(self.connections, &self.server.cluster, &self.server.server).await?;
+        let all = self.member_address_translation?;
+        let tls =
+            etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, &self.server.server).await?;
         Some(
-            EtcdClient::new(self.connections, self.as_etcd_cluster, self.topology, Some(tls))
-                .with_address_translation(all),
+            EtcdClient::new(
+                self.connections,
+                self.embedded_etcd_as_cluster_model,
+                self.topology,
+                Some(tls),
+            )
+            .with_address_translation(all),
         )
     }
 
-    async fn observe_other_server(&self, host: &Host) -> Result<OtherServerUsage, RunError> {
+    async fn observe_other_server(&self, host: &Host) -> Result<MemberPresenceOnOtherServer, RunError> {
         let observed = observe::observe(host, &self.server.cluster).await?;
         // With an external datastore, a server counts once it has been ready.
-        let ready = self.translation.is_some() || observed.contents.has_bootstrapped_marker;
-        let has_data =
-            observed.contents.data != DatastoreState::Empty || observed.contents.unmounted_mount_point.is_some();
-        let holds = (observed.contents.is_running && ready) || (has_data && !observed.is_stopped_with_data);
-        Ok(OtherServerUsage {
-            has_owned_member: holds && !observed.was_left_running_by_delete,
-            has_stopped_member: observed.is_stopped_with_data,
+        let ready = self.member_address_translation.is_some() || observed.k3s_state.has_bootstrapped_marker;
+        let has_data = observed.k3s_state.datastore_state != DatastoreState::Empty
+            || observed.k3s_state.unmounted_mount_point.is_some();
+        let holds = (observed.k3s_state.is_running && ready) || (has_data && !observed.was_stopped_by_delete_with_data);
+        Ok(MemberPresenceOnOtherServer {
+            has_terraform_owned_member: holds && !observed.was_left_running_by_delete,
+            has_stopped_member: observed.was_stopped_by_delete_with_data,
         })
     }
 
     /// Refuses the removal if the data disk is not mounted, or if a disk is mounted inside data that must be renamed.
     /// Other mounts below k3s' directories are fine: its pods have volumes there while it runs.
-    async fn check_removable(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
+    async fn check_removable_from_server(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         // The member of a broken server has to leave all the same.
         let observed = observe::observe(host, &self.server.cluster).await.ok();
-        if let Some(point) = observed.and_then(|observed| observed.contents.unmounted_mount_point) {
+        if let Some(point) = observed.and_then(|observed| observed.k3s_state.unmounted_mount_point) {
             return Err(RemovalStepError::DataDiskUnmounted(point));
         }
         let script = Script::new("looking for mounts in the data")
@@ -94,14 +100,17 @@ impl RemovalSteps for K3sServerRemoval<'_> {
         disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
     }
 
-    async fn disconnect_member(&self, survey: &Survey) {
+    async fn disconnect_peers_from_silent_member(&self, survey: &Survey) {
         if survey.member_list.own_entry().is_some_and(|own| !own.is_healthy) {
             self.close_stale_connections(Some(survey), None).await;
         }
     }
 
-    async fn before_removal(&self, host: &Host) {
-        if let Err(error) = host.run_checked(&cancel_join_script(&self.server.cluster.name)).await {
+    async fn before_member_list_removal(&self, host: &Host) {
+        if let Err(error) = host
+            .run_checked(&script_to_remove_join_permit(&self.server.cluster.name))
+            .await
+        {
             // The member of a broken server has to leave all the same.
             tracing::debug!(%error, "k3s may keep its joining permit");
         }
@@ -111,7 +120,13 @@ impl RemovalSteps for K3sServerRemoval<'_> {
         let names = survey
             .map(|survey| survey.servers_by_member_id.clone())
             .unwrap_or_default();
-        etcd_client::close_stale_connections(self.connections, &self.server.cluster, self.translation, &names).await;
+        etcd_client::close_stale_connections(
+            self.connections,
+            &self.server.cluster,
+            self.member_address_translation,
+            &names,
+        )
+        .await;
     }
 
     async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
@@ -123,10 +138,10 @@ impl RemovalSteps for K3sServerRemoval<'_> {
             .include(REMOVE_K3S_FUNCTIONS);
         let script = match how {
             LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
-            LeaveDecision::LeaveRunning => script.line("leave_running \"$cluster\" \"$mode\""),
+            LeaveDecision::LeaveRunningForClusterDelete => script.line("leave_running \"$cluster\" \"$mode\""),
             // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was
             // never bootstrapped.
-            LeaveDecision::RemoveAndStop => script
+            LeaveDecision::RemoveFromMemberListAndStop => script
                 .set("id", self.server.cluster.id())
                 .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
                 .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
@@ -140,8 +155,12 @@ impl RemovalSteps for K3sServerRemoval<'_> {
     }
 
     /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
-    async fn after_leaving(&self, how: &LeaveDecision) {
-        if matches!(how, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunning) || !self.server.runs_agent() {
+    async fn after_member_has_left(&self, how: &LeaveDecision) {
+        if matches!(
+            how,
+            LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
+        ) || !self.server.runs_agent()
+        {
             return;
         }
         let cluster = &self.server.cluster;
@@ -155,7 +174,7 @@ impl RemovalSteps for K3sServerRemoval<'_> {
             cluster,
             &others,
             self.server.node_name(),
-            NodeObject::Node,
+            KubernetesNodeObject::Node,
         )
         .await
         .ok();

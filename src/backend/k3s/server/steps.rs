@@ -3,37 +3,37 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::apply_context::K3sServerApply;
+use super::apply_context::K3sServerApplyContext;
 use super::errors::K3sApplyError;
-use super::install::{self, K3sInstallation, StartPermit, StartTokens};
+use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
 use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
-use crate::etcd::api::{ApiError, Member, TlsMaterial};
+use crate::etcd::api::{ApiError, ClientTlsCredentials, Member};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::members::list_changes::{UnconfirmedListChange, change_list_until_confirmed};
+use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
-use crate::fleet::servers::parallel::{file_name_timestamp, root_only_file, run_on_each_server};
-use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, ServiceState};
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, UnitProperties};
 
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl<'a> K3sServerApply<'a> {
+impl<'a> K3sServerApplyContext<'a> {
     /// Returns a client for the cluster's etcd with this certificate. `None` without a certificate, or with an external
     /// datastore.
-    pub(crate) fn etcd_client(&self, tls: Option<&TlsMaterial>) -> Option<EtcdClient<'a>> {
+    pub(crate) fn etcd_client(&self, tls: Option<&ClientTlsCredentials>) -> Option<EtcdClient<'a>> {
         let etcd_client = EtcdClient::new(
             self.connections,
-            self.as_etcd_cluster,
+            self.embedded_etcd_as_cluster_model,
             self.topology,
             Some(tls?.clone()),
         );
-        Some(etcd_client.with_address_translation(self.translation?))
+        Some(etcd_client.with_address_translation(self.member_address_translation?))
     }
 
     /// Takes the bootstrap permit away from another server. Returns whether that server still had it.
-    pub(super) async fn take_bootstrap_permit(&self, other: &str) -> Result<bool, K3sApplyError> {
+    pub(super) async fn remove_bootstrap_permit_from(&self, other: &str) -> Result<bool, K3sApplyError> {
         let host = self.connect_to_server(other).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("removing the bootstrap permit")
@@ -46,21 +46,21 @@ impl<'a> K3sServerApply<'a> {
     pub(super) async fn install_and_start(
         &self,
         host: &Host,
-        observed: &K3sInstallation,
+        observed: &ObservedK3sInstallation,
         binary: &str,
         token: Option<&Secret>,
         permit: &StartPermit,
     ) -> Result<(), K3sApplyError> {
         let object = self
             .ownership_claim
-            .file_to_install(&cluster_config_dir(&self.server.cluster.name));
-        let tokens = StartTokens {
+            .claim_file_and_mark_written(&cluster_config_dir(&self.server.cluster.name));
+        let tokens = TokensToWrite {
             server_token: token,
             agent_token: self.agent_token,
         };
         let script = install::install_and_start_script(
             self.server,
-            self.configuration,
+            self.rendered_k3s_config,
             observed,
             binary,
             tokens,
@@ -73,27 +73,30 @@ impl<'a> K3sServerApply<'a> {
 
     /// Clears the pending restart of a k3s that can't become ready before other servers run, after checking that it
     /// keeps running. If k3s rejects its options, it exits at once, and again 5 s later.
-    pub(super) async fn record_start(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn check_running_and_clear_pending_restart(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("noting that k3s was started")
             .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("ended() { sleep \"$1\"; case $(service_value SubState k3s.service) in auto-restart* | failed) ;; *) return 1 ;; esac; }")
             .line("if ended 2 && ended 6; then tell ended yes; else remove_files \"$etc/restart-pending\"; fi");
         match host.run_checked(&script).await?.value("ended") {
             // That error has the log.
-            Some(_) => self.wait_until_ready(host).await,
+            Some(_) => self.wait_until_ready_and_mark_bootstrapped(host).await,
             None => Ok(()),
         }
     }
 
     /// Waits until k3s reports that it is ready, and then writes the marker that the cluster was bootstrapped.
-    pub(super) async fn wait_until_ready(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn wait_until_ready_and_mark_bootstrapped(&self, host: &Host) -> Result<(), K3sApplyError> {
         let etc = cluster_config_dir(&self.server.cluster.name);
         // This marker records that the cluster was bootstrapped, even if the data is lost later.
         let done = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
-            .write_file(&root_only_file(format!("{etc}/founded"), self.server.cluster.id()));
+            .write_file(&root_only_one_line_file(
+                format!("{etc}/founded"),
+                self.server.cluster.id(),
+            ));
         let settle = if self.server.runs_agent() { "10" } else { "0" };
         loop {
             let output = host
@@ -103,13 +106,13 @@ impl<'a> K3sServerApply<'a> {
                         .line(include_str!("ready.sh")),
                 )
                 .await?;
-            if ServiceState::main_unit(&output).is_active() {
+            if UnitProperties::for_main_unit(&output).is_active() {
                 host.run_checked(&done).await?;
                 return Ok(());
             }
             let failed = install::service_has_failed(&output);
             if failed || self.time_remaining() < READY_POLL_INTERVAL {
-                let failure = match failed {
+                let failure_description = match failed {
                     true => "keeps exiting".to_owned(),
                     false => "is running, but did not become ready in time".to_owned(),
                 };
@@ -127,42 +130,54 @@ impl<'a> K3sServerApply<'a> {
                             .map(|cause| format!("\n{cause}")),
                     );
                 }
-                return Err(K3sApplyError::NotReady {
+                return Err(K3sApplyError::ServiceNotReady {
                     server: self.server.server.clone(),
-                    failure,
-                    log: lines.join("\n"),
+                    failure_description,
+                    log_tail: lines.join("\n"),
                 });
             }
             self.connections.sleep_unless_stopped(READY_POLL_INTERVAL / 4).await?;
         }
     }
 
-    pub(super) async fn change_list_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
+    pub(super) async fn retry_member_change_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
         what: &'static str,
         survey: &Survey,
         done: impl Fn(&[Member]) -> bool,
         ask: impl Fn() -> F,
     ) -> Result<(), K3sApplyError> {
-        let outcome =
-            change_list_until_confirmed(self.connections, self.deadline, &survey.voter_apis, done, ask, || {
-                self.close_stale_connections(&survey.servers_by_member_id)
-            })
-            .await;
+        let outcome = retry_member_change_until_confirmed(
+            self.connections,
+            self.deadline,
+            &survey.responding_voter_apis,
+            done,
+            ask,
+            || self.close_stale_connections(&survey.servers_by_member_id),
+        )
+        .await;
         outcome.map_err(|unlisted| match unlisted {
-            UnconfirmedListChange::Interrupted => ConnectionError::Interrupted.into(),
-            UnconfirmedListChange::TimedOut(last) => K3sApplyError::MembershipChangeFailed {
+            UnconfirmedMemberListChange::Interrupted => ConnectionError::Interrupted.into(),
+            UnconfirmedMemberListChange::TimedOut(last) => K3sApplyError::MembershipChangeFailed {
                 server: self.server.server.clone(),
                 operation: what,
-                last_error: Box::new(EtcdClientError::Api(last.unwrap_or_else(|| ApiError::NoLeader {
-                    member: self.server.server.clone(),
+                last_error: Box::new(EtcdClientError::EtcdApiFailed(last.unwrap_or_else(|| {
+                    ApiError::NoLeader {
+                        member: self.server.server.clone(),
+                    }
                 }))),
             },
         })
     }
 
     pub(super) async fn close_stale_connections(&self, names: &BTreeMap<u64, String>) {
-        etcd_client::close_stale_connections(self.connections, &self.server.cluster, self.translation, names).await;
+        etcd_client::close_stale_connections(
+            self.connections,
+            &self.server.cluster,
+            self.member_address_translation,
+            names,
+        )
+        .await;
     }
 
     /// Returns an error that names the servers whose private address is on no interface that is up and has a carrier.
@@ -193,7 +208,7 @@ impl<'a> K3sServerApply<'a> {
     }
 
     /// Stops k3s on a server whose member was removed from the cluster, and moves its data aside.
-    pub(super) async fn move_data_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn stop_and_move_data_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
             .set(
@@ -210,7 +225,7 @@ impl<'a> K3sServerApply<'a> {
     }
 
     /// Moves aside the leftovers on a server that lost its data, such as the old member's name.
-    pub(super) async fn move_leftovers_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
+    pub(super) async fn move_lost_members_files_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
             .set("aside", format!("{DEFAULT_DATA_DIR}/server/db/etcd.removed-{}", file_name_timestamp()))

@@ -7,10 +7,10 @@ use futures::future::try_join_all;
 use tokio::time::timeout;
 
 use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
-use crate::blocks::action::invocation::Invocation;
+use crate::blocks::action::invocation::ActionInvocation;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::reboot::{
-    MachineRebootInfo, RebootRefusal, check_is_not_only_relay, check_machine_may_reboot,
+    MachineRebootInfo, RebootRefusal, check_is_not_only_ssh_relay, check_machine_may_reboot,
 };
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::Host;
@@ -21,12 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// reboot fails.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Rebooter<'a> {
-    pub invocation: &'a Invocation<'a>,
-    pub allows_shared_machines: bool,
+pub(super) struct MachineRebooter<'a> {
+    pub invocation: &'a ActionInvocation<'a>,
+    pub allows_machines_with_other_clusters: bool,
 }
 
-impl Rebooter<'_> {
+impl MachineRebooter<'_> {
     /// Checks that the machine of each of `servers` may be rebooted, so that a refusal comes before the first reboot.
     pub(super) async fn check_all_may_reboot(&self, servers: &BTreeSet<String>) -> Result<(), Diagnostic> {
         let all: BTreeSet<String> = self.invocation.cluster.servers.keys().cloned().collect();
@@ -36,7 +36,11 @@ impl Rebooter<'_> {
     }
 
     /// Reboots the machine of the server `name`, and waits until it reports a new boot ID.
-    pub(super) async fn reboot(&self, name: &str, responding: &BTreeSet<String>) -> Result<(), Diagnostic> {
+    pub(super) async fn reboot_and_wait_for_new_boot_id(
+        &self,
+        name: &str,
+        responding: &BTreeSet<String>,
+    ) -> Result<(), Diagnostic> {
         let invocation = self.invocation;
         let (host, before) = self.check_may_reboot(name, responding).await?;
         let asked = reboot(&host, &invocation.cluster).await;
@@ -78,7 +82,7 @@ impl Rebooter<'_> {
         let refused = |refusal: RebootRefusal| {
             let detail = format!("Server {name} was not rebooted: {refusal}.");
             self.invocation
-                .cluster_error("was not rebooted completely", detail)
+                .error_at_cluster_attribute("was not rebooted completely", detail)
                 .with_default_code(Some((&refusal).into()))
         };
         let others = self.invocation.topology.servers().values();
@@ -86,15 +90,15 @@ impl Rebooter<'_> {
         let others: Vec<(&str, bool)> = others
             .map(|other| (other.network.as_str(), other.outbound_only))
             .collect();
-        check_is_not_only_relay(&others).map_err(refused)?;
+        check_is_not_only_ssh_relay(&others).map_err(refused)?;
         let looked = self.observe_machine(name, false).await;
         let (host, mut machine) =
             looked.map_err(|why| self.reboot_failed_error(name, &format!("it was not rebooted: {why}")))?;
         let own_boot = tokio::fs::read_to_string("/proc/sys/kernel/random/boot_id").await;
         if own_boot.is_ok_and(|own| own.trim() == machine.boot_id) {
-            machine.other_workloads.insert("this Terraform".to_owned());
+            machine.other_workloads_on_machine.insert("this Terraform".to_owned());
         }
-        check_machine_may_reboot(&machine, self.allows_shared_machines).map_err(refused)?;
+        check_machine_may_reboot(&machine, self.allows_machines_with_other_clusters).map_err(refused)?;
         Ok((host, machine))
     }
 
@@ -118,7 +122,7 @@ impl Rebooter<'_> {
              invoke this action with the remaining `servers`."
         );
         self.invocation
-            .cluster_error("was not rebooted completely", detail)
+            .error_at_cluster_attribute("was not rebooted completely", detail)
             .with_default_code(Some(RefusalCode::ActionRebootFailed.into()))
     }
 }

@@ -1,9 +1,9 @@
 //! `etcd_cluster_status`: the health of a cluster, for each member and each pair of members. It changes nothing.
 
-mod report;
 mod rounding;
 mod schema;
 mod snapshots;
+mod state_builder;
 #[cfg(test)]
 mod tests;
 
@@ -15,8 +15,8 @@ use futures::future::join_all;
 
 use crate::backend::etcd::status;
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::model::firewall_flows::{LINK_SERVICE, PEER_SERVICE, flows_between_servers};
-use crate::config::model::mocked::without_mocked_ports;
+use crate::config::model::firewall_flows::{PEER_SERVICE, SSH_LINK_SERVICE, flows_between_servers};
+use crate::config::model::mocked_ports::cluster_without_mocked_ports;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
@@ -28,18 +28,18 @@ use schema::STATUS;
 /// How long one server may take to respond, if `timeout` is not set.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct ClusterStatus {
+pub struct ClusterStatusDataSource {
     connections: Arc<Connections>,
 }
 
-impl ClusterStatus {
+impl ClusterStatusDataSource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
     }
 }
 
 #[async_trait]
-impl DataSource for ClusterStatus {
+impl DataSource for ClusterStatusDataSource {
     fn name(&self) -> &'static str {
         "etcd_cluster_status"
     }
@@ -50,7 +50,7 @@ impl DataSource for ClusterStatus {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let cluster = without_mocked_ports(config.get(STATUS.cluster()));
+        let cluster = cluster_without_mocked_ports(config.get(STATUS.cluster()));
         model::topology(&cluster, &STATUS.cluster().to_path(), &mut diagnostics);
 
         diagnostics
@@ -60,7 +60,7 @@ impl DataSource for ClusterStatus {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_of_cluster_argument(&config, STATUS.cluster(), &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(STATUS.cluster()));
-        let timeout = timeouts::parse_or_default(&config, STATUS.timeout(), DEFAULT_TIMEOUT);
+        let timeout = timeouts::parse_timeout_or_default(&config, STATUS.timeout(), DEFAULT_TIMEOUT);
         let (topology, cluster, timeout) = match (topology, cluster, timeout) {
             (Some(topology), Ok(cluster), Ok(timeout)) => (topology, cluster, timeout),
             (_, Err(error), _) => {
@@ -84,11 +84,15 @@ impl DataSource for ClusterStatus {
             }
         });
         let mut probes = join_all(looked).await.into_iter().collect();
-        status::record_data_divergence(&cluster.name, &mut probes).await;
-        let measured = self.connections.session(cluster.token()).measurements.round_trips_ms();
+        status::detect_and_record_data_divergence(&cluster.name, &mut probes).await;
+        let measured = self
+            .connections
+            .cluster_session(cluster.token())
+            .round_trip_measurements
+            .round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
-        let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, LINK_SERVICE]).ok());
-        let mut state = report::build_state(config, &topology, &probes, &measured);
+        let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, SSH_LINK_SERVICE]).ok());
+        let mut state = state_builder::build_state(config, &topology, &probes, &measured);
         state.set(STATUS.peer_flows(), flows);
         DataSourceResponse { state, diagnostics }
     }

@@ -1,35 +1,35 @@
 //! Rounds measurements for the state. A number that differs at every read would change the state, and every output that
 //! uses it.
 
-use crate::core::membership::health::{FsyncStats, slow_fsync_ms};
+use crate::core::membership::health::{FsyncStats, mean_fsync_ms_if_slow};
 
 /// The values to which round trips between 1 and 10 ms are rounded, about 25% apart. Longer round trips use them times
 /// a power of ten. Each has an exact binary form: Terraform compares the number that it got with the one that it reads
 /// from its state.
-const ROUND_TRIP_STEPS_MS: [f64; 10] = [1.0, 1.25, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0];
+const ROUND_TRIP_ROUNDING_STEPS_MS: [f64; 10] = [1.0, 1.25, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0];
 /// The values to which fsync durations are rounded, in ms. 10 is healthy, and 100 or more is a problem.
-const FSYNC_STEPS_MS: [f64; 5] = [10.0, 32.0, 100.0, 320.0, 1000.0];
+const FSYNC_ROUNDING_STEPS_MS: [f64; 5] = [10.0, 32.0, 100.0, 320.0, 1000.0];
 /// A round trip within this many ms of the preflight's measurement counts as unchanged.
 const JITTER_TOLERANCE_MS: f64 = 2.0;
 /// Clock offsets are rounded to a multiple of this many ms. etcd itself warns from 1 s on.
-const CLOCK_STEP_MS: i64 = 500;
+const CLOCK_OFFSET_ROUNDING_STEP_MS: i64 = 500;
 
 /// Rounds the current round trip `now`, in ms. If `now` or the minimum of the last minutes is close to the preflight's
 /// value `measured`, that value is rounded instead. Otherwise a round trip at the edge of a step would flip between two
 /// steps, and a busy server would look like a slower network.
-pub(super) fn stable_round_trip_ms(now: f64, min: Option<f64>, measured: Option<f64>) -> f64 {
+pub(super) fn round_trip_ms_without_jitter(now: f64, min: Option<f64>, measured: Option<f64>) -> f64 {
     let near = |ms: f64, measured: f64| (ms - measured).abs() <= (measured / 2.0).max(JITTER_TOLERANCE_MS);
     let same = |measured: &f64| near(now, *measured) || min.is_some_and(|min| near(min, *measured));
-    round_to_step(measured.filter(same).unwrap_or(now))
+    round_latency_to_nearest_step(measured.filter(same).unwrap_or(now))
 }
 
 /// Rounds a round trip in ms to the nearest step. The result is at least 1 ms.
-fn round_to_step(ms: f64) -> f64 {
+fn round_latency_to_nearest_step(ms: f64) -> f64 {
     if !ms.is_finite() || ms <= 1.0 {
         return 1.0;
     }
     let decade = 10_f64.powf(ms.log10().floor());
-    let steps = ROUND_TRIP_STEPS_MS
+    let steps = ROUND_TRIP_ROUNDING_STEPS_MS
         .iter()
         .map(|step| step * decade)
         .chain([10.0 * decade]);
@@ -43,20 +43,20 @@ fn nearest_step(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
 
 /// A member's fsync duration in ms, rounded to a step: the current duration if it is slow enough to be a problem, else
 /// the mean since the member started.
-pub(super) fn stable_fsync_ms(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
+pub(super) fn rounded_fsync_ms(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
     let mean = since_start.map(|(_, mean, _)| mean);
-    let ms = slow_fsync_ms(now).or(mean)?;
-    nearest_step(ms.max(FSYNC_STEPS_MS[0]), FSYNC_STEPS_MS.into_iter())
+    let ms = mean_fsync_ms_if_slow(now).or(mean)?;
+    nearest_step(ms.max(FSYNC_ROUNDING_STEPS_MS[0]), FSYNC_ROUNDING_STEPS_MS.into_iter())
 }
 
 /// Rounds a clock offset in ms toward 0, so that an offset of less than one step is shown as 0.
 pub(super) fn round_clock_offset(ms: i64) -> i64 {
-    ms / CLOCK_STEP_MS * CLOCK_STEP_MS
+    ms / CLOCK_OFFSET_ROUNDING_STEP_MS * CLOCK_OFFSET_ROUNDING_STEP_MS
 }
 
 /// Rounds the uncertainty of a clock offset, in ms, up to a whole step.
-pub(super) fn round_up_uncertainty(ms: i64) -> i64 {
-    ms.saturating_add(CLOCK_STEP_MS - 1) / CLOCK_STEP_MS * CLOCK_STEP_MS
+pub(super) fn round_up_clock_uncertainty(ms: i64) -> i64 {
+    ms.saturating_add(CLOCK_OFFSET_ROUNDING_STEP_MS - 1) / CLOCK_OFFSET_ROUNDING_STEP_MS * CLOCK_OFFSET_ROUNDING_STEP_MS
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn measurements_are_rounded_to_steps() {
-        let shown = |ms| stable_round_trip_ms(ms, None, None);
+        let shown = |ms| round_trip_ms_without_jitter(ms, None, None);
         assert_eq!([53.0, 54.0].map(shown), [50.0, 50.0]);
         assert_eq!([0.2, 0.9, 1.1, 97.0, 151.0].map(shown), [1.0, 1.0, 1.0, 100.0, 150.0]);
         assert_eq!([3.2, 32.0, f64::NAN].map(shown), [3.0, 30.0, 1.0]);
@@ -76,14 +76,14 @@ mod tests {
             [0, 0, 20_000, -20_000]
         );
         assert_eq!(
-            [0, 37, 41, 500, 501].map(round_up_uncertainty),
+            [0, 37, 41, 500, 501].map(round_up_clock_uncertainty),
             [0, 500, 500, 500, 1000]
         );
     }
 
     #[test]
     fn a_busy_server_does_not_raise_the_round_trip() {
-        let shown = |min| stable_round_trip_ms(98.0, Some(min), Some(54.0)).to_bits();
+        let shown = |min| round_trip_ms_without_jitter(98.0, Some(min), Some(54.0)).to_bits();
         assert_eq!(shown(54.2), 50_f64.to_bits());
         assert_eq!(shown(97.0), 100_f64.to_bits(), "it is longer for minutes");
     }
@@ -97,16 +97,16 @@ mod tests {
                 slow_count,
             })
         };
-        assert_eq!(stable_fsync_ms(all(40.0, 1), Some((1000, 2.0, 1))), Some(10.0));
-        assert_eq!(stable_fsync_ms(all(400.0, 9), Some((1000, 2.0, 1))), Some(320.0));
-        assert_eq!(stable_fsync_ms(None, None), None);
+        assert_eq!(rounded_fsync_ms(all(40.0, 1), Some((1000, 2.0, 1))), Some(10.0));
+        assert_eq!(rounded_fsync_ms(all(400.0, 9), Some((1000, 2.0, 1))), Some(320.0));
+        assert_eq!(rounded_fsync_ms(None, None), None);
     }
 
     proptest! {
         /// Jitter does not change the rounded value, even if the measurement is at the edge of a step.
         #[test]
         fn jitter_does_not_change_the_shown_round_trip(measured in 0.05f64..900.0, first in 0.6f64..1.45, second in 0.6f64..1.45) {
-            let shown = |jitter: f64| stable_round_trip_ms(measured * jitter, None, Some(measured)).to_bits();
+            let shown = |jitter: f64| round_trip_ms_without_jitter(measured * jitter, None, Some(measured)).to_bits();
             prop_assert_eq!(shown(first), shown(second));
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::config::declare::attributes;
-use crate::config::model::firewall_flows::{FlowObject, flows_type};
-use crate::config::schema::cluster::{AUTHORITY, CLUSTER, ClusterModel, inputs_with_ca_attributes};
+use crate::config::model::firewall_flows::{FirewallFlowModel, flow_map_terraform_type};
+use crate::config::schema::cluster::{CA, CLUSTER, ClusterModel, cluster_argument_with_ca_attributes};
 use crate::config::schema::member::{MEMBER, PerCertificateValues};
 use crate::config::schema::timeouts;
 use crate::plugin::schema::Schema;
@@ -22,7 +22,7 @@ attributes! {
     pub(super) struct StatusAttributes as STATUS {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
         /// block.
-        cluster: ClusterModel [required, nested(inputs_with_ca_attributes(vec![AUTHORITY.certificate().as_optional_input()]))],
+        cluster: ClusterModel [required, nested(cluster_argument_with_ca_attributes(vec![CA.certificate().optional_input_schema()]))],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in
         /// parallel. Default: `10s`.
         timeout: String [check(timeouts::check_timeout)],
@@ -59,7 +59,7 @@ attributes! {
         /// A lower bound for the difference between the servers' clocks, in ms, in steps of 500.
         clock_difference_ms: i64 [computed],
         /// The connections that the members need, as the function `peer_flows` returns them.
-        peer_flows: BTreeMap<String, FlowObject> [computed, with_type(flows_type())],
+        peer_flows: BTreeMap<String, FirewallFlowModel> [computed, with_type(flow_map_terraform_type())],
         /// A diagram of the cluster as a Mermaid flowchart.
         diagram_mermaid: String [computed],
         /// A diagram of the cluster as a self-contained SVG image, for light and dark pages.
@@ -68,7 +68,7 @@ attributes! {
         members: BTreeMap<String, MemberStatus> [computed],
         relays: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
         /// The status of the connection between each pair of members, one entry for each direction.
-        links: Vec<PairStatus> [computed],
+        links: Vec<PeerConnectionStatus> [computed],
     }
 
     /// The status of one server and its member: an element of the attribute `members`.
@@ -135,7 +135,7 @@ attributes! {
     }
 
     /// The status of the connection from one member to another: an element of the attribute `links`.
-    pub(super) struct PairStatus as PAIR_STATUS {
+    pub(super) struct PeerConnectionStatus as PAIR_STATUS {
         /// The server that opens the connection.
         from: String [computed],
         /// The server that `from` connects to.

@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use proptest::prelude::*;
 
-use super::{report, schema};
-use crate::backend::etcd::status::{self, StatusObservation};
+use super::{schema, state_builder};
+use crate::backend::etcd::status::{self, MemberStatusObservation};
 use crate::core::membership::health::FsyncStats;
 use crate::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use crate::etcd::api::{Member, Status};
 use crate::etcd::metrics::Metrics;
-use crate::host::Output;
-use crate::plugin::codec::{attributes_type, encode};
+use crate::host::ScriptOutput;
+use crate::plugin::codec::{encode, object_type_of_attributes};
 use crate::plugin::value::Value;
 
 fn two_server_topology() -> Topology {
@@ -27,7 +27,7 @@ fn topology_with_servers(servers: &[(&str, &str)]) -> Topology {
         public_address: None,
         egress_addresses: Vec::new(),
         outbound_only: false,
-        link_forwards_ssh: false,
+        ssh_link_forwards_own_sshd: false,
         peer_port: 2380,
         client_port: 2379,
     };
@@ -39,39 +39,39 @@ fn topology_with_servers(servers: &[(&str, &str)]) -> Topology {
 
 /// An observation of a server whose metrics and kernel statistics all have the value `number`, and whose clock reads
 /// `clock`.
-fn fake_observation(number: &str, clock: &str) -> StatusObservation {
+fn fake_observation(number: &str, clock: &str) -> MemberStatusObservation {
     let metrics = format!(
         "etcd_server_has_leader 1\netcd_disk_wal_fsync_duration_seconds_sum {number}\netcd_disk_wal_fsync_duration_seconds_count 10\n\
          etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.064\"}} 10\netcd_server_quota_backend_bytes {number}\n\
          etcd_mvcc_db_total_size_in_bytes 1\netcd_server_leader_changes_seen_total {number}\n"
     );
     let metrics = Metrics::parse(&metrics);
-    let mut output = Output::from_reported_lines(&format!(
+    let mut output = ScriptOutput::from_reported_lines(&format!(
         "date_first={clock}\nunit.ActiveState=active\nhosts[]=10.0.0.11 a1.main.etcd.internal\nhosts[]=10.0.0.21 b1.main.etcd.internal\n\
          rtt[]=10.0.0.11:2380 {number}/0.1\nrtt[]=10.0.0.21:2380 {number}/0.1\npackets[]=10.0.0.11 {number} {number}\n\
          rejected[]={number} 10.0.0.11 EOF\ndate_last={clock}\n"
     ));
     output.elapsed = Duration::from_millis(10);
-    StatusObservation {
-        server: status::parse_server_status(&output, &two_server_topology(), 2380, SystemTime::now()),
-        fsync_stats: metrics.fsync_stats(None).map(FsyncStats::from),
+    MemberStatusObservation {
+        server_status: status::parse_server_status(&output, &two_server_topology(), 2380, SystemTime::now()),
+        fsync_stats: metrics.fsync_count_mean_and_slow_count(None).map(FsyncStats::from),
         metrics: Some(metrics),
-        ..StatusObservation::default()
+        ..MemberStatusObservation::default()
     }
 }
 
 /// The status that Terraform gets if the server a1 reports `number` and `clock`, and b1 reports valid values.
-fn status_with_one_odd_server(number: &str, clock: &str) -> Value {
+fn status_when_a1_reports(number: &str, clock: &str) -> Value {
     let probes = [
         ("a1", fake_observation(number, clock)),
         ("b1", fake_observation("25", "1700000000.000000000")),
     ];
-    let probes: BTreeMap<ServerName, StatusObservation> = probes
+    let probes: BTreeMap<ServerName, MemberStatusObservation> = probes
         .into_iter()
         .map(|(name, probe)| (ServerName::parse(name).unwrap(), probe))
         .collect();
-    let state = report::build_state(Value::object([]), &two_server_topology(), &probes, &BTreeMap::new());
-    let r#type = attributes_type(&schema::schema().attributes);
+    let state = state_builder::build_state(Value::object([]), &two_server_topology(), &probes, &BTreeMap::new());
+    let r#type = object_type_of_attributes(&schema::schema().attributes);
     encode(&state, &r#type).expect("Terraform takes it");
     state
 }
@@ -79,7 +79,7 @@ fn status_with_one_odd_server(number: &str, clock: &str) -> Value {
 #[test]
 fn an_invalid_number_is_null_only_for_its_member() {
     for nonsense in ["NaN", "+Inf", "-1", "1e300"] {
-        let state = status_with_one_odd_server(nonsense, "NaN");
+        let state = status_when_a1_reports(nonsense, "NaN");
         let number = |server: &str, name: &str| state.at_path(&["members", server, name]).clone();
         for name in ["wal_fsync_ms", "quota", "leader_changes"] {
             assert!(number("a1", name).is_null(), "{nonsense}: {name}");
@@ -97,14 +97,14 @@ fn an_invalid_number_is_null_only_for_its_member() {
 #[test]
 fn an_unreachable_member_is_null_and_not_unhealthy() {
     let probes = ["a1", "b1"].map(|name| {
-        let server_error = (name == "b1").then(|| "no answer".to_owned());
-        let probe = StatusObservation {
-            server_error,
+        let ssh_or_script_error = (name == "b1").then(|| "no answer".to_owned());
+        let probe = MemberStatusObservation {
+            ssh_or_script_error,
             ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(name).unwrap(), probe)
     });
-    let state = report::build_state(
+    let state = state_builder::build_state(
         Value::object([]),
         &two_server_topology(),
         &probes.into(),
@@ -125,10 +125,10 @@ fn an_unreachable_member_is_null_and_not_unhealthy() {
 fn the_log_of_a_stopped_member_is_named_for_both_init_systems() {
     let probes = ["a1", "b1"].map(|name| {
         let mut probe = fake_observation("25", "1700000000.000000000");
-        probe.server.service_state = "failed".to_owned();
+        probe.server_status.service_state = "failed".to_owned();
         (ServerName::parse(name).unwrap(), probe)
     });
-    let state = report::build_state(
+    let state = state_builder::build_state(
         Value::object([]),
         &two_server_topology(),
         &probes.into(),
@@ -170,16 +170,16 @@ fn status_of_three_members(responses: [(u64, usize); 3]) -> Value {
             is_learner: false,
             errors: Vec::new(),
         };
-        let probe = StatusObservation {
-            status: Some(status),
+        let probe = MemberStatusObservation {
+            etcd_status: Some(status),
             quorum_confirmed_read: leader_id != 0,
             member_list: Some(members[..listed].to_vec()),
             ..fake_observation("25", "1700000000.000000000")
         };
         (ServerName::parse(&own.name).unwrap(), probe)
     });
-    let probes: BTreeMap<ServerName, StatusObservation> = probes.collect();
-    report::build_state(Value::object([]), &topology, &probes, &BTreeMap::new())
+    let probes: BTreeMap<ServerName, MemberStatusObservation> = probes.collect();
+    state_builder::build_state(Value::object([]), &topology, &probes, &BTreeMap::new())
 }
 
 #[test]
@@ -232,6 +232,6 @@ proptest! {
         number in "([-+]?[0-9]{0,22}([.][0-9]{0,5})?(e[-+]?[0-9]{0,4})?|[-+]?(NaN|Inf|inf|nan))",
         clock in "[-+]?[0-9]{0,20}([.][0-9N%]{0,10})?",
     ) {
-        status_with_one_odd_server(&number, &clock);
+        status_when_a1_reports(&number, &clock);
     }
 }

@@ -10,7 +10,7 @@ use tokio::io::copy_bidirectional;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::listener::{Listener, Stream};
+use super::listener::{ClientStream, Listener};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -29,9 +29,9 @@ pub(super) struct Forwarder {
     cluster: ClusterModel,
     topology: Topology,
     /// How long the opening of the tunnel, and each new connection, waits for a healthy member.
-    healthy_member_timeout: Duration,
+    wait_for_healthy_member_timeout: Duration,
     /// The healthy members by server name, each with the token whose cancellation closes the connections to it.
-    healthy_members: Mutex<BTreeMap<String, CancellationToken>>,
+    cancel_tokens_by_healthy_server: Mutex<BTreeMap<String, CancellationToken>>,
 }
 
 impl Forwarder {
@@ -39,14 +39,14 @@ impl Forwarder {
         connections: Arc<Connections>,
         cluster: ClusterModel,
         topology: Topology,
-        healthy_member_timeout: Duration,
+        wait_for_healthy_member_timeout: Duration,
     ) -> Self {
         Self {
             connections,
             cluster,
             topology,
-            healthy_member_timeout,
-            healthy_members: Mutex::default(),
+            wait_for_healthy_member_timeout,
+            cancel_tokens_by_healthy_server: Mutex::default(),
         }
     }
 
@@ -56,14 +56,14 @@ impl Forwarder {
     ///
     /// If no member is healthy in time, with the last reason.
     pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
-        let deadline = Instant::now() + self.healthy_member_timeout;
+        let deadline = Instant::now() + self.wait_for_healthy_member_timeout;
         loop {
             let last =
                 match client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
                     .await
                 {
                     Err(why) => why,
-                    Ok(etcd_client) => match self.check_member_health(&etcd_client).await {
+                    Ok(etcd_client) => match self.update_healthy_members(&etcd_client).await {
                         Ok(()) => return Ok(()),
                         Err(why) => why,
                     },
@@ -77,7 +77,7 @@ impl Forwarder {
 
     /// Checks which members are healthy, and closes the connections to members that have become unhealthy. Fails with
     /// the reasons if no member is healthy.
-    async fn check_member_health(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
+    async fn update_healthy_members(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
         let asked = self.topology.servers().keys().map(|name| async move {
             let asking = async {
                 let (api, status) = etcd_client
@@ -94,7 +94,10 @@ impl Forwarder {
         });
         let responses = join_all(asked).await;
         let mut reasons = Vec::new();
-        let mut healthy = self.healthy_members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut healthy = self
+            .cancel_tokens_by_healthy_server
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         for (name, response) in responses {
             match response {
                 Ok(()) => drop(healthy.entry(name).or_default()),
@@ -124,7 +127,7 @@ impl Forwarder {
                 {
                     loop {
                         sleep(HEALTH_CHECK_INTERVAL).await;
-                        if self.check_member_health(&etcd_client).await.is_err() {
+                        if self.update_healthy_members(&etcd_client).await.is_err() {
                             break;
                         }
                     }
@@ -146,9 +149,9 @@ impl Forwarder {
 
     /// Copies data in both directions between a client's `stream` and a healthy member, until a side closes, the member
     /// becomes unhealthy, or the tunnel ends.
-    async fn forward_connection(self: Arc<Self>, mut stream: Stream, ended: CancellationToken) {
+    async fn forward_connection(self: Arc<Self>, mut stream: ClientStream, ended: CancellationToken) {
         let found = tokio::select! {
-            found = timeout(self.healthy_member_timeout, self.connect_to_healthy_member()) => found,
+            found = timeout(self.wait_for_healthy_member_timeout, self.connect_to_healthy_member()) => found,
             () = ended.cancelled() => return,
         };
         let Ok((name, mut tunnel, cut)) = found else {
@@ -172,7 +175,7 @@ impl Forwarder {
     async fn connect_to_healthy_member(&self) -> (String, Tunnel, CancellationToken) {
         loop {
             let healthy = self
-                .healthy_members
+                .cancel_tokens_by_healthy_server
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();

@@ -26,15 +26,15 @@ const MAX_ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 /// path, and every member's certificate is valid for this name.
 const SOCKET_FILE_NAME: &str = "localhost";
 
-pub(super) type Stream = Either<TcpStream, platform::Stream>;
+pub(super) type ClientStream = Either<TcpStream, platform::Stream>;
 
 /// The local port or socket that the tunnel's clients connect to. Dropping it closes it, and removes the socket's
 /// directory.
 #[derive(Debug)]
 pub(super) enum Listener {
     /// A TCP port on 127.0.0.1.
-    Port(TcpListener),
-    Socket(PrivateSocket),
+    LoopbackTcp(TcpListener),
+    UnixSocket(PrivateSocket),
 }
 
 impl Listener {
@@ -43,8 +43,8 @@ impl Listener {
     /// # Errors
     ///
     /// If the system has no free port.
-    pub(super) async fn bind_port() -> io::Result<Self> {
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map(Self::Port)
+    pub(super) async fn bind_loopback_port() -> io::Result<Self> {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map(Self::LoopbackTcp)
     }
 
     /// Listens on a Unix socket in a new temporary directory, which no other user can enter.
@@ -52,8 +52,8 @@ impl Listener {
     /// # Errors
     ///
     /// If the directory or the socket can't be created. The error has the path.
-    pub(super) fn bind_socket() -> io::Result<Self> {
-        PrivateSocket::bind("etcd-tunnel-", SOCKET_FILE_NAME).map(Self::Socket)
+    pub(super) fn bind_unix_socket() -> io::Result<Self> {
+        PrivateSocket::bind("etcd-tunnel-", SOCKET_FILE_NAME).map(Self::UnixSocket)
     }
 
     /// The address that clients connect to, such as `127.0.0.1:40123`, or the socket's path.
@@ -63,21 +63,21 @@ impl Listener {
     /// If the system does not report the port.
     pub(super) fn address(&self) -> io::Result<String> {
         match self {
-            Self::Port(listener) => listener.local_addr().map(|address| address.to_string()),
-            Self::Socket(socket) => Ok(socket.path().display().to_string()),
+            Self::LoopbackTcp(listener) => listener.local_addr().map(|address| address.to_string()),
+            Self::UnixSocket(socket) => Ok(socket.path().display().to_string()),
         }
     }
 
-    async fn accept_one(&self) -> io::Result<Stream> {
+    async fn accept_one(&self) -> io::Result<ClientStream> {
         match self {
-            Self::Port(listener) => listener.accept().await.map(|(stream, _)| Either::Left(stream)),
-            Self::Socket(socket) => socket.accept().await.map(Either::Right),
+            Self::LoopbackTcp(listener) => listener.accept().await.map(|(stream, _)| Either::Left(stream)),
+            Self::UnixSocket(socket) => socket.accept().await.map(Either::Right),
         }
     }
 
     /// Accepts connections until `ended` is canceled, and spawns `pass` for each. At most [`MAX_CONNECTIONS`] are
     /// handled at a time.
-    pub(super) async fn accept_connections<F>(self, ended: CancellationToken, pass: impl Fn(Stream) -> F)
+    pub(super) async fn accept_connections<F>(self, ended: CancellationToken, pass: impl Fn(ClientStream) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    async fn echo(stream: Stream) {
+    async fn echo(stream: ClientStream) {
         let (mut from, mut to) = split(stream);
         let _ = copy(&mut from, &mut to).await;
     }
@@ -137,7 +137,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_socket_has_a_private_directory_that_is_removed_with_it() {
-        let listener = Listener::bind_socket().expect("a socket");
+        let listener = Listener::bind_unix_socket().expect("a socket");
         let address = PathBuf::from(listener.address().expect("a path"));
         assert!(address.is_absolute() && address.ends_with("localhost"), "{address:?}");
         let dir = address.parent().expect("a folder").to_owned();
@@ -156,7 +156,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_beyond_the_limit_wait() {
-        let listener = Listener::bind_port().await.expect("a port");
+        let listener = Listener::bind_loopback_port().await.expect("a port");
         let address = listener.address().expect("a port");
         let (now, max) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let ended = CancellationToken::new();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     /// Processor time of this process in clock ticks (10 ms each).
-    fn processor_ticks() -> u64 {
+    fn process_cpu_time_ticks() -> u64 {
         let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
         let fields: Vec<&str> = stat
             .rsplit(')')
@@ -216,7 +216,7 @@ mod tests {
     #[tokio::test]
     #[ignore = "without_descriptors_it_waits_and_does_not_spin runs it"]
     async fn without_descriptors() {
-        let listener = Listener::bind_port().await.expect("a port");
+        let listener = Listener::bind_loopback_port().await.expect("a port");
         let client = TcpStream::connect(listener.address().expect("a port"))
             .await
             .expect("connected");
@@ -228,7 +228,7 @@ mod tests {
         // One for reading the processor's time.
         let before = {
             taken.pop();
-            let ticks = processor_ticks();
+            let ticks = process_cpu_time_ticks();
             taken.push(std::fs::File::open("/dev/null").expect("the one that was free"));
             ticks
         };
@@ -236,7 +236,7 @@ mod tests {
         sleep(Duration::from_secs(2)).await;
         assert!(!asking.is_finished(), "a descriptor was left");
         taken.clear();
-        let spent = processor_ticks() - before;
+        let spent = process_cpu_time_ticks() - before;
         assert!(spent < 20, "{spent} ticks in 2 s");
         let response = timeout(Duration::from_secs(5), asking).await;
         assert_eq!(

@@ -15,8 +15,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::declare::attributes;
 use crate::config::model::cluster::{self as model, ClusterModel};
-use crate::config::model::mocked::without_mocked_ports;
-use crate::config::schema::cluster::inputs_for_client_blocks;
+use crate::config::model::mocked_ports::cluster_without_mocked_ports;
+use crate::config::schema::cluster::cluster_argument_for_api_access;
 use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
@@ -34,7 +34,7 @@ attributes! {
     /// The attributes of the ephemeral resource `etcd_tunnel`.
     struct TunnelAttributes as TUNNEL {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested(inputs_for_client_blocks())],
+        cluster: ClusterModel [required, nested(cluster_argument_for_api_access())],
         /// How long to wait for a healthy member, when the tunnel opens and for each connection, from `1s` to `7d`.
         /// Default: `30s`.
         timeout: String [check(timeouts::check_timeout)],
@@ -53,14 +53,14 @@ attributes! {
     }
 }
 
-pub struct Tunnel {
+pub struct EphemeralTunnel {
     connections: Arc<Connections>,
     /// The open tunnels, by the ID that Terraform keeps in their private data. Dropping a guard closes its tunnel.
     open_tunnels: Mutex<HashMap<String, DropGuard>>,
     next_tunnel_id: AtomicU64,
 }
 
-impl Tunnel {
+impl EphemeralTunnel {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
@@ -79,11 +79,11 @@ impl Tunnel {
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
-        let timeout = timeouts::parse_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
+        let timeout = timeouts::parse_timeout_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
         let tls = cluster
             .certificate_authorities
             .as_ref()
-            .map(|all| all.client.trusted_pem().to_owned());
+            .map(|all| all.client.trusted_certificates_pem().to_owned());
         let forward = Arc::new(Forwarder::new(
             Arc::clone(&self.connections),
             cluster,
@@ -109,9 +109,9 @@ impl Tunnel {
         let no_place =
             |error: std::io::Error| trouble("The tunnel can't open a local port or socket", error.to_string());
         let listener = if private {
-            Listener::bind_socket()
+            Listener::bind_unix_socket()
         } else {
-            Listener::bind_port().await
+            Listener::bind_loopback_port().await
         };
         let listener = listener.map_err(no_place)?;
         let address = listener.address().map_err(no_place)?;
@@ -142,7 +142,7 @@ impl Tunnel {
 }
 
 #[async_trait]
-impl EphemeralResource for Tunnel {
+impl EphemeralResource for EphemeralTunnel {
     fn name(&self) -> &'static str {
         "etcd_tunnel"
     }
@@ -157,14 +157,14 @@ impl EphemeralResource for Tunnel {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let cluster = without_mocked_ports(config.get(TUNNEL.cluster()));
+        let cluster = cluster_without_mocked_ports(config.get(TUNNEL.cluster()));
         model::topology(&cluster, &TUNNEL.cluster().to_path(), &mut diagnostics);
 
         diagnostics
     }
 
-    fn deferral(&self, _config: &Value) -> Option<Deferral> {
-        self.connections.deferral()
+    fn reason_to_defer(&self, _config: &Value) -> Option<Deferral> {
+        self.connections.deferral_if_not_configured()
     }
 
     async fn open(&self, context: &Context, config: Value) -> OpenResponse {

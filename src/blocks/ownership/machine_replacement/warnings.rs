@@ -1,7 +1,7 @@
 //! The warnings and refusals about replaced machines.
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::machine_replacement::QuorumRisk;
+use crate::core::membership::machine_replacement::MachineReplacementQuorumRisk;
 use crate::core::membership::quorum;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -10,20 +10,26 @@ const GUIDE_REFERENCE: &str = "See \"Replace machines\" in the guide \"Add, remo
 /// The findings about new machines. `docs/guides/codes.md` lists their codes.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "machines-")]
-pub(crate) enum MachineFinding<'a> {
+pub(crate) enum MachineReplacementDiagnostic<'a> {
     #[strum(serialize = "may-be-replaced")]
-    MayLoseQuorum { cluster: &'a str, risk: QuorumRisk },
+    MayLoseQuorum {
+        cluster: &'a str,
+        risk: MachineReplacementQuorumRisk,
+    },
     #[strum(serialize = "protected")]
-    QuorumLossRefused { cluster: &'a str, risk: QuorumRisk },
+    QuorumLossRefused {
+        cluster: &'a str,
+        risk: MachineReplacementQuorumRisk,
+    },
     #[strum(serialize = "are-new")]
     MachinesAreNew { cluster: &'a str, servers: Vec<&'a str> },
 }
 
-impl From<MachineFinding<'_>> for Diagnostic {
-    fn from(finding: MachineFinding<'_>) -> Self {
+impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
+    fn from(finding: MachineReplacementDiagnostic<'_>) -> Self {
         let code: &'static str = (&finding).into();
         let diagnostic = match finding {
-            MachineFinding::MayLoseQuorum { cluster, risk } => {
+            MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk } => {
                 let detail = format!(
                     "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one instance in each apply, with `terraform \
                      apply -replace=<instance>`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE_REFERENCE}",
@@ -32,7 +38,7 @@ impl From<MachineFinding<'_>> for Diagnostic {
                 let summary = format!("This plan may cause quorum loss in the cluster {cluster}");
                 Diagnostic::warning(code, summary, detail)
             }
-            MachineFinding::QuorumLossRefused { cluster, risk } => {
+            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk } => {
                 let detail = format!(
                     "{} The cluster has `deletion_protection`, so the plan is refused. This step changed nothing. Replace one instance in each apply, with \
                      `terraform apply -replace=<instance>`. If all instances keep their data volumes, set `deletion_protection = false` for this \
@@ -42,7 +48,7 @@ impl From<MachineFinding<'_>> for Diagnostic {
                 let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
                 Diagnostic::error(summary, detail).with_default_code(Some(code))
             }
-            MachineFinding::MachinesAreNew { cluster, servers } => {
+            MachineReplacementDiagnostic::MachinesAreNew { cluster, servers } => {
                 let detail = format!(
                     "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster tolerates \
                      fewer failures. Run `terraform apply`. Replace no further machine until `terraform apply` has brought these members back.",
@@ -55,7 +61,7 @@ impl From<MachineFinding<'_>> for Diagnostic {
     }
 }
 
-fn describe_quorum_risk(risk: &QuorumRisk, what: &str) -> String {
+fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk, what: &str) -> String {
     let absent = match risk.unavailable_servers.is_empty() {
         true => String::new(),
         false => format!(

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::claims::{AccessEntity, EntityClaim};
-use crate::blocks::access::updating::{self, ApplyReason};
-use crate::blocks::access::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
-    perform_calls, plan_destroy, plan_resource, refresh_response,
+use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
+    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::cluster_reference::with_remembered_cluster;
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::AUTH;
 use crate::core::access;
 use crate::etcd::api::MemberApi;
@@ -42,7 +42,7 @@ impl AuthResource {
         if !is_auth_enabled(&api).await? {
             return Ok(None);
         }
-        let private = AccessEntity::from_block(ENTITY_KIND, state)
+        let private = KeyOrAuthEntity::from_block(ENTITY_KIND, state)
             .refreshed_private_state(&api, &request.private)
             .await?;
         Ok(Some((state.clone(), private)))
@@ -52,14 +52,14 @@ impl AuthResource {
         &self,
         cluster: &TargetCluster<'_>,
         api: &MemberApi,
-        claim: &mut EntityClaim<'_>,
+        claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
         let enabled = is_auth_enabled(api).await?;
         claim.take_ownership(api, enabled).await?;
         if enabled {
             return Ok(());
         }
-        let without = cluster.servers_without_root_cert().await;
+        let without = cluster.servers_without_root_user_cert().await;
         if !without.is_empty() {
             return Err(AccessError::InvalidCluster(format!(
                 "the certificate of etcd's user root (operator.crt) is missing on {}. Without it, the provider could no longer query these members \
@@ -69,13 +69,13 @@ impl AuthResource {
         }
         let role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
         let user = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
-        perform_calls(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
+        send_auth_calls(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
         // Confirms that the provider can query the cluster as root, which every later step depends on.
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }
 
     async fn disable_auth(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
         // In a replacement, authentication stays enabled for the create that follows.
         if entity.is_being_replaced(private) {
             return Ok(());
@@ -83,7 +83,7 @@ impl AuthResource {
         let api = TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        if is_owned_by_newer_object(&self.connections, &entity, &api, private).await? {
+        if is_owned_by_newer_terraform_object(&self.connections, &entity, &api, private).await? {
             return Ok(());
         }
         if is_auth_enabled(&api).await? {
@@ -95,12 +95,14 @@ impl AuthResource {
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let only_claim =
             ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost;
-        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| match only_claim {
-            true => Ok(claim.take_ownership(api, true).await?),
-            false => self.enable_auth(cluster, api, claim).await,
-        };
+        let work =
+            async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| match only_claim
+            {
+                true => Ok(claim.take_ownership(api, true).await?),
+                false => self.enable_auth(cluster, api, claim).await,
+            };
         let named = (ENTITY_KIND, "Access control", AUTH.cluster().to_path());
-        updating::create_or_update(&self.connections, named, &request, work).await
+        create_or_update::create_or_update(&self.connections, named, &request, work).await
     }
 }
 
@@ -126,7 +128,7 @@ impl Resource for AuthResource {
             version: 0,
             description: "Enables authentication and role-based access control (RBAC) on a cluster while this resource exists. A client may then do \
                 only what the roles of its user allow.",
-            attributes: with_remembered_cluster(AUTH.attributes()),
+            attributes: with_cluster_kept_in_private_state(AUTH.attributes()),
         }
     }
 
@@ -148,7 +150,7 @@ impl Resource for AuthResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let needs_tls = check_tls_is_enabled(&request.planned);
-        let mut response = plan_resource(&self.connections, ENTITY_KIND, request);
+        let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
         response.diagnostics.append(needs_tls);
         response
     }

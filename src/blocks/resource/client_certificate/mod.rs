@@ -8,10 +8,10 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::ambient::clock;
-use crate::blocks::client_certificate::{issue, model};
+use crate::blocks::client_certificate::{issue, settings};
 use crate::config::field::Field;
-use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::etcd::certificates::parse;
 use crate::fleet::servers::connections::Connections;
@@ -23,7 +23,7 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 
 /// The attributes that are computed when a certificate is issued.
-const ISSUED_ATTRIBUTES: [Field<String>; 4] = [
+const ATTRIBUTES_SET_AT_ISSUANCE: [Field<String>; 4] = [
     CERTIFICATE.certificate_pem(),
     CERTIFICATE.private_key_pem(),
     CERTIFICATE.ca_pem(),
@@ -50,7 +50,7 @@ impl ClientCertificateResource {
         }
         match issue::issue(&self.connections, &request.config) {
             Ok(issued) => ApplyResponse {
-                state: issued.into_value(request.planned),
+                state: issued.set_computed_attributes(request.planned),
                 private: Vec::new(),
                 diagnostics: Diagnostics::new(),
             },
@@ -64,7 +64,7 @@ impl ClientCertificateResource {
 }
 
 fn with_prior_certificate(prior: &Value, mut planned: Value) -> Value {
-    for name in ISSUED_ATTRIBUTES {
+    for name in ATTRIBUTES_SET_AT_ISSUANCE {
         planned.set(name, prior.get(name).clone());
     }
     // During a rotation, the CAs that clients must trust change with the cluster.
@@ -99,7 +99,7 @@ fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool 
     let end = prior
         .known(CERTIFICATE.expires_at())
         .and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    let (Some(end), Ok(before)) = (end, model::renew_before(planned)) else {
+    let (Some(end), Ok(before)) = (end, settings::renew_before(planned)) else {
         return true;
     };
     // A certificate that expires with its CA gains nothing by being issued again.
@@ -121,12 +121,12 @@ impl Resource for ClientCertificateResource {
             version: 0,
             description: "A certificate for a client of etcd, with its private key. Both are stored in the state. To keep them out of the state, use \
                 the ephemeral resource of the same name.",
-            attributes: with_remembered_cluster(resource_attributes()),
+            attributes: with_cluster_kept_in_private_state(resource_attributes()),
         }
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        model::validate(config)
+        settings::validate(config)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -136,7 +136,7 @@ impl Resource for ClientCertificateResource {
         ReadResponse {
             state: request.state,
             private: PrivateState::default()
-                .with_flag_set_to(due, PrivateFlag::RenewalDue)
+                .with_flag_set_to(due, PrivateFlag::CertificateRenewalDue)
                 .encode(),
             diagnostics: Diagnostics::new(),
         }
@@ -145,12 +145,12 @@ impl Resource for ClientCertificateResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let (prior, mut planned) = (&request.prior, request.planned);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
-            || model::renew_before(&planned).ok() > model::renew_before(prior).ok();
+            || settings::renew_before(&planned).ok() > settings::renew_before(prior).ok();
         if needs_different_certificate(prior, &planned)
             || renews_earlier
-            || PrivateState::decode(&request.private).has_flag(PrivateFlag::RenewalDue)
+            || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue)
         {
-            for name in ISSUED_ATTRIBUTES {
+            for name in ATTRIBUTES_SET_AT_ISSUANCE {
                 planned.set(name, Value::Unknown);
             }
         } else {

@@ -3,14 +3,14 @@
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::topology::{AdvertisedUrlKind, Scheme, Topology};
+use crate::core::topology::{AdvertisedClientUrlKind, Scheme, Topology};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
 /// Plans `advertise_to_clients`. If the configuration does not set it, an adopted cluster keeps its value and any other
 /// cluster has null. Refuses public addresses without TLS, and warns of private addresses in a cluster that spans
 /// networks.
-pub(super) fn plan(
+pub(super) fn plan_advertise_to_clients(
     prior: &Value,
     planned: &mut Value,
     config: &Value,
@@ -28,11 +28,16 @@ pub(super) fn plan(
             },
         );
     }
-    let (kind, topology): (AdvertisedUrlKind, _) = (from_value(planned.get(field)).ok()?, topology?);
-    if kind == AdvertisedUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {
-        let is_from_import = config.get(field).is_null();
-        return Some(ClusterRefusal::AdvertisedPublicWithoutTls { is_from_import }.into());
+    let (kind, topology): (AdvertisedClientUrlKind, _) = (from_value(planned.get(field)).ok()?, topology?);
+    if kind == AdvertisedClientUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {
+        let setting_came_from_import = config.get(field).is_null();
+        return Some(
+            ClusterRefusal::AdvertisedPublicWithoutTls {
+                setting_came_from_import,
+            }
+            .into(),
+        );
     }
-    let servers = kind.servers_with_misleading_url(topology);
+    let servers = kind.servers_advertising_unroutable_ip(topology);
     (!servers.is_empty()).then(|| Warning::AdvertisedPrivateAcrossNetworks { servers }.into())
 }

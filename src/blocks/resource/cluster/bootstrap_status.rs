@@ -4,7 +4,7 @@
 use super::refusals::ClusterRefusal;
 use super::{ClusterResource, decode_without_cas};
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
-use crate::blocks::ownership::bootstrapped::{is_all_data_lost, observed_bootstrapped};
+use crate::blocks::ownership::bootstrap_status::{bootstrapped_per_state_or_refresh, refresh_found_all_data_lost};
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
@@ -17,14 +17,14 @@ impl ClusterResource {
     /// Whether the cluster was bootstrapped. If the state and the refresh leave that open and the plan depends on it,
     /// the servers are queried. `None` if it stays unknown.
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match observed_bootstrapped(&self.connections, prior, CLUSTER.token()) {
+        match bootstrapped_per_state_or_refresh(&self.connections, prior, CLUSTER.token()) {
             None if plan_depends_on_bootstrap(prior, planned) => {
                 let before = PriorCluster {
                     cluster: decode_without_cas(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
                     bootstrap_phase: phase_from_state(prior),
                 };
-                before.query_bootstrapped(&self.connections).await
+                before.query_is_bootstrapped(&self.connections).await
             }
             observed => observed,
         }
@@ -32,9 +32,9 @@ impl ClusterResource {
 
     /// Refuses a new cluster that has the token of a cluster whose data is lost. It would have the same IDs, and
     /// neither clients nor old members could distinguish the two.
-    pub(super) fn check_lost_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
-        match prior.is_null() && is_all_data_lost(&self.connections, planned, CLUSTER.token()) {
-            true => Diagnostic::from(ClusterRefusal::ClusterTokenReused).into(),
+    pub(super) fn check_lost_clusters_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
+        match prior.is_null() && refresh_found_all_data_lost(&self.connections, planned, CLUSTER.token()) {
+            true => Diagnostic::from(ClusterRefusal::LostClusterTokenReused).into(),
             false => Diagnostics::new(),
         }
     }

@@ -4,27 +4,27 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use super::preflight;
+use super::preflight_diagnostics;
 use super::refusals::ClusterRefusal;
-use super::restore::unusable_snapshot_error;
+use super::restore_plan::unusable_snapshot_error;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
-use crate::blocks::ownership::address_change;
-use crate::blocks::ownership::earlier_cluster::{keep_existing_cluster_advice, moved_aside_data_warning};
-use crate::config::distribution::Distribution;
+use crate::blocks::ownership::address_change_refusals;
+use crate::blocks::ownership::earlier_cluster_advice::{keep_existing_cluster_advice, moved_aside_data_warning};
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::server_location::LocationError;
+use crate::core::membership::server_location::WrongMachineError;
 use crate::core::membership::{bootstrap, server_removal};
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason, FailureCause, ServerFailure};
-use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
+use crate::core::reconcile::cluster::{ReconcileClusterError, ReconcileClusterOutcome};
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
-use crate::fleet::servers::{mounts, server_location};
+use crate::fleet::servers::{machine_identity, mounts};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -33,7 +33,7 @@ use crate::plugin::path::Path;
 /// [`cleanup_diagnostics`].
 pub(super) fn reconcile_diagnostics(
     change: &ClusterBackend<'_>,
-    done: &ClusterOutcome<BootstrapSnapshot>,
+    done: &ReconcileClusterOutcome<BootstrapSnapshot>,
 ) -> Diagnostics {
     let cluster = &change.cluster.name;
     let mut diagnostics: Diagnostics =
@@ -41,33 +41,37 @@ pub(super) fn reconcile_diagnostics(
             .into_iter()
             .collect();
     match &done.error {
-        None | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::OldMembersNotRemoved(_)) => {}
+        None
+        | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::ReplacedMachineMembersNotRemoved(_)) => {
+        }
         Some(ReconcileClusterError::SnapshotUnusable(why)) => diagnostics.push(unusable_snapshot_error(why)),
-        Some(ReconcileClusterError::WrongServerLocations(wrong)) => {
+        Some(ReconcileClusterError::AddressesLeadToWrongMachines(wrong)) => {
             diagnostics.push(match other_cluster_tokens(wrong) {
                 Some(tokens) => other_cluster_files_error(change.topology.cluster_name(), &tokens),
-                None => server_location::copied_machines_error(
+                None => machine_identity::cloned_machines_error(
                     cluster,
                     wrong,
-                    &cleanup_command(change.topology.cluster_name()),
+                    &manual_cleanup_command(change.topology.cluster_name()),
                 )
-                .unwrap_or_else(|| server_location::misplaced_servers_error(cluster, wrong, &change.cluster.servers)),
+                .unwrap_or_else(|| {
+                    machine_identity::wrong_machine_at_address_error(cluster, wrong, &change.cluster.servers)
+                }),
             })
         }
         Some(
-            loop_error @ (ReconcileClusterError::NewPathClosed(_)
+            loop_error @ (ReconcileClusterError::NewPeerAddressUnreachable(_)
             | ReconcileClusterError::NotListeningOnNewAddress(_)
-            | ReconcileClusterError::QuorumOnOldMachines(_)),
+            | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_)),
         ) => {
             let servers = change
                 .prior_cluster()
                 .map(|before| (&before.cluster.servers, &change.cluster.servers));
             diagnostics.extend(servers.and_then(|servers| {
-                address_change::address_change_refusal((Distribution::Etcd, cluster), loop_error, servers)
+                address_change_refusals::address_change_refusal((Distribution::Etcd, cluster), loop_error, servers)
             }));
         }
         Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
-            diagnostics.append(bootstrap_errors(
+            diagnostics.append(bootstrap_refusal_errors(
                 change.topology.cluster_name(),
                 &change.cluster.servers,
                 reasons,
@@ -83,38 +87,43 @@ pub(super) fn reconcile_diagnostics(
     if let Some(loop_error) = &done.error {
         diagnostics = diagnostics.with_default_code(loop_error.into());
     }
-    diagnostics.append(preflight::diagnostics(cluster, &done.preflight_report));
+    diagnostics.append(preflight_diagnostics::report_to_diagnostics(
+        cluster,
+        &done.preflight_report,
+    ));
     for (name, why) in &done.failed_snapshot_uploads {
         let text = format!(
             "The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again."
         );
-        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_path(name)));
+        diagnostics
+            .push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_attribute_path(name)));
     }
     diagnostics.extend(
         done.unreachable_servers
             .iter()
-            .map(|(name, failure)| server_not_written_warning(name, failure)),
+            .map(|(name, failure)| server_not_updated_warning(name, failure)),
     );
-    for (name, ServerFailure { message, .. }) in &done.failed_writes {
+    for (name, ServerFailure { message, .. }) in &done.write_failures_by_server {
         let text = format!("The peer addresses could not be written to the server: {message}");
-        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_path(name)));
+        diagnostics
+            .push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_attribute_path(name)));
     }
     diagnostics
 }
 
-fn cleanup_command(cluster: &ClusterName) -> String {
+fn manual_cleanup_command(cluster: &ClusterName) -> String {
     let command = Layout::new(cluster, None).map(|layout| manual_cleanup::cleanup_command(&layout));
     command.unwrap_or_default()
 }
 
-fn server_path(server: &str) -> Path {
+fn server_attribute_path(server: &str) -> Path {
     CLUSTER.servers().entry_path(server)
 }
 
-fn server_not_written_warning(server: &str, ServerFailure { cause, message: why }: &ServerFailure) -> Diagnostic {
+fn server_not_updated_warning(server: &str, ServerFailure { cause, message: why }: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost may or may not have run.
     let may_have_been_written = matches!(cause, FailureCause::ConnectionLost);
-    Warning::ServerNotWritten {
+    Warning::PeerAddressesNotWritten {
         server,
         may_have_been_written,
         reason: why,
@@ -124,9 +133,9 @@ fn server_not_written_warning(server: &str, ServerFailure { cause, message: why 
 
 /// Each server's name with the token of the other cluster that it belongs to. `None` if any of the servers has a
 /// different or a further location error.
-fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<LocationError>>) -> Option<Vec<(&str, &str)>> {
+fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<WrongMachineError>>) -> Option<Vec<(&str, &str)>> {
     let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
-        [LocationError::OtherCluster(token)] => Some((name.as_str(), token.as_str())),
+        [WrongMachineError::BelongsToOtherCluster(token)] => Some((name.as_str(), token.as_str())),
         _ => None,
     });
     each.collect()
@@ -147,14 +156,14 @@ fn other_cluster_files_error(cluster: &ClusterName, tokens: &[(&str, &str)]) -> 
         "\nThat cluster may be this cluster as it was before a `recovery`. If that member is still in use, give the server the addresses of a \
          different machine. Otherwise, run this as root on the server:\n\n  {}\n\nThen apply again. The command moves the member's data aside, and \
          does not delete it.",
-        cleanup_command(cluster)
+        manual_cleanup_command(cluster)
     );
     let summary = format!("Servers belong to a different cluster that is also named {cluster}");
     Diagnostic::error(summary, detail).at(CLUSTER.servers())
 }
 
 /// The errors of a refused bootstrap: one for each server that prevents it, with all reasons of that server.
-fn bootstrap_errors(
+fn bootstrap_refusal_errors(
     cluster: &ClusterName,
     servers: &BTreeMap<String, ServerModel>,
     reasons: &BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>,
@@ -163,7 +172,7 @@ fn bootstrap_errors(
     let is_there = |reason: &bootstrap::BootstrapRefusal| {
         matches!(
             reason,
-            bootstrap::BootstrapRefusal::OtherCluster(_) | bootstrap::BootstrapRefusal::HasMemberData(_)
+            bootstrap::BootstrapRefusal::BelongsToOtherCluster(_) | bootstrap::BootstrapRefusal::HasMemberData(_)
         )
     };
     let mut is_there = reasons.values().flatten().any(is_there);
@@ -232,7 +241,7 @@ fn server_removal_error(
         } else {
             String::new()
         };
-        let program = manual_commands::print_arguments_after("run", &format!("etcd-{cluster}.service"));
+        let program = manual_commands::print_exec_start_after_argument("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
             "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
@@ -269,7 +278,9 @@ pub(super) fn cleanup_diagnostics<'a>(
         .into(),
         CleanupOutcome::Failed(why) => {
             let summary = format!("Server {server} could not be cleaned up");
-            Diagnostic::error(summary, why.as_str()).at(server_path(server)).into()
+            Diagnostic::error(summary, why.as_str())
+                .at(server_attribute_path(server))
+                .into()
         }
         CleanupOutcome::Skipped(why) => cleanup_skipped_error(server, why).into(),
     });
@@ -281,24 +292,38 @@ pub(super) fn cleanup_diagnostics<'a>(
 fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let mounted = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "This step changed nothing there.");
-    if cleared.member_is_running {
-        diagnostics.push(ClusterRefusal::ServerStillInUse { server }.into());
-    } else if let Some(directory) = &cleared.retained_data_dir {
-        diagnostics.push(ClusterRefusal::ServerStillHoldsData { server, directory }.into());
+    if cleared.blocked_by_running_member {
+        diagnostics.push(ClusterRefusal::RemovedServerStillInUse { server }.into());
+    } else if let Some(directory) = &cleared.blocking_member_data_dir {
+        diagnostics.push(ClusterRefusal::RemovedServerStillHoldsData { server, directory }.into());
     } else if let Some(detail) = mounted {
         let error = Diagnostic::error(format!("Server {server} could not be cleaned up"), detail);
-        diagnostics.push(mounts::with_mounts_code(error.at(server_path(server))));
-    } else if let Some(point) = &cleared.missing_mount {
-        diagnostics.push(mounts::unmounted_disk_error(server, point).at(server_path(server)));
+        diagnostics.push(mounts::with_blocking_mounts_error_code(
+            error.at(server_attribute_path(server)),
+        ));
+    } else if let Some(point) = &cleared.unmounted_data_mount_point {
+        diagnostics.push(mounts::unmounted_disk_error(server, point).at(server_attribute_path(server)));
     }
-    if let Some(token) = &cleared.other_cluster_token {
-        diagnostics.push(Warning::ServerOfAnotherCluster { server, token }.into());
+    if let Some(other_cluster_token) = &cleared.other_cluster_token {
+        diagnostics.push(
+            Warning::ServerOfAnotherCluster {
+                server,
+                other_cluster_token,
+            }
+            .into(),
+        );
     }
-    if let Some(member) = &cleared.other_member_name {
-        diagnostics.push(Warning::ServerOfAnotherMember { server, member }.into());
+    if let Some(other_member_name) = &cleared.other_servers_member_name {
+        diagnostics.push(
+            Warning::ServerOfAnotherMember {
+                server,
+                other_member_name,
+            }
+            .into(),
+        );
     }
-    if let Some(directory) = &cleared.kept_data_dir {
-        diagnostics.push(Warning::DataKept { server, directory }.into());
+    if let Some(directory) = &cleared.preserved_data_path {
+        diagnostics.push(Warning::MemberDataKeptOnServer { server, directory }.into());
     }
     diagnostics
 }

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use crate::config::declare::object;
 use crate::config::schema::cluster::{CLUSTER, ENDPOINTS, NEAR_ENDPOINTS};
-use crate::core::membership::leadership::is_in_every_quorum;
-use crate::core::topology::{Address, Endpoint, NetworkName, Server, Topology};
+use crate::core::membership::leadership::group_overlaps_every_quorum;
+use crate::core::topology::{Endpoint, IpOrDnsName, NetworkName, Server, Topology};
 use crate::plugin::value::Value;
 
 /// The servers that a client in `network` can reach, each with the address that it uses. With `None`, the client is
 /// outside all of the cluster's networks.
-fn reachable_servers<'t>(topology: &'t Topology, network: Option<&NetworkName>) -> Vec<(&'t Server, Address)> {
+fn servers_reachable_from_network<'t>(
+    topology: &'t Topology,
+    network: Option<&NetworkName>,
+) -> Vec<(&'t Server, IpOrDnsName)> {
     let address = |server: &'t Server| match network == Some(&server.network) {
         true => Some((server, server.private_address.into())),
         false => Some((server, server.public_address.clone().filter(|_| !server.outbound_only)?)),
@@ -21,13 +24,13 @@ fn reachable_servers<'t>(topology: &'t Topology, network: Option<&NetworkName>) 
 /// The client URLs for a client in `network`. The list is limited to the servers in the networks `near`, if every
 /// quorum includes one of those servers.
 fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
-    let mut servers = reachable_servers(topology, network);
+    let mut servers = servers_reachable_from_network(topology, network);
     let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
     let kept = servers.iter().filter(|(server, _)| is_near(server)).count();
-    if is_in_every_quorum(kept, topology.servers().len()) {
+    if group_overlaps_every_quorum(kept, topology.servers().len()) {
         servers.retain(|(server, _)| is_near(server));
     }
-    let url = |(server, address): (&Server, Address)| {
+    let url = |(server, address): (&Server, IpOrDnsName)| {
         let port = server.client_port;
         format!("{}://{}", topology.scheme(), Endpoint { address, port }).into()
     };
@@ -36,15 +39,15 @@ fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value
 
 /// The hosts file lines that map the members' stable names to addresses, for a client in `network`. A server whose
 /// address is a DNS name gets no line.
-fn hosts_file_lines(topology: &Topology, network: Option<&NetworkName>) -> Value {
-    let line = |(server, address): (&Server, Address)| {
+fn client_hosts_file_lines(topology: &Topology, network: Option<&NetworkName>) -> Value {
+    let line = |(server, address): (&Server, IpOrDnsName)| {
         Some(format!(
             "{} {}\n",
             address.ip()?,
-            topology.domain().stable_name(&server.name)
+            topology.domain().stable_dns_name_of(&server.name)
         ))
     };
-    reachable_servers(topology, network)
+    servers_reachable_from_network(topology, network)
         .into_iter()
         .filter_map(line)
         .collect::<String>()
@@ -62,8 +65,8 @@ fn endpoints_value(topology: &Topology) -> Value {
     object!(ENDPOINTS {
         public: client_urls(topology, None, &[]),
         by_network: value_per_network(topology, |network| client_urls(topology, network, &[])),
-        hosts: hosts_file_lines(topology, None),
-        hosts_by_network: value_per_network(topology, |network| hosts_file_lines(topology, network))
+        hosts: client_hosts_file_lines(topology, None),
+        hosts_by_network: value_per_network(topology, |network| client_hosts_file_lines(topology, network))
     })
 }
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{ClusterResource, plan};
+use super::{ClusterResource, planned_attributes};
 use crate::blocks::import::{ImportedCluster, ImportedMember, import_error, import_id, read_cluster};
 use crate::config::declare::object;
-use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
+use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::model::cluster as model;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::identity::IDENTITY;
@@ -50,13 +50,17 @@ impl ClusterResource {
             return Err(diagnostics);
         };
         state.set(CLUSTER.id(), given.cluster_name.as_str());
-        state.set(CLUSTER.members(), plan::members_attribute(&topology));
-        let is_adopted = given.adopted_from.is_some();
+        state.set(CLUSTER.members(), planned_attributes::members_attribute(&topology));
+        let is_adopted = given.pre_adoption_service.is_some();
         // A running cluster was bootstrapped, wherever its data is. For any other cluster, the read that follows checks
         // the servers.
         state.set(
             CLUSTER.founding(),
-            if is_adopted { BOOTSTRAPPED.into() } else { Value::Null },
+            if is_adopted {
+                PHASE_BOOTSTRAPPED.into()
+            } else {
+                Value::Null
+            },
         );
         let keys = self.connections.ca_keys(&given.cluster_name);
         let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
@@ -71,13 +75,18 @@ impl ClusterResource {
 /// The warnings for the import of a cluster that the provider did not create: options that differ or are dropped,
 /// certificate names that are lost, and client URLs that change.
 fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
-    let names = sorted_union(&found.members, |member| &member.lost_certificate_names);
-    let options = sorted_union(&found.members, |member| &member.dropped_options);
-    let urls = found.members.values().filter_map(|member| member.client_url.as_deref());
+    let names = sorted_union_across_members(&found.members, |member| &member.server_cert_names_to_be_dropped);
+    let options = sorted_union_across_members(&found.members, |member| &member.options_not_needed_in_config);
+    let urls = found
+        .members
+        .values()
+        .filter_map(|member| member.comma_separated_client_urls.as_deref());
     let lines = differing_option_lines(&found.members);
     let warnings = [
-        (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer { lines }),
-        (!names.is_empty()).then_some(Warning::CertificateNamesLost { names }),
+        (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer {
+            differing_option_lines: lines,
+        }),
+        (!names.is_empty()).then_some(Warning::ServerCertificateNamesDropped { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         found
             .has_unsupported_client_urls
@@ -91,13 +100,13 @@ fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
 fn differing_option_lines(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
     let options: BTreeSet<&String> = members
         .values()
-        .flat_map(|member| member.extra_options.keys())
+        .flat_map(|member| member.extra_options_if_adopted.keys())
         .collect();
     let mut lines = Vec::new();
     for option in options {
         let values = members
             .iter()
-            .map(|(server, member)| (server, member.extra_options.get(option)));
+            .map(|(server, member)| (server, member.extra_options_if_adopted.get(option)));
         if values.clone().map(|(_, value)| value).collect::<BTreeSet<_>>().len() > 1 {
             lines.extend(values.map(|(server, value)| match value {
                 Some(value) => format!("{server}: {option} = {value:?}"),
@@ -109,7 +118,10 @@ fn differing_option_lines(members: &BTreeMap<String, ImportedMember>) -> Vec<Str
 }
 
 /// The strings that `list` returns for any of the members, sorted and without duplicates.
-fn sorted_union(members: &BTreeMap<String, ImportedMember>, list: fn(&ImportedMember) -> &Vec<String>) -> Vec<&str> {
+fn sorted_union_across_members(
+    members: &BTreeMap<String, ImportedMember>,
+    list: fn(&ImportedMember) -> &Vec<String>,
+) -> Vec<&str> {
     let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
     all.into_iter().collect()
 }

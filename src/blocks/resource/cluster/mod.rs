@@ -3,26 +3,26 @@
 
 mod advertise_to_clients;
 mod bootstrap_status;
-mod cas;
+mod ca_rotation_progress;
+mod certificate_authorities;
+mod certificate_revocation;
 mod diagnostics;
 mod endpoints;
 mod failure_domains;
 mod import;
-mod measurements;
 mod outdated_state;
-mod plaintext_ports;
-pub mod plan;
+mod plaintext_ports_warning;
 mod plan_steps;
-mod preflight;
+pub mod planned_attributes;
+mod preflight_diagnostics;
+mod preflight_measurements;
 mod recovery;
 mod refresh;
 pub(crate) mod refusals;
 pub mod renamed_servers;
-mod restore;
-mod revocation;
-mod rollback;
-mod rotation_progress;
+mod restore_plan;
 mod schema;
+mod snapshot_rollback;
 #[cfg(test)]
 mod tests;
 pub(crate) mod warnings;
@@ -37,28 +37,30 @@ use crate::backend::etcd::cluster::OBSERVE_CONNECT_TIMEOUT;
 use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::refresh::observe_for_refresh;
-use crate::backend::etcd::cluster::servers::bootstrap_decision_input;
-use crate::backend::etcd::cluster::survivor::RecoveryBackend;
-use crate::blocks::ownership::bootstrapped::record_refreshed_phase;
-use crate::blocks::ownership::machine_replacement::{self, RefreshedContents};
-use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap, shrinking};
-use crate::config::distribution::Distribution;
-use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED, phase_from_state};
+use crate::backend::etcd::cluster::server_scripts::bootstrap_decision_input;
+use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
+use crate::blocks::ownership::bootstrap_status::record_refreshed_bootstrap_phase;
+use crate::blocks::ownership::machine_replacement::{self, ServerContentsAtRefresh};
+use crate::blocks::ownership::{cluster_destroy_notes, cluster_shrink_warnings, rebootstrap_protection};
+use crate::config::distribution_wording::Distribution;
+use crate::config::model::bootstrap_phase::{
+    PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED, phase_from_state,
+};
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::mocked::without_mocked_ports;
+use crate::config::model::mocked_ports::cluster_without_mocked_ports;
 use crate::config::model::preflight::{servers_needing_preflight, servers_with_new_peer_port};
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::model::random::random_hex_token;
-use crate::config::model::{cluster as model, partial_update};
-use crate::config::schema::cluster::{CLUSTER, VIEW};
+use crate::config::model::{cluster as model, failed_update_state};
+use crate::config::schema::cluster::{CLUSTER, MEMBER_ADDRESSES};
 use crate::config::schema::timeouts;
-use crate::core::membership::recovery::REVISION_BUMP;
+use crate::core::membership::recovery::RECOVERY_REVISION_BUMP;
 use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, servers_still_in_cluster};
 use crate::core::reconcile::cluster::reconcile_cluster;
 use crate::core::topology::{ClusterName, Topology};
-use crate::fleet::links;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
+use crate::fleet::ssh_links;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -87,11 +89,11 @@ impl ClusterResource {
         &self,
         (before, private_state): (&PriorCluster, &ClusterPrivateState),
         recovery: &recovery::PlannedRecovery,
-        (target, state): (rollback::NewCluster<'_>, &mut Value),
+        (target, state): (snapshot_rollback::RollbackTargetCluster<'_>, &mut Value),
         connect_timeout: Duration,
     ) -> (i64, Diagnostics) {
         // The old cluster's CAs still exist, and its members accept the same clients as before.
-        let old = RecoveryBackend {
+        let old = QuorumRecoveryBackend {
             connections: &self.connections,
             prior_cluster: &before.cluster,
             topology: &before.topology,
@@ -99,19 +101,23 @@ impl ClusterResource {
             connect_timeout,
             revision_was_not_bumped: std::sync::OnceLock::new(),
         };
-        let at_least = target.old_cluster_revision.saturating_add(REVISION_BUMP);
+        let at_least = target
+            .known_revision_of_old_cluster
+            .saturating_add(RECOVERY_REVISION_BUMP);
         match &recovery.source {
-            RecoverySource::Survivor(survivor) => (
+            RecoverySource::SurvivorServer(survivor) => (
                 at_least,
                 recovery::recover_from_survivor(&old, recovery, survivor).await,
             ),
-            RecoverySource::Snapshot(file) => match rollback::run_rollback(&old, recovery, file, &target).await {
-                (Some(record), diagnostics) => {
-                    state.set(CLUSTER.founders(), vec![Value::from(record.first_server.as_str())]);
-                    (record.new_revision(), diagnostics)
+            RecoverySource::SnapshotFile(file) => {
+                match snapshot_rollback::run_rollback(&old, recovery, file, &target).await {
+                    (Some(record), diagnostics) => {
+                        state.set(CLUSTER.founders(), vec![Value::from(record.restoring_server.as_str())]);
+                        (record.new_cluster_start_revision(), diagnostics)
+                    }
+                    (None, diagnostics) => (at_least, diagnostics),
                 }
-                (None, diagnostics) => (at_least, diagnostics),
-            },
+            }
         }
     }
 
@@ -144,14 +150,17 @@ impl ClusterResource {
                 return refused(diagnostics);
             }
         };
-        diagnostics.append(revocation::check_revoked_not_in_use(&self.connections, &cluster).await);
+        diagnostics.append(certificate_revocation::check_revoked_certs_not_in_use(&self.connections, &cluster).await);
         if diagnostics.has_errors() {
             return refused(diagnostics);
         }
-        state.set(CLUSTER.members(), plan::members_attribute(&topology));
+        state.set(CLUSTER.members(), planned_attributes::members_attribute(&topology));
         endpoints::set_endpoint_attributes(&mut state, Some(&topology));
-        state.set(CLUSTER.failure_domains(), failure_domains::attribute_value(&topology));
-        state.set(CLUSTER.links(), links::links_attribute_value(&topology));
+        state.set(
+            CLUSTER.failure_domains(),
+            failure_domains::failure_domains_value(&topology),
+        );
+        state.set(CLUSTER.links(), ssh_links::links_attribute_value(&topology));
         let fresh = servers_needing_preflight(&prior, &state).unwrap_or_default();
         let before = match decode_prior_state(&prior) {
             Ok(before) => before,
@@ -164,7 +173,7 @@ impl ClusterResource {
         let new_backend = || {
             let previous = before.as_ref().map(|before| ClusterCleanup {
                 connections: &self.connections,
-                prior: before,
+                prior_cluster: before,
                 connect_timeout,
             });
             let tried = (fresh.clone(), moved.clone());
@@ -191,21 +200,21 @@ impl ClusterResource {
             .as_ref()
             .map(|_| ClusterPrivateState::decode(&private))
             .unwrap_or_default();
-        let mut raised_revision = known.raised_revision;
+        let mut raised_revision = known.revision_after_last_bump;
         if let (Some(recovery), Some(before)) = (&recovery, &before) {
             // A recovery can't be undone, so the servers that it adds get their preflight checks first.
             if !fresh.is_empty() {
                 let report = trial.preflight_new_servers().await;
                 if report.has_errors() {
-                    diagnostics.append(preflight::diagnostics(&cluster.name, &report));
+                    diagnostics.append(preflight_diagnostics::report_to_diagnostics(&cluster.name, &report));
                 }
             }
             if !diagnostics.has_errors() {
-                let target = rollback::NewCluster {
+                let target = snapshot_rollback::RollbackTargetCluster {
                     cluster: &cluster,
                     topology: &topology,
-                    old_cluster_revision: raised_revision
-                        .or_else(|| restore::initial_revision(&prior))
+                    known_revision_of_old_cluster: raised_revision
+                        .or_else(|| restore_plan::revision_after_restore(&prior))
                         .unwrap_or_default(),
                 };
                 let (revision, of_recovery) = self
@@ -218,16 +227,16 @@ impl ClusterResource {
                 return refused(diagnostics);
             }
         }
-        let session = self.connections.session(cluster.token());
+        let session = self.connections.cluster_session(cluster.token());
         let outcome = reconcile_cluster(
             &backend,
             &session,
-            &backend.cluster_change(recovery.is_some()),
+            &backend.to_cluster_change(recovery.is_some()),
             connect_timeout,
         )
         .await;
         let of_change = diagnostics::reconcile_diagnostics(&backend, &outcome);
-        diagnostics.append(shrinking::add_voter_count_to_errors(
+        diagnostics.append(cluster_shrink_warnings::add_voter_count_to_errors(
             of_change,
             &session,
             cluster.servers.len(),
@@ -235,7 +244,7 @@ impl ClusterResource {
         for name in outcome.unreachable_servers.keys() {
             session
                 .once_per_run
-                .should_report(&model::skipped_write_warning_key(name));
+                .mark_reported_if_first_in_run(&model::unwritten_server_warning_dedup_key(name));
         }
         if !outcome.wrote_to_servers {
             if let Some(recovery) = &recovery {
@@ -244,20 +253,20 @@ impl ClusterResource {
             return refused(diagnostics);
         }
         backend
-            .close_removed_servers_links(&servers_still_in_cluster(&outcome.cleanup_outcomes))
+            .close_ssh_links_of_removed_servers(&servers_still_in_cluster(&outcome.removed_server_cleanup_outcomes))
             .await;
         let found = &outcome.preflight_measurements;
-        diagnostics.append(measurements::write_preflight_results(
+        diagnostics.append(preflight_measurements::write_preflight_results(
             &mut state, &prior, found, &topology, &config,
         ));
-        measurements::record_in_session(&self.connections, &state);
-        if let Some(longest) = measurements::longest_round_trip(&state) {
-            session.measurements.record_max_round_trip(longest);
+        preflight_measurements::record_round_trips_and_leader_preference(&self.connections, &state);
+        if let Some(longest) = preflight_measurements::longest_round_trip(&state) {
+            session.round_trip_measurements.record_max_round_trip(longest);
         }
         if state.get(CLUSTER.restored()).is_unknown() {
             let restored = outcome.bootstrap_snapshot.as_ref();
             let restored = restored.map_or(Value::Null, |snapshot| {
-                restore::restored_value(snapshot.snapshot_info())
+                restore_plan::restored_attribute_value(snapshot.snapshot_info())
             });
             state.set(CLUSTER.restored(), restored);
         }
@@ -268,22 +277,26 @@ impl ClusterResource {
             };
             state.set(CLUSTER.founders(), initial_members);
         }
-        if outcome.needs_new_permits {
-            state.set(CLUSTER.founding(), NEEDS_NEW_PERMITS);
+        if outcome.needs_new_bootstrap_permits {
+            state.set(CLUSTER.founding(), PHASE_NEEDS_NEW_PERMITS);
         } else if state.get(CLUSTER.founding()).is_unknown() {
             let bootstrapped = outcome.is_bootstrapped;
             state.set(
                 CLUSTER.founding(),
-                if bootstrapped { BOOTSTRAPPED } else { PERMITS_ISSUED },
+                if bootstrapped {
+                    PHASE_BOOTSTRAPPED
+                } else {
+                    PHASE_PERMITS_ISSUED
+                },
             );
         }
         // The user has declared the lost servers gone, and needs no command to clean them up.
         let is_lost = |name: &String| {
             recovery
                 .as_ref()
-                .is_some_and(|recovery| recovery.lost_servers.contains(name))
+                .is_some_and(|recovery| recovery.servers_declared_lost.contains(name))
         };
-        let left = outcome.cleanup_outcomes.iter();
+        let left = outcome.removed_server_cleanup_outcomes.iter();
         let left = left.filter(|(name, left)| !(is_lost(name) && matches!(left, CleanupOutcome::Unreachable(_))));
         diagnostics.append(diagnostics::cleanup_diagnostics(&cluster.name, left));
         if let Some(recovery) = &recovery {
@@ -294,27 +307,27 @@ impl ClusterResource {
             ));
         }
         if !prior.is_null() {
-            let failed = outcome.failed_writes.keys().cloned().collect();
-            partial_update::restore_prior_entries(
+            let failed = outcome.write_failures_by_server.keys().cloned().collect();
+            failed_update_state::restore_entries_of_failed_servers(
                 &mut state,
                 &prior,
                 &[CLUSTER.members()],
                 &failed,
-                &servers_still_in_cluster(&outcome.cleanup_outcomes),
+                &servers_still_in_cluster(&outcome.removed_server_cleanup_outcomes),
             );
         }
         let mut private =
-            ClusterPrivateState::with_unwritten_servers(outcome.unreachable_servers.into_keys().collect());
+            ClusterPrivateState::with_unwritten_peer_addresses(outcome.unreachable_servers.into_keys().collect());
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
-        private.raised_revision =
-            raised_revision.or_else(|| restore::initial_revision(if prior.is_null() { &state } else { &prior }));
+        private.revision_after_last_bump = raised_revision
+            .or_else(|| restore_plan::revision_after_restore(if prior.is_null() { &state } else { &prior }));
         let has_left = |name: &String| state.get(CLUSTER.servers()).entry(name).is_null();
         let once_there = known
-            .removed_servers
+            .servers_removed_by_updates
             .into_iter()
             .chain(before.iter().flat_map(|before| before.cluster.servers.keys().cloned()));
-        private.removed_servers = once_there.filter(has_left).collect();
-        private.adopted_servers = known.adopted_servers;
+        private.servers_removed_by_updates = once_there.filter(has_left).collect();
+        private.servers_done_with_adoption = known.servers_done_with_adoption;
         ApplyResponse {
             state,
             private: private.encode(),
@@ -330,10 +343,10 @@ fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Res
         cluster.token = Some(random_hex_token()?);
     }
     planned.set(CLUSTER.token(), cluster.token());
-    restore::record_empty_bootstrap_time(&mut planned);
+    restore_plan::record_empty_bootstrap_time(&mut planned);
     let failed = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());
     let name = ClusterName::parse(&cluster.name).map_err(|error| failed(&error))?;
-    cas::generate_unknown_cas(&mut planned, &name).map_err(|error| failed(&error))?;
+    certificate_authorities::generate_unknown_cas(&mut planned, &name).map_err(|error| failed(&error))?;
     Ok(planned)
 }
 
@@ -356,7 +369,7 @@ impl Resource for ClusterResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(plan::upgrade_v0_state(state))
+        Ok(planned_attributes::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
@@ -373,11 +386,11 @@ impl Resource for ClusterResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        model::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics);
-        diagnostics.extend(plan::validate_timing(config));
+        model::topology(&cluster_without_mocked_ports(config), &Path::root(), &mut diagnostics);
+        diagnostics.extend(planned_attributes::validate_raft_timing(config));
 
         diagnostics.extend(recovery::validate(config));
-        diagnostics.append(revocation::validate(config));
+        diagnostics.append(certificate_revocation::validate(config));
         diagnostics
     }
 
@@ -387,15 +400,20 @@ impl Resource for ClusterResource {
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         cluster_destroy_notes::record_planned_destroy(prior);
-        let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
+        let private =
+            ClusterPrivateState::reencode_with_allow_unreachable(&private, self.connections.allows_unreachable());
         (
             private,
-            rebootstrap::plan_delete(&self.connections, rebootstrap::ETCD_RESOURCE_TYPES, prior),
+            rebootstrap_protection::record_and_check_planned_delete(
+                &self.connections,
+                rebootstrap_protection::ETCD_RESOURCE_TYPES,
+                prior,
+            ),
         )
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
-        cas::repair_damaged_pem(&mut request.state);
+        certificate_authorities::repair_damaged_ca_pems_in_state(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
         let mut private = ClusterPrivateState::decode(&request.private);
@@ -422,27 +440,32 @@ impl Resource for ClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
-        rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.planned);
-        cluster_destroy_notes::record_created(&request.planned);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        rebootstrap_protection::mark_applied_in_run_notes(
+            rebootstrap_protection::ETCD_RESOURCE_TYPES,
+            &request.planned,
+        );
+        cluster_destroy_notes::record_cluster_created(&request.planned);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let connect_timeout =
-            timeouts::get_or_default(&request.prior, CLUSTER.timeouts().delete(), OBSERVE_CONNECT_TIMEOUT);
-        let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
+            timeouts::valid_timeout_or_default(&request.prior, CLUSTER.timeouts().delete(), OBSERVE_CONNECT_TIMEOUT);
+        let allowed = ClusterPrivateState::decode(&request.private).delete_plan_allowed_unreachable;
         if let Some(refusal) =
             unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
         {
-            return ApplyResponse::refused(request.prior, request.private, refusal.into());
+            return ApplyResponse::unchanged(request.prior, request.private, refusal.into());
         }
-        rebootstrap::record_applied(rebootstrap::ETCD_RESOURCE_TYPES, &request.prior);
+        rebootstrap_protection::mark_applied_in_run_notes(rebootstrap_protection::ETCD_RESOURCE_TYPES, &request.prior);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.prior, &Path::root(), &mut diagnostics);
         if let (Ok(cluster), Some(topology)) = (decode_without_cas(&request.prior), topology) {
@@ -453,13 +476,13 @@ impl Resource for ClusterResource {
             };
             let previous = ClusterCleanup {
                 connections: &self.connections,
-                prior: &before,
+                prior_cluster: &before,
                 connect_timeout,
             };
             let servers = before.cluster.servers.keys().cloned().collect();
             let left = clean_up_all_servers(&previous, &servers).await;
             diagnostics.append(diagnostics::cleanup_diagnostics(&before.cluster.name, &left));
         }
-        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+        ApplyResponse::for_delete(request.prior, request.private, diagnostics)
     }
 }

@@ -6,59 +6,77 @@ use std::future::ready;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::{ClusterResource, measurements, outdated_state, plan, recovery, renamed_servers, restore, rollback};
-use crate::blocks::ownership::bootstrapped::{is_all_data_lost, with_known_bootstrap_phase};
-use crate::blocks::ownership::outdated_state::record_cluster_servers;
-use crate::blocks::ownership::{cluster_destroy_notes, machine_replacement, rebootstrap, shrinking};
+use super::{
+    ClusterResource, outdated_state, planned_attributes, preflight_measurements, recovery, renamed_servers,
+    restore_plan, snapshot_rollback,
+};
+use crate::blocks::ownership::bootstrap_status::{refresh_found_all_data_lost, with_known_bootstrap_phase};
+use crate::blocks::ownership::outdated_state::record_servers_in_state_and_plan;
+use crate::blocks::ownership::{
+    cluster_destroy_notes, cluster_shrink_warnings, machine_replacement, rebootstrap_protection,
+};
 use crate::blocks::snapshot::planned_restore::record_planned_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
-use crate::core::membership::intent::RunIntent::{
-    self, Adopt, Bootstrap, Destroy, MayReplaceLostCluster, Recover, Restore, RollBack, UpdateExisting,
+use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS};
+use crate::core::membership::run_intent::RunIntent::{
+    self, AdoptExistingMembers, Bootstrap, Destroy, MayReplaceClusterWithoutData, RecoverFromQuorumLoss,
+    RestoreFromSnapshot, RollBackToSnapshot, UpdateExisting,
 };
-use crate::core::membership::intent::{ClusterExistence, RequestedOperations};
-use crate::core::reconcile::session;
+use crate::core::membership::run_intent::{ClusterExistence, RequestedOperations};
+use crate::core::reconcile::cluster_session;
 use crate::fleet::servers::unreachable;
-use crate::fleet::{links, terraform_command};
+use crate::fleet::{ssh_links, terraform_command};
 use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
-const ALL_INTENTS: &[RunIntent] = &[
+const ALL_RUN_INTENTS: &[RunIntent] = &[
     Bootstrap,
-    Restore,
+    RestoreFromSnapshot,
     UpdateExisting,
-    Adopt,
-    Recover,
-    RollBack,
-    MayReplaceLostCluster,
+    AdoptExistingMembers,
+    RecoverFromQuorumLoss,
+    RollBackToSnapshot,
+    MayReplaceClusterWithoutData,
     Destroy,
 ];
-const BOOTSTRAPPED_INTENTS: &[RunIntent] = &[UpdateExisting, Adopt, Recover, RollBack, MayReplaceLostCluster];
+const INTENTS_FOR_BOOTSTRAPPED_CLUSTER: &[RunIntent] = &[
+    UpdateExisting,
+    AdoptExistingMembers,
+    RecoverFromQuorumLoss,
+    RollBackToSnapshot,
+    MayReplaceClusterWithoutData,
+];
 /// The intents under which the members keep their data. A rollback is not among them: it needs none of the members'
 /// data.
-const INTENTS_THAT_KEEP_DATA: &[RunIntent] = &[UpdateExisting, Adopt, Recover, MayReplaceLostCluster];
-const NEW_CLUSTER_INTENTS: &[RunIntent] = &[Bootstrap, Restore];
+const INTENTS_THAT_KEEP_DATA: &[RunIntent] = &[
+    UpdateExisting,
+    AdoptExistingMembers,
+    RecoverFromQuorumLoss,
+    MayReplaceClusterWithoutData,
+];
+const NEW_CLUSTER_INTENTS: &[RunIntent] = &[Bootstrap, RestoreFromSnapshot];
 
 /// A cluster's plan after all its values are set, as the checks get it.
-struct FinalPlan<'a> {
+struct PlanToCheck<'a> {
     intent: RunIntent,
-    prior: &'a Value,
+    prior_state: &'a Value,
     /// The prior state, updated with what this run knows about whether the cluster was bootstrapped.
     prior_with_bootstrap_status: &'a Value,
-    planned: &'a Value,
+    planned_state: &'a Value,
 }
 
 impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
-        let (prior, config) = (&request.prior, &request.config);
-        let bootstrapped = self.is_bootstrapped_for_plan(prior, &request.planned).await;
-        let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior, bootstrapped);
-        let intent = self.decide_intent(prior, &request.planned, bootstrapped);
+        let (prior_state, config) = (&request.prior, &request.config);
+        let bootstrapped = self.is_bootstrapped_for_plan(prior_state, &request.planned).await;
+        let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior_state, bootstrapped);
+        let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);
 
-        let (mut planned, mut of_values) = plan::plan_attributes(prior, request.planned, config, bootstrapped);
-        let (mut snapshot, starts_over) = restore::plan_restore(
+        let (mut planned, mut of_values) =
+            planned_attributes::plan_computed_attributes(prior_state, request.planned, config, bootstrapped);
+        let (mut snapshot, starts_over) = restore_plan::plan_restore(
             &self.connections,
             intent,
             prior_with_bootstrap_status,
@@ -66,10 +84,11 @@ impl ClusterResource {
             &mut of_values,
         )
         .await;
-        let (recovery, of_recovery) = recovery::plan_recovery(prior, &mut planned, config);
+        let (recovery, of_recovery) = recovery::plan_recovery(prior_state, &mut planned, config);
         of_values.append(of_recovery);
         if intent != Destroy {
-            match rollback::plan_rollback(&self.connections.snapshot_stores(), prior, &mut planned).await {
+            match snapshot_rollback::plan_rollback(&self.connections.snapshot_stores(), prior_state, &mut planned).await
+            {
                 Ok(Some((restore, warnings))) => {
                     snapshot = Some(restore);
                     of_values.append(warnings);
@@ -79,21 +98,22 @@ impl ClusterResource {
             }
         }
         if recovery.is_none() {
-            plan::leave_bootstrap_phase_unknown(prior, &mut planned, bootstrapped);
+            planned_attributes::make_stale_bootstrap_phase_unknown(prior_state, &mut planned, bootstrapped);
         }
-        let mut requires_replace = plan::paths_requiring_replacement(prior, &planned, config, recovery.is_some());
+        let mut requires_replace =
+            planned_attributes::paths_requiring_replacement(prior_state, &planned, config, recovery.is_some());
         requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
 
-        let plan = FinalPlan {
+        let plan = PlanToCheck {
             intent,
-            prior,
+            prior_state,
             prior_with_bootstrap_status,
-            planned: &planned,
+            planned_state: &planned,
         };
         // Of two conflicting plans, the later one finds the earlier one's note while it writes its own.
-        let conflicts = rebootstrap::plan_create_or_keep(
+        let conflicts = rebootstrap_protection::record_and_check_create_or_keep(
             &self.connections,
-            rebootstrap::ETCD_RESOURCE_TYPES,
+            rebootstrap_protection::ETCD_RESOURCE_TYPES,
             prior_with_bootstrap_status,
             &planned,
         );
@@ -102,30 +122,34 @@ impl ClusterResource {
         PlanResponse {
             requires_replace,
             planned,
-            private: ClusterPrivateState::encode_for_plan(
+            private: ClusterPrivateState::reencode_with_allow_unreachable(
                 &request.private,
-                prior.is_null() && self.connections.allows_unreachable(),
+                prior_state.is_null() && self.connections.allows_unreachable(),
             ),
             diagnostics,
         }
     }
 
-    fn decide_intent(&self, prior: &Value, planned: &Value, bootstrapped: Option<bool>) -> RunIntent {
+    fn decide_run_intent(&self, prior: &Value, planned: &Value, bootstrapped: Option<bool>) -> RunIntent {
         let recovery = recovery::pending_recovery(prior, planned);
         let asked = RequestedOperations {
             destroy: terraform_command::is_destroy(),
-            recovery: recovery.is_some(),
-            rollback: recovery.is_some_and(|recovery| recovery.is_rollback()),
+            new_recovery: recovery.is_some(),
+            rollback_to_snapshot: recovery.is_some_and(|recovery| recovery.is_rollback()),
             restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
         let is_untouched = |token| {
-            let shown = self.connections.session(token).observations.tokens_and_cas();
+            let shown = self
+                .connections
+                .cluster_session(token)
+                .cluster_observations
+                .tokens_and_cas_by_server();
             !shown.is_empty() && shown.values().all(|server| server.token.is_none())
         };
         let cluster = if bootstrapped == Some(false) {
             ClusterExistence::NotBootstrapped
-        } else if is_all_data_lost(&self.connections, prior, CLUSTER.token()) {
-            ClusterExistence::DataLost
+        } else if refresh_found_all_data_lost(&self.connections, prior, CLUSTER.token()) {
+            ClusterExistence::AllDataLost
         } else if prior
             .known(CLUSTER.adopted_from())
             .and(prior.known(CLUSTER.token()))
@@ -142,30 +166,30 @@ impl ClusterResource {
     /// depends on another check.
     async fn run_plan_checks(
         &self,
-        plan: &FinalPlan<'_>,
+        plan: &PlanToCheck<'_>,
         of_values: Diagnostics,
         conflicts: Diagnostics,
     ) -> Diagnostics {
-        let &FinalPlan {
+        let &PlanToCheck {
             intent,
-            prior,
+            prior_state,
             prior_with_bootstrap_status,
-            planned,
+            planned_state,
         } = plan;
         let connections = &*self.connections;
         #[rustfmt::skip]
         let checks: [(&[RunIntent], BoxFuture<'_, Diagnostics>); 11] = [
-            (ALL_INTENTS,              ready(of_values).boxed()),
-            (BOOTSTRAPPED_INTENTS,          async { plan::check_identity_unchanged(prior, planned, intent == MayReplaceLostCluster) }.boxed()),
-            (INTENTS_THAT_KEEP_DATA,       self.check_replaced_machines(prior, planned).boxed()),
-            (&[UpdateExisting],        async { shrinking::warn_if_cluster_shrinks_first(prior, planned).into_iter().collect() }.boxed()),
-            (NEW_CLUSTER_INTENTS,              async { self.check_lost_token_not_reused(prior, planned) }.boxed()),
-            (ALL_INTENTS,              async { self.check_ca_keys(planned) }.boxed()),
-            (ALL_INTENTS,              async { self.check_ssh_logins(prior, planned) }.boxed()),
-            (ALL_INTENTS,              async { links::check_plan_keeps_ssh_access(connections, prior, planned) }.boxed()),
-            (&[UpdateExisting, Adopt], async { outdated_state::check_plan(connections, prior, planned).into_iter().collect() }.boxed()),
-            (ALL_INTENTS,              ready(conflicts).boxed()),
-            (BOOTSTRAPPED_INTENTS,          async { renamed_servers::check_shifted_names(connections, prior_with_bootstrap_status, planned).await.into_iter().collect() }.boxed()),
+            (ALL_RUN_INTENTS,              ready(of_values).boxed()),
+            (INTENTS_FOR_BOOTSTRAPPED_CLUSTER,          async { planned_attributes::check_cluster_identity_unchanged(prior_state, planned_state, intent == MayReplaceClusterWithoutData) }.boxed()),
+            (INTENTS_THAT_KEEP_DATA,       self.check_machine_replacement_keeps_quorum(prior_state, planned_state).boxed()),
+            (&[UpdateExisting],        async { cluster_shrink_warnings::warn_if_cluster_shrinks_before_joins(prior_state, planned_state).into_iter().collect() }.boxed()),
+            (NEW_CLUSTER_INTENTS,              async { self.check_lost_clusters_token_not_reused(prior_state, planned_state) }.boxed()),
+            (ALL_RUN_INTENTS,              async { self.check_ca_keys(planned_state) }.boxed()),
+            (ALL_RUN_INTENTS,              async { self.check_ssh_logins(prior_state, planned_state) }.boxed()),
+            (ALL_RUN_INTENTS,              async { ssh_links::check_plan_keeps_ssh_access(connections, prior_state, planned_state) }.boxed()),
+            (&[UpdateExisting, AdoptExistingMembers], async { outdated_state::refuse_if_state_is_outdated(connections, prior_state, planned_state).into_iter().collect() }.boxed()),
+            (ALL_RUN_INTENTS,              ready(conflicts).boxed()),
+            (INTENTS_FOR_BOOTSTRAPPED_CLUSTER,          async { renamed_servers::refuse_name_moved_to_used_machine(connections, prior_with_bootstrap_status, planned_state).await.into_iter().collect() }.boxed()),
         ];
         let mut findings = Diagnostics::new();
         for (intents, check) in checks {
@@ -180,38 +204,53 @@ impl ClusterResource {
     /// users and roles.
     fn record_plan_in_session(
         &self,
-        plan: &FinalPlan<'_>,
-        snapshot: Option<session::PlannedRestore>,
+        plan: &PlanToCheck<'_>,
+        snapshot: Option<cluster_session::PlannedRestore>,
         recovery: Option<&recovery::PlannedRecovery>,
     ) {
-        let &FinalPlan {
-            intent, prior, planned, ..
+        let &PlanToCheck {
+            intent,
+            prior_state,
+            planned_state,
+            ..
         } = plan;
-        record_planned_restore(&self.connections, planned, snapshot);
-        measurements::record_in_session(&self.connections, planned);
+        record_planned_restore(&self.connections, planned_state, snapshot);
+        preflight_measurements::record_round_trips_and_leader_preference(&self.connections, planned_state);
         if let Some(recovery) = recovery {
-            let session = self.connections.session(&recovery.old_token);
-            session.plans.record_lost_servers(&recovery.lost_servers);
-            session.plans.record_cluster_stays();
-        } else if let Some(token) = prior.known(CLUSTER.token()) {
-            let session = self.connections.session(token);
+            let session = self.connections.cluster_session(&recovery.old_token);
+            session
+                .shared_plan_info
+                .record_servers_declared_lost(&recovery.servers_declared_lost);
+            session.shared_plan_info.record_plan_keeps_cluster();
+        } else if let Some(token) = prior_state.known(CLUSTER.token()) {
+            let session = self.connections.cluster_session(token);
             if !NEW_CLUSTER_INTENTS.contains(&intent) {
-                record_cluster_servers(&session, prior, planned);
+                record_servers_in_state_and_plan(&session, prior_state, planned_state);
             }
-            if planned.known(CLUSTER.token()) == Some(token) {
-                session.plans.record_cluster_stays();
+            if planned_state.known(CLUSTER.token()) == Some(token) {
+                session.shared_plan_info.record_plan_keeps_cluster();
             }
         }
-        if intent != Destroy && prior.get(CLUSTER.name()) != planned.get(CLUSTER.name()) {
-            cluster_destroy_notes::record_possible_replacement(if prior.is_null() { planned } else { prior });
+        if intent != Destroy && prior_state.get(CLUSTER.name()) != planned_state.get(CLUSTER.name()) {
+            cluster_destroy_notes::record_possible_replacement(if prior_state.is_null() {
+                planned_state
+            } else {
+                prior_state
+            });
         }
     }
 
-    async fn check_replaced_machines(&self, prior: &Value, planned: &Value) -> Diagnostics {
+    async fn check_machine_replacement_keeps_quorum(&self, prior: &Value, planned: &Value) -> Diagnostics {
         let session = self
             .connections
-            .session(prior.known(CLUSTER.token()).unwrap_or_default());
-        machine_replacement::check_quorum_risk(&session, prior, planned, Box::pin(self.members_down(prior))).await
+            .cluster_session(prior.known(CLUSTER.token()).unwrap_or_default());
+        machine_replacement::check_replacements_keep_quorum(
+            &session,
+            prior,
+            planned,
+            Box::pin(self.query_members_down(prior)),
+        )
+        .await
     }
 
     fn check_ca_keys(&self, planned: &Value) -> Diagnostics {
@@ -220,8 +259,8 @@ impl ClusterResource {
         };
         let keys = self.connections.ca_keys(name);
         [
-            (AUTHORITIES.peer(), keys.peer_private_key),
-            (AUTHORITIES.client(), keys.client_private_key),
+            (CLUSTER_CAS.peer(), keys.peer_private_key),
+            (CLUSTER_CAS.client(), keys.client_private_key),
         ]
         .into_iter()
         .filter_map(|(kind, keys)| ca_checks::check_ca_private_key(planned, kind, keys.as_deref(), None))
@@ -231,8 +270,8 @@ impl ClusterResource {
     fn check_ssh_logins(&self, prior: &Value, planned: &Value) -> Diagnostics {
         unreachable::access_denied_errors(
             &self.connections,
-            &unreachable::servers_in_block(prior),
-            &unreachable::servers_in_block(planned),
+            &unreachable::servers_attribute_by_name(prior),
+            &unreachable::servers_attribute_by_name(planned),
         )
     }
 }

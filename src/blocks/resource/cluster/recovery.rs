@@ -8,15 +8,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::survivor::RecoveryBackend;
-use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
+use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
+use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::core::membership::consent::{
-    acknowledged_rollback_token, is_recovery_acknowledged, recovery_acknowledgement,
+use crate::core::membership::data_loss_acknowledgement::{
+    is_recovery_acknowledged, required_recovery_acknowledgement, token_in_rollback_acknowledgement,
 };
 use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
-use crate::core::reconcile::recover::{RecoveryError, recover};
+use crate::core::reconcile::quorum_loss_recovery::{RecoveryError, recover};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
@@ -24,7 +24,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
-fn recovery_path() -> Path {
+fn recovery_attribute_path() -> Path {
     CLUSTER.recovery().to_path()
 }
 
@@ -51,19 +51,19 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let cluster = config.known(CLUSTER.name())?;
     let (survivor, lost) = (model.survivor.as_deref(), model.lost.unwrap_or_default());
     if survivor.is_some() == model.snapshot_file.is_some() {
-        return Some(ClusterRefusal::RecoveryNeedsOneSource.into());
+        return Some(ClusterRefusal::RecoveryNeedsSurvivorOrSnapshot.into());
     }
     if let Some(servers) = config.known(CLUSTER.servers()) {
         if let Some(survivor) = survivor.filter(|survivor| !servers.contains_key(*survivor)) {
             return Some(ClusterRefusal::RecoverySurvivorNotInServers { survivor }.into());
         }
         if let Some(name) = lost.iter().find(|name| servers.contains_key(*name)) {
-            return Some(ClusterRefusal::RecoveryLostServerInServers { server: name }.into());
+            return Some(ClusterRefusal::RecoveryLostServerStillListed { server: name }.into());
         }
     }
     // The acknowledgement of a rollback names the token, which only a plan has.
     let survivor = survivor?;
-    let required_phrase = &recovery_acknowledgement(cluster, survivor, &lost);
+    let required_phrase = &required_recovery_acknowledgement(cluster, survivor, &lost);
     let accepted = is_recovery_acknowledged(&model.accept_data_loss, cluster, survivor, &lost);
     (!accepted).then(|| {
         ClusterRefusal::RecoveryLossNotAccepted {
@@ -78,9 +78,9 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
 #[derive(PartialEq, Eq)]
 pub(super) enum RecoverySource {
     /// The data of the member on the server with this name.
-    Survivor(String),
+    SurvivorServer(String),
     /// The snapshot file at this path.
-    Snapshot(String),
+    SnapshotFile(String),
 }
 
 /// A recovery or a rollback that is still to be done.
@@ -90,13 +90,13 @@ pub(super) struct PlannedRecovery {
     /// The token of the cluster that the recovery or rollback creates.
     pub new_token: String,
     /// The servers that the user has declared permanently lost.
-    pub lost_servers: BTreeSet<String>,
+    pub servers_declared_lost: BTreeSet<String>,
     pub source: RecoverySource,
 }
 
 impl PlannedRecovery {
     pub(super) fn is_rollback(&self) -> bool {
-        matches!(self.source, RecoverySource::Snapshot(_))
+        matches!(self.source, RecoverySource::SnapshotFile(_))
     }
 
     fn operation_name(&self) -> &'static str {
@@ -108,15 +108,25 @@ impl PlannedRecovery {
 /// cluster's update failed afterward.
 pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, is_whole: bool) -> Diagnostic {
     match (&recovery.source, is_whole) {
-        (RecoverySource::Survivor(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
-        (RecoverySource::Snapshot(file), true) => Warning::ClusterRolledBack { cluster, file }.into(),
-        (RecoverySource::Survivor(survivor), false) => {
-            let source = format!("the data on {survivor}");
-            Warning::RecoveredButLaterStepFailed { cluster, source }.into()
+        (RecoverySource::SurvivorServer(survivor), true) => Warning::ClusterRecovered { cluster, survivor }.into(),
+        (RecoverySource::SnapshotFile(snapshot_file), true) => {
+            Warning::ClusterRolledBack { cluster, snapshot_file }.into()
         }
-        (RecoverySource::Snapshot(file), false) => {
-            let source = format!("the snapshot {file}");
-            Warning::RecoveredButLaterStepFailed { cluster, source }.into()
+        (RecoverySource::SurvivorServer(survivor), false) => {
+            let data_source_description = format!("the data on {survivor}");
+            Warning::RecoveredButLaterStepFailed {
+                cluster,
+                data_source_description,
+            }
+            .into()
+        }
+        (RecoverySource::SnapshotFile(file), false) => {
+            let data_source_description = format!("the snapshot {file}");
+            Warning::RecoveredButLaterStepFailed {
+                cluster,
+                data_source_description,
+            }
+            .into()
         }
     }
 }
@@ -125,18 +135,18 @@ pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, i
 /// same `recovery`. A rollback is done once the state's token differs from the one in `accept_data_loss`.
 pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<PlannedRecovery> {
     let (model, before) = (decode_recovery_block(planned)?, prior.known(CLUSTER.token())?);
-    let lost_servers = model.lost.unwrap_or_default();
+    let servers_declared_lost = model.lost.unwrap_or_default();
     let source = match (model.survivor, model.snapshot_file) {
         (Some(survivor), _) => {
             // Another wording of `accept_data_loss` confirms the same recovery.
             let is_done = |done: RecoveryModel| {
-                done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == lost_servers
+                done.survivor.as_ref() == Some(&survivor) && done.lost.unwrap_or_default() == servers_declared_lost
             };
-            (!decode_recovery_block(prior).is_some_and(is_done)).then_some(RecoverySource::Survivor(survivor))?
+            (!decode_recovery_block(prior).is_some_and(is_done)).then_some(RecoverySource::SurvivorServer(survivor))?
         }
         (None, file) => {
-            let given_up = acknowledged_rollback_token(&model.accept_data_loss, prior.known(CLUSTER.name())?);
-            RecoverySource::Snapshot(file.filter(|_| given_up == Some(before))?)
+            let given_up = token_in_rollback_acknowledgement(&model.accept_data_loss, prior.known(CLUSTER.name())?);
+            RecoverySource::SnapshotFile(file.filter(|_| given_up == Some(before))?)
         }
     };
     let new_token = match planned.known(CLUSTER.token()) {
@@ -147,7 +157,7 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
     Some(PlannedRecovery {
         old_token: before.to_owned(),
         new_token,
-        lost_servers,
+        servers_declared_lost,
         source,
     })
 }
@@ -156,9 +166,9 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
 /// repeated run therefore recognizes the work of an interrupted one, even if another server was lost in between.
 fn derive_new_token(before: &str, source: &RecoverySource) -> String {
     let source = match source {
-        RecoverySource::Survivor(survivor) => survivor,
+        RecoverySource::SurvivorServer(survivor) => survivor,
         // No server has such a name.
-        RecoverySource::Snapshot(_) => "a snapshot",
+        RecoverySource::SnapshotFile(_) => "a snapshot",
     };
     let digest = Sha256::digest(format!("{before}\n{source}"));
     data_encoding::HEXLOWER.encode(&digest[..16])
@@ -184,15 +194,15 @@ pub(super) fn plan_recovery(
             .map(|servers| servers.keys().cloned().collect::<BTreeSet<String>>())
     };
     if let (Some(before), Some(after)) = (names(prior), names(planned)) {
-        if let RecoverySource::Survivor(server) = &recovery.source {
+        if let RecoverySource::SurvivorServer(server) = &recovery.source {
             // A server that is not lost may be a new machine under an old name. What became of the old machine is not
             // known here.
-            let all = before.union(&recovery.lost_servers).count();
+            let all = before.union(&recovery.servers_declared_lost).count();
             let needed = quorum(all);
             if all > needed {
                 let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-                let lost_servers = (recovery.lost_servers.len() >= needed)
-                    .then(|| recovery.lost_servers.iter().map(String::as_str).collect());
+                let lost_servers = (recovery.servers_declared_lost.len() >= needed)
+                    .then(|| recovery.servers_declared_lost.iter().map(String::as_str).collect());
                 diagnostics.push(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into());
             }
             if !before.contains(server) {
@@ -201,32 +211,32 @@ pub(super) fn plan_recovery(
         }
         if let Some(name) = before
             .difference(&after)
-            .find(|name| !recovery.lost_servers.contains(*name))
+            .find(|name| !recovery.servers_declared_lost.contains(*name))
         {
-            diagnostics.push(ClusterRefusal::RecoveryRemovedServerNotLost { server: name }.into());
+            diagnostics.push(ClusterRefusal::RemovedServerNotDeclaredLost { server: name }.into());
         }
     }
     let own = config.known(CLUSTER.token());
     if own.is_some_and(|token| token == recovery.old_token) {
-        diagnostics.push(ClusterRefusal::RecoverySameToken.into());
+        diagnostics.push(ClusterRefusal::RecoveryKeepsOldToken.into());
     } else {
         planned.set(CLUSTER.token(), recovery.new_token.as_str());
     }
     let initial_members = match &recovery.source {
-        RecoverySource::Survivor(survivor) => Value::List(vec![survivor.as_str().into()]),
+        RecoverySource::SurvivorServer(survivor) => Value::List(vec![survivor.as_str().into()]),
         // The apply chooses the first server.
-        RecoverySource::Snapshot(_) => Value::Unknown,
+        RecoverySource::SnapshotFile(_) => Value::Unknown,
     };
     planned.set(CLUSTER.founders(), initial_members);
     // The state may predate the start of the members. The survivor's server shows whether it has data to continue from.
-    planned.set(CLUSTER.founding(), BOOTSTRAPPED);
+    planned.set(CLUSTER.founding(), PHASE_BOOTSTRAPPED);
     (Some(recovery), diagnostics)
 }
 
 /// Runs a recovery: observes all servers, checks that it is safe, stops the rest of the old cluster, and starts the new
 /// cluster from the survivor's data. Safe to repeat.
 pub(super) async fn recover_from_survivor(
-    recovering: &RecoveryBackend<'_>,
+    recovering: &QuorumRecoveryBackend<'_>,
     planned: &PlannedRecovery,
     survivor: &str,
 ) -> Diagnostics {
@@ -234,15 +244,15 @@ pub(super) async fn recover_from_survivor(
         old_token: planned.old_token.clone(),
         new_token: planned.new_token.clone(),
         survivor: survivor.to_owned(),
-        lost_servers: planned.lost_servers.clone(),
-        removed_servers: recovering.private_state.removed_servers.clone(),
+        servers_declared_lost: planned.servers_declared_lost.clone(),
+        previously_removed_servers: recovering.private_state.servers_removed_by_updates.clone(),
     };
     outcome_diagnostics(recovering, planned, recover(recovering, &desired).await.err().as_ref())
 }
 
 /// The errors of a failed recovery or rollback, or the warnings of a successful one.
 pub(super) fn outcome_diagnostics(
-    recovering: &RecoveryBackend<'_>,
+    recovering: &QuorumRecoveryBackend<'_>,
     planned: &PlannedRecovery,
     loop_error: Option<&RecoveryError>,
 ) -> Diagnostics {
@@ -256,7 +266,7 @@ pub(super) fn outcome_diagnostics(
     let cluster = &recovering.prior_cluster.name;
     let errors: Diagnostics = match loop_error {
         RecoveryError::Refused(reasons) => refusal_errors(cluster, planned, reasons),
-        RecoveryError::FencingFailed(failed) => failed
+        RecoveryError::StoppingOldMembersFailed(failed) => failed
             .iter()
             .map(|(name, failure)| member_not_stopped_error(planned, name, &failure.message))
             .collect(),
@@ -275,12 +285,12 @@ pub(super) fn outcome_diagnostics(
 /// The error for a step that failed on the first server of the new cluster.
 fn step_failed_error(cluster: &str, planned: &PlannedRecovery, why: &str) -> Diagnostic {
     let (summary, state, attribute) = match &planned.source {
-        RecoverySource::Survivor(name) => (
+        RecoverySource::SurvivorServer(name) => (
             format!("The recovery of cluster {cluster} from server {name} did not finish"),
             "The survivor's data was not deleted",
             CLUSTER.recovery().survivor(),
         ),
-        RecoverySource::Snapshot(_) => (
+        RecoverySource::SnapshotFile(_) => (
             format!("The rollback of cluster {cluster} did not finish"),
             "All old members are stopped, and their data is renamed",
             CLUSTER.recovery().snapshot_file(),
@@ -323,15 +333,15 @@ fn refusal_errors(
         text.push_str("This step changed nothing on any server.");
         if let Some(way) = reasons
             .iter()
-            .find_map(|reason| other_cluster_advice(cluster, server, reason))
+            .find_map(|reason| other_cluster_data_advice(cluster, server, reason))
         {
             text.push_str(&way);
         }
         let attribute = match reasons.first() {
             Some(
-                RecoveryRefusal::LostServerResponds
+                RecoveryRefusal::ServerDeclaredLostResponds
                 | RecoveryRefusal::Unreachable(_)
-                | RecoveryRefusal::UnknownLostServer,
+                | RecoveryRefusal::UnknownServerDeclaredLost,
             ) => RECOVERY.lost().untyped(),
             _ if planned.is_rollback() => RECOVERY.snapshot_file().untyped(),
             _ => RECOVERY.survivor().untyped(),
@@ -340,15 +350,15 @@ fn refusal_errors(
             format!("The {} of cluster {cluster} was not started", planned.operation_name()),
             text,
         )
-        .at(recovery_path().join(attribute))
+        .at(recovery_attribute_path().join(attribute))
         .with_default_code(reasons.first().map(Into::into))
     });
     refused.collect()
 }
 
 /// The advice for a server that holds data of another cluster, or data without a token. `None` for any other refusal.
-fn other_cluster_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
-    let RecoveryRefusal::OtherCluster(token) = reason else {
+fn other_cluster_data_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
+    let RecoveryRefusal::BelongsToOtherCluster(token) = reason else {
         return None;
     };
     let layout = ClusterName::parse(cluster)
@@ -370,7 +380,7 @@ fn other_cluster_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan;
+    use super::super::planned_attributes;
     use super::*;
 
     fn cluster_with_recovery(survivor: &str, lost: &[&str], phrase: &str, servers: &[&str]) -> Value {
@@ -382,7 +392,7 @@ mod tests {
         Value::object([
             ("name", "main".into()),
             ("token", "t".into()),
-            ("founding", BOOTSTRAPPED.into()),
+            ("founding", PHASE_BOOTSTRAPPED.into()),
             ("servers", Value::Map(servers)),
             (
                 "recovery",
@@ -395,7 +405,7 @@ mod tests {
         ])
     }
 
-    const ACKNOWLEDGEMENT: &str = "Recover main from a, and lose the writes that only b, c had";
+    const DATA_LOSS_ACKNOWLEDGEMENT: &str = "Recover main from a, and lose the writes that only b, c had";
 
     #[test]
     fn both_acknowledgement_wordings_confirm_the_same_recovery() {
@@ -405,7 +415,7 @@ mod tests {
             "main goes on from a, and what only b, c had is lost",
             &["a"],
         );
-        let plain = cluster_with_recovery("a", &["c", "b"], ACKNOWLEDGEMENT, &["a"]);
+        let plain = cluster_with_recovery("a", &["c", "b"], DATA_LOSS_ACKNOWLEDGEMENT, &["a"]);
         assert_eq!((validate(&released), validate(&plain)), (None, None));
         assert!(pending_recovery(&released, &plain).is_none() && pending_recovery(&plain, &released).is_none());
         assert!(pending_recovery(&plain, &cluster_with_recovery("a", &["d"], "", &["a"])).is_some());
@@ -416,17 +426,26 @@ mod tests {
         let wrong = |survivor, lost: &[&str], phrase, servers: &[&str]| {
             validate(&cluster_with_recovery(survivor, lost, phrase, servers)).map(|diagnostic| diagnostic.path)
         };
-        assert_eq!(wrong("a", &["c", "b"], ACKNOWLEDGEMENT, &["a", "d"]), None);
-        let at = |name| Some(Some(recovery_path().attribute(name)));
+        assert_eq!(wrong("a", &["c", "b"], DATA_LOSS_ACKNOWLEDGEMENT, &["a", "d"]), None);
+        let at = |name| Some(Some(recovery_attribute_path().attribute(name)));
         assert_eq!(wrong("a", &["b", "c"], "yes", &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b"], ACKNOWLEDGEMENT, &["a"]), at("accept_data_loss"));
-        assert_eq!(wrong("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "b"]), at("lost"));
-        assert_eq!(wrong("a", &["b", "c"], ACKNOWLEDGEMENT, &["d"]), at("survivor"));
+        assert_eq!(
+            wrong("a", &["b"], DATA_LOSS_ACKNOWLEDGEMENT, &["a"]),
+            at("accept_data_loss")
+        );
+        assert_eq!(
+            wrong("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["a", "b"]),
+            at("lost")
+        );
+        assert_eq!(
+            wrong("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["d"]),
+            at("survivor")
+        );
     }
 
     #[test]
     fn a_null_among_the_lost_servers_is_refused() {
-        let mut config = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a"]);
+        let mut config = cluster_with_recovery("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["a"]);
         config.set(CLUSTER.recovery().lost(), vec![Value::Null]);
         assert!(validate(&config).is_some());
     }
@@ -436,7 +455,7 @@ mod tests {
         let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         let planned = || {
-            let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "d"]);
+            let mut planned = cluster_with_recovery("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["a", "d"]);
             let (recovery, diagnostics) = plan_recovery(&prior, &mut planned, &Value::object([("token", Value::Null)]));
             assert!(!diagnostics.has_errors() && recovery.is_some(), "{diagnostics:?}");
             planned
@@ -460,10 +479,10 @@ mod tests {
         let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c"]);
         prior.set("recovery", Value::Null);
         for (token, complaints) in [("t", 1), ("u", 0)] {
-            let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a"]);
+            let mut planned = cluster_with_recovery("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["a"]);
             planned.set("token", token);
             let config = planned.clone();
-            let refounding = plan::check_identity_unchanged(&prior, &planned, false);
+            let refounding = planned_attributes::check_cluster_identity_unchanged(&prior, &planned, false);
             let (_, diagnostics) = plan_recovery(&prior, &mut planned, &config);
             assert!(diagnostics.iter().any(|one| one.code == Some("recovery-leaves-quorum")));
             assert_eq!(
@@ -495,7 +514,7 @@ mod tests {
     fn a_removed_server_has_to_be_listed_as_lost() {
         let mut prior = cluster_with_recovery("a", &[], "", &["a", "b", "c", "e"]);
         prior.set("recovery", Value::Null);
-        let mut planned = cluster_with_recovery("a", &["b", "c"], ACKNOWLEDGEMENT, &["a", "d"]);
+        let mut planned = cluster_with_recovery("a", &["b", "c"], DATA_LOSS_ACKNOWLEDGEMENT, &["a", "d"]);
         let (_, diagnostics) = plan_recovery(&prior, &mut planned, &Value::Null);
         let refusal = diagnostics
             .iter()

@@ -5,12 +5,12 @@ use crate::backend::etcd::cluster::observation::ServerObservation;
 use crate::backend::etcd::cluster::unknown_hosts_entries;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
-use crate::fleet::members::foreign_service;
 use crate::fleet::members::member_states::{DownMember, observe_member_states};
+use crate::fleet::members::pre_adoption_service;
 
 impl ClusterResource {
     /// Queries the cluster in `state`, and returns the members that are down.
-    pub(super) async fn members_down(&self, state: &Value) -> Vec<DownMember> {
+    pub(super) async fn query_members_down(&self, state: &Value) -> Vec<DownMember> {
         let topology = model::topology(state, &Path::root(), &mut Diagnostics::new());
         let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
             return Vec::new();
@@ -27,7 +27,12 @@ impl ClusterResource {
 
     /// Whether the previous service of an imported cluster may still run a member. Such a member's data is not in the
     /// provider's directories.
-    async fn awaits_adoption(&self, cluster: &ClusterModel, state: &Value, adopted: &BTreeSet<String>) -> bool {
+    async fn has_member_awaiting_adoption(
+        &self,
+        cluster: &ClusterModel,
+        state: &Value,
+        adopted: &BTreeSet<String>,
+    ) -> bool {
         let Some(service) = state.known(CLUSTER.adopted_from()) else {
             return false;
         };
@@ -35,8 +40,10 @@ impl ClusterResource {
             let Ok(host) = self.connections.connect(server, OBSERVE_CONNECT_TIMEOUT, false).await else {
                 return false;
             };
-            let observation = foreign_service::observe_foreign_service(&host, &cluster.name, service, None).await;
-            observation.is_ok_and(|observation| !observation.awaits_adoption(adopted.contains::<String>(name)))
+            let observation =
+                pre_adoption_service::observe_pre_adoption_service(&host, &cluster.name, service, None).await;
+            observation
+                .is_ok_and(|observation| !observation.may_have_data_awaiting_adoption(adopted.contains::<String>(name)))
         };
         let responses = futures::future::join_all(cluster.servers.iter().map(has_no_member)).await;
         responses.contains(&false)
@@ -51,18 +58,19 @@ impl ClusterResource {
         mut state: Value,
         private: &mut ClusterPrivateState,
     ) -> (Value, Diagnostics) {
-        let unwritten = &private.unwritten_servers;
+        let unwritten = &private.servers_with_unwritten_peer_addresses;
         let with_cas: Option<ClusterModel> = from_value(&state.unknown_as_null()).ok();
         let asked = with_cas.as_ref().unwrap_or(cluster);
         let mut observed = observe_for_refresh(&self.connections, asked, topology, phase_from_state(&state)).await;
         let names = observed
             .values()
             .flatten()
-            .flat_map(|observed| observed.peer_addresses.keys().cloned())
+            .flat_map(|observed| observed.peer_addresses_in_hosts_file.keys().cloned())
             .collect();
-        let kept = unknown_hosts_entries::host_names_to_keep(&self.connections, asked, topology, names).await;
+        let kept =
+            unknown_hosts_entries::host_names_of_possible_members(&self.connections, asked, topology, names).await;
         for seen in observed.values_mut().flatten() {
-            seen.peer_addresses.retain(|name, _| !kept.contains(name));
+            seen.peer_addresses_in_hosts_file.retain(|name, _| !kept.contains(name));
         }
         let mut diagnostics = Diagnostics::new();
         let mut unreachable = BTreeMap::new();
@@ -70,24 +78,25 @@ impl ClusterResource {
         for (name, outcome) in &observed {
             match outcome {
                 Ok(observation) => {
-                    let mut peers = plan::format_peer_addresses(&observation.peer_addresses);
-                    for warning in links::drift_warnings(
+                    let mut peers =
+                        planned_attributes::format_peer_addresses(&observation.peer_addresses_in_hosts_file);
+                    for warning in ssh_links::stopped_link_and_key_rotation_warnings(
                         name,
-                        &observation.stopped_connectivity_units,
-                        observation.link_keys_need_rotation,
+                        &observation.stopped_link_and_dns_units,
+                        observation.ssh_link_keys_need_rotation,
                     ) {
                         diagnostics.push(warning);
                         peers.clear();
                     }
                     if let Some(member) = members.get_mut(name) {
-                        member.set(VIEW.peers(), peers);
+                        member.set(MEMBER_ADDRESSES.peers(), peers);
                     }
                 }
                 Err(error) => {
                     let taken = if unwritten.contains(name) {
                         // Nothing else would make the next plan show that this server is still to be written to.
                         if let Some(member) = members.get_mut(name) {
-                            member.set(VIEW.peers(), "");
+                            member.set(MEMBER_ADDRESSES.peers(), "");
                         }
                         "The server does not have the current peer addresses yet."
                     } else {
@@ -97,7 +106,7 @@ impl ClusterResource {
                         connections: &self.connections,
                         name,
                         server: cluster.servers.get(name),
-                        consequence: taken.to_owned(),
+                        missing_information_sentence: taken.to_owned(),
                     };
                     diagnostics.append(unseen.report_and_record_error(error, &mut unreachable));
                 }
@@ -108,35 +117,44 @@ impl ClusterResource {
         {
             return (state, error.into());
         }
-        let desired = plan::members_attribute(topology);
+        let desired = planned_attributes::members_attribute(topology);
         for (name, member) in &mut members {
-            member.set(VIEW.addresses(), desired.entry(name).get(VIEW.addresses()).clone());
+            member.set(
+                MEMBER_ADDRESSES.addresses(),
+                desired.entry(name).get(MEMBER_ADDRESSES.addresses()).clone(),
+            );
         }
         state.set(CLUSTER.members(), members);
         endpoints::set_endpoint_attributes(&mut state, Some(topology));
-        measurements::set_majority_round_trips(&mut state, topology);
-        state.set(CLUSTER.failure_domains(), failure_domains::attribute_value(topology));
-        state.set(CLUSTER.links(), links::links_attribute_value(topology));
-        measurements::record_in_session(&self.connections, &state);
+        preflight_measurements::set_majority_round_trips(&mut state, topology);
+        state.set(
+            CLUSTER.failure_domains(),
+            failure_domains::failure_domains_value(topology),
+        );
+        state.set(CLUSTER.links(), ssh_links::links_attribute_value(topology));
+        preflight_measurements::record_round_trips_and_leader_preference(&self.connections, &state);
         let has_own_member = observed.iter().filter(|(_, observed)| {
             let is_own = |observed: &ServerObservation| {
-                !observed.adoption_is_unfinished && observed.contents.cluster_token.as_deref() == Some(cluster.token())
+                !observed.adoption_is_unfinished
+                    && observed.cluster_files.cluster_token.as_deref() == Some(cluster.token())
             };
             cluster.adopted_from.is_some() && observed.as_ref().is_ok_and(is_own)
         });
         private
-            .adopted_servers
+            .servers_done_with_adoption
             .extend(has_own_member.map(|(name, _)| name.clone()));
-        let mut refreshed = phase_from_state(&state).refresh_etcd(
+        let mut refreshed = phase_from_state(&state).refresh_from_etcd_servers(
             cluster.token(),
-            &cluster.initial_members(),
+            &cluster.initial_member_servers(),
             &bootstrap_decision_input(&observed),
         );
-        let awaits_adoption =
-            refreshed.all_data_is_lost && self.awaits_adoption(cluster, &state, &private.adopted_servers).await;
+        let awaits_adoption = refreshed.all_data_is_lost
+            && self
+                .has_member_awaiting_adoption(cluster, &state, &private.servers_done_with_adoption)
+                .await;
         refreshed.all_data_is_lost &= !awaits_adoption;
-        let session = self.connections.session(cluster.token());
-        diagnostics.append(record_refreshed_phase(
+        let session = self.connections.cluster_session(cluster.token());
+        diagnostics.append(record_refreshed_bootstrap_phase(
             &session,
             Distribution::Etcd,
             &mut state,
@@ -145,24 +163,28 @@ impl ClusterResource {
         let shown = observed
             .iter()
             .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.token_and_cas())));
-        session.observations.record_tokens_and_cas(shown.collect());
-        session.observations.record_no_server_has_data(
+        session.cluster_observations.record_tokens_and_cas(shown.collect());
+        session.cluster_observations.record_no_server_has_data(
             !awaits_adoption
                 && observed.values().all(|observed| {
                     observed
                         .as_ref()
-                        .is_ok_and(|observed| observed.contents.member_data_dir.is_none())
+                        .is_ok_and(|observed| observed.cluster_files.member_data_dir.is_none())
                 }),
         );
         let machines = observed.iter().map(|(name, observed)| {
             let holds = observed
                 .as_ref()
-                .map_or(RefreshedContents::Unreachable, |observed| match &observed.contents {
-                    holding if holding.member_data_dir.is_some() => RefreshedContents::MemberData,
-                    holding if holding.cluster_token.is_some() || !observed.peer_addresses.is_empty() => {
-                        RefreshedContents::FilesWithoutData
+                .map_or(ServerContentsAtRefresh::Unreachable, |observed| {
+                    match &observed.cluster_files {
+                        holding if holding.member_data_dir.is_some() => ServerContentsAtRefresh::MemberData,
+                        holding
+                            if holding.cluster_token.is_some() || !observed.peer_addresses_in_hosts_file.is_empty() =>
+                        {
+                            ServerContentsAtRefresh::ClusterFilesWithoutData
+                        }
+                        _ => ServerContentsAtRefresh::NoClusterFiles,
                     }
-                    _ => RefreshedContents::NoClusterFiles,
                 });
             (name.as_str(), holds)
         });
@@ -170,7 +192,7 @@ impl ClusterResource {
         if !awaits_adoption {
             diagnostics.append(of_new_machines);
         }
-        rotation_progress::advance_rotation(&self.connections, cluster, &mut state).await;
+        ca_rotation_progress::advance_ca_rotation_if_step_done(&self.connections, cluster, &mut state).await;
         (state, diagnostics)
     }
 }

@@ -1,7 +1,7 @@
 //! The refusals that `etcd_cluster` makes itself, outside the reconcile loops. `docs/guides/codes.md` lists their
 //! codes.
 
-use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
+use crate::blocks::ownership::rebootstrap_protection::UNTAINT_ADVICE;
 use crate::config::field::Field;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::Serial;
@@ -12,33 +12,37 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum ClusterRefusal<'a> {
     ClusterAllServersChanged {
         old_servers: &'a [String],
-        renames_machines: bool,
+        reuses_machines_under_new_names: bool,
     },
     ClusterIdentityChanged {
         attribute: Field,
         old_value: Option<&'a str>,
     },
-    ClusterRestoreChanged,
-    ClusterTokenReused,
+    #[strum(serialize = "cluster-restore-changed")]
+    RestoreChangedAfterBootstrap,
+    #[strum(serialize = "cluster-token-reused")]
+    LostClusterTokenReused,
     ElectionTimeoutTooShort {
         configured_ms: i64,
     },
-    /// The members would advertise public addresses to clients, but the cluster has no TLS. `is_from_import` is true if
-    /// the import found that setting, and the configuration does not set it.
+    /// The members would advertise public addresses to clients, but the cluster has no TLS. `setting_came_from_import`
+    /// is true if the import found that setting, and the configuration does not set it.
     AdvertisedPublicWithoutTls {
-        is_from_import: bool,
+        setting_came_from_import: bool,
     },
     #[strum(serialize = "certificate-in-use")]
     RevokedCertificateInUse {
         cluster: &'a str,
         server: &'a str,
-        file: &'a str,
+        certificate_file: &'a str,
         serial: Serial,
     },
-    ServerStillInUse {
+    #[strum(serialize = "server-still-in-use")]
+    RemovedServerStillInUse {
         server: &'a str,
     },
-    ServerStillHoldsData {
+    #[strum(serialize = "server-still-holds-data")]
+    RemovedServerStillHoldsData {
         server: &'a str,
         directory: &'a str,
     },
@@ -47,7 +51,7 @@ pub(crate) enum ClusterRefusal<'a> {
         survivor: &'a str,
     },
     #[strum(serialize = "recovery-lost-server-stays")]
-    RecoveryLostServerInServers {
+    RecoveryLostServerStillListed {
         server: &'a str,
     },
     RecoveryLossNotAccepted {
@@ -60,11 +64,13 @@ pub(crate) enum ClusterRefusal<'a> {
         server: &'a str,
     },
     #[strum(serialize = "recovery-leaving-server-unnamed")]
-    RecoveryRemovedServerNotLost {
+    RemovedServerNotDeclaredLost {
         server: &'a str,
     },
-    RecoverySameToken,
-    RecoveryNeedsOneSource,
+    #[strum(serialize = "recovery-same-token")]
+    RecoveryKeepsOldToken,
+    #[strum(serialize = "recovery-needs-one-source")]
+    RecoveryNeedsSurvivorOrSnapshot,
     RollbackLossNotAccepted {
         required_phrase: &'a str,
     },
@@ -76,8 +82,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
     fn from(refusal: ClusterRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            ClusterRefusal::ClusterAllServersChanged { old_servers, renames_machines } => {
-                let way = if renames_machines {
+            ClusterRefusal::ClusterAllServersChanged { old_servers, reuses_machines_under_new_names } => {
+                let way = if reuses_machines_under_new_names {
                     "This plan renames machines that stay. Rename one server in each apply, while the other servers keep their names. If the cluster \
                      has only one server, add a second server first."
                 } else {
@@ -99,15 +105,15 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("The identity of a running cluster can't be changed", detail).at(attribute)
             }
-            ClusterRefusal::ClusterRestoreChanged => {
+            ClusterRefusal::RestoreChangedAfterBootstrap => {
                 let summary = "`restore` can't be changed after the bootstrap has begun";
                 let detail = "The configuration changes `restore`, which is possible only while no server has data. A server already has data from this \
                     bootstrap, or the plan could not check all servers. This step changed nothing. Set `restore` back to its previous value, and apply. To \
                     start over with a different snapshot, run `terraform destroy` first, which moves that data aside.";
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
-            ClusterRefusal::AdvertisedPublicWithoutTls { is_from_import } => {
-                let now = match is_from_import {
+            ClusterRefusal::AdvertisedPublicWithoutTls { setting_came_from_import } => {
+                let now = match setting_came_from_import {
                     true => "The members advertise their public addresses to clients now. ",
                     false => "",
                 };
@@ -126,7 +132,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("The election timeout is too short", detail).at(CLUSTER.election_timeout())
             }
-            ClusterRefusal::ClusterTokenReused => {
+            ClusterRefusal::LostClusterTokenReused => {
                 let detail = "The plan replaces a cluster whose data is lost, but the configuration still sets the same `token`. With the `token` of \
                     the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. This step \
                     changed nothing. Give `token` a different value, or leave it out, and run the command again.";
@@ -135,18 +141,18 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
             ClusterRefusal::RevokedCertificateInUse {
                 cluster,
                 server,
-                file,
+                certificate_file,
                 serial,
             } => {
                 let detail = format!(
-                    "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{file}.crt), which `tls.revoked` lists. \
+                    "The member on server {server} still uses the certificate {serial} (/etc/etcd/{cluster}/pki/{certificate_file}.crt), which `tls.revoked` lists. \
                      Revoking it would cut the member off from the other members. This step changed nothing. If the server is lost, remove it from the \
                      configuration first.\n\nIf the key has leaked and you still control the server, delete that file on the server, and apply without \
                      this entry in `tls.revoked`: the apply issues a new certificate. Then add the entry again, and apply."
                 );
                 Diagnostic::error("A certificate that is in use can't be revoked", detail).at(CLUSTER.tls().revoked())
             }
-            ClusterRefusal::ServerStillInUse { server } => {
+            ClusterRefusal::RemovedServerStillInUse { server } => {
                 let detail = format!(
                     "This run tried to remove server {server} from the cluster, but the server's member has not left. The member on server {server} is running \
                      and holds data of the cluster, so the server was not changed. If its etcd_member is in the state, keep server {server} in `servers`, \
@@ -157,7 +163,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 let summary = format!("The cluster is still in use on server {server}");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers().entry_path(server))
             }
-            ClusterRefusal::ServerStillHoldsData { server, directory } => {
+            ClusterRefusal::RemovedServerStillHoldsData { server, directory } => {
                 let detail = format!(
                     "{directory} on server {server} holds the data of a member that did not leave this cluster. That member is the last one that ran, \
                      or is in no Terraform state. Put server {server} back into `servers` with an etcd_member on it, and apply. Remove the server \
@@ -173,7 +179,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 invalid_recovery_error(detail).at(CLUSTER.recovery().survivor())
             }
-            ClusterRefusal::RecoveryLostServerInServers { server } => {
+            ClusterRefusal::RecoveryLostServerStillListed { server } => {
                 let detail = format!(
                     "{server:?} is listed in `recovery.lost`, but is also in `servers`. If the cluster is still to be recovered, remove the server \
                      from `servers`, together with its `etcd_server` and `etcd_member`. If the cluster has been recovered already, remove `recovery` \
@@ -188,7 +194,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 );
                 invalid_recovery_error(detail).at(CLUSTER.recovery().accept_data_loss())
             }
-            ClusterRefusal::RecoveryNeedsOneSource => invalid_recovery_error(
+            ClusterRefusal::RecoveryNeedsSurvivorOrSnapshot => invalid_recovery_error(
                 "Set either `survivor`, to recover from a member's data, or `snapshot_file`, to roll back to a snapshot.",
             )
             .at(CLUSTER.recovery()),
@@ -213,14 +219,14 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 "{server:?} was not a server of the cluster. Correct the name in `recovery`."
             ))
             .at(CLUSTER.recovery().survivor()),
-            ClusterRefusal::RecoveryRemovedServerNotLost { server } => {
+            ClusterRefusal::RemovedServerNotDeclaredLost { server } => {
                 let detail = format!(
                     "{server:?} is removed from `servers` in this plan, but is not listed in `recovery.lost`. If the server is permanently lost, add it to \
                      `lost`. Otherwise keep it in `servers`, and remove it in a later apply."
                 );
                 invalid_recovery_error(detail).at(CLUSTER.recovery().lost())
             }
-            ClusterRefusal::RecoverySameToken => {
+            ClusterRefusal::RecoveryKeepsOldToken => {
                 let detail = "The configuration has a `recovery` block, but `token` is still the token of the old cluster. The recovered cluster needs \
                     a token of its own, so that no member of the old cluster can rejoin it. Set `token` to a different value, and run the command again.";
                 Diagnostic::error("A recovery needs a new token", detail).at(CLUSTER.token())

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
-use crate::backend::etcd::cluster::servers::observe;
-use crate::config::model::bootstrap_phase::BOOTSTRAPPED;
+use crate::backend::etcd::cluster::server_scripts::observe;
+use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::renamed_servers::{planned_server_models, shifted_server_names};
+use crate::config::model::renamed_servers::{names_moved_to_other_servers_machines, planned_server_models};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::server_location::LocationError;
+use crate::core::membership::server_location::WrongMachineError;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::server_location;
+use crate::fleet::servers::machine_identity;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -23,12 +23,16 @@ const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Refuses a plan that gives a server's name to a machine that still holds the member of its previous name. The
 /// machines are queried with the host keys that the state has pinned for them.
-pub async fn check_shifted_names(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let shifted = shifted_server_names(prior, planned);
+pub async fn refuse_name_moved_to_used_machine(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
+    let shifted = names_moved_to_other_servers_machines(prior, planned);
     if shifted.is_empty() {
         return None;
     }
-    if prior.known(CLUSTER.founding()) != Some(BOOTSTRAPPED) {
+    if prior.known(CLUSTER.founding()) != Some(PHASE_BOOTSTRAPPED) {
         return None;
     }
     let before = super::bootstrap_status::decode_prior_state(prior).ok()??;
@@ -36,14 +40,14 @@ pub async fn check_shifted_names(connections: &Connections, prior: &Value, plann
         let before = &before;
         async move {
             let member = member_name_on_machine(connections, &before.cluster, before, &other).await?;
-            (member == other).then(|| (name, vec![LocationError::HoldsOtherMember(other)]))
+            (member == other).then(|| (name, vec![WrongMachineError::HoldsOtherServersMember(other)]))
         }
     });
-    let wrong: BTreeMap<String, Vec<LocationError>> = join_all(asked).await.into_iter().flatten().collect();
+    let wrong: BTreeMap<String, Vec<WrongMachineError>> = join_all(asked).await.into_iter().flatten().collect();
     if wrong.is_empty() {
         return None;
     }
-    Some(server_location::misplaced_servers_error(
+    Some(machine_identity::wrong_machine_at_address_error(
         &before.cluster.name,
         &wrong,
         &planned_server_models(planned),
@@ -66,6 +70,6 @@ async fn member_name_on_machine(
         .await
         .ok()?
         .to_decision_input();
-    observed.flag_foreign_token(cluster.token());
-    observed.machine.member_name
+    observed.mark_as_other_cluster_unless_token_is(cluster.token());
+    observed.machine.installed_member_name
 }

@@ -3,9 +3,9 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::cas::{ROTATION_ISSUING, ROTATION_TRUSTING, plan_cas};
+use super::certificate_authorities::{ROTATION_PHASE_REISSUING_CERTS, ROTATION_PHASE_TRUSTING_BOTH_CAS, plan_cas};
 use crate::config::model::ca_checks::{check_ca_private_key, check_cas};
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
@@ -241,11 +241,11 @@ fn an_expired_ca_is_replaced_in_one_step() {
     let midway = state(
         Value::Null,
         kind(&old, next.pem.as_str().into()),
-        ROTATION_TRUSTING.into(),
+        ROTATION_PHASE_TRUSTING_BOTH_CAS.into(),
     );
     let planned = plan(&midway, Value::Null);
     assert_eq!(peer(&planned, "certificate"), next.pem.as_str().into());
-    assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_ISSUING));
+    assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_PHASE_REISSUING_CERTS));
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     let steady = cluster(Value::Null);
     let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
     let refused = |planned: &Value, keys: &str| {
-        check_ca_private_key(planned, AUTHORITIES.peer(), Some(keys), None).map(|one| one.detail)
+        check_ca_private_key(planned, CLUSTER_CAS.peer(), Some(keys), None).map(|one| one.detail)
     };
     assert_eq!(refused(&steady, &right), None);
     assert_eq!(refused(&steady, &format!("{wrong}{right}")), None);
@@ -272,7 +272,7 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     let given = "peer_ca_private_key_wo";
     let of_member = check_ca_private_key(
         &steady,
-        AUTHORITIES.peer(),
+        CLUSTER_CAS.peer(),
         Some(&wrong),
         Some(MEMBER.peer_ca_private_key_wo()),
     )
@@ -283,8 +283,8 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
     assert!(refused(&rotating, &right).is_some());
     assert!(
-        check_ca_private_key(&steady, AUTHORITIES.peer(), None, None).is_none()
-            && check_ca_private_key(&steady, AUTHORITIES.client(), Some(&wrong), None).is_none()
+        check_ca_private_key(&steady, CLUSTER_CAS.peer(), None, None).is_none()
+            && check_ca_private_key(&steady, CLUSTER_CAS.client(), Some(&wrong), None).is_none()
     );
 }
 
@@ -315,7 +315,10 @@ fn the_client_ca_is_refused_as_the_new_peer_ca() {
 
 fn sanitized_state(planned: &Value) -> Value {
     let mut state = planned.clone();
-    crate::plugin::text::sanitize_computed(&super::schema::schema().attributes, &mut state);
+    crate::plugin::terminal_text_sanitizing::sanitize_computed_attributes(
+        &super::schema::schema().attributes,
+        &mut state,
+    );
     state
 }
 
@@ -330,20 +333,23 @@ fn differently_saved_ca_files_give_the_same_state() {
     };
     let cas = |state: &Value| state.get("certificate_authorities").clone();
     let clean = plan(&Value::Null, &peers.pem);
-    let keys = crate::input::whitespace_variants(&peers.key.serialize_pem());
-    for ((way, saved), (_, its_key)) in crate::input::whitespace_variants(&peers.pem).into_iter().zip(keys) {
+    let keys = crate::input::whitespace_variants_for_tests(&peers.key.serialize_pem());
+    for ((way, saved), (_, its_key)) in crate::input::whitespace_variants_for_tests(&peers.pem)
+        .into_iter()
+        .zip(keys)
+    {
         let mut first = plan(&Value::Null, &saved);
         assert!(cas(&first) == cas(&clean), "{way}");
         assert!(cas(&plan(&clean, &saved)) == cas(&clean), "{way}");
         first.set("name", "main");
         assert_eq!(
-            check_ca_private_key(&first, AUTHORITIES.peer(), Some(&its_key), None),
+            check_ca_private_key(&first, CLUSTER_CAS.peer(), Some(&its_key), None),
             None,
             "{way}"
         );
     }
     let mut damaged = clean.clone();
-    for text in [AUTHORITY.certificate(), AUTHORITY.trusted()] {
+    for text in [CA.certificate(), CA.trusted()] {
         let mut all = cas(&damaged);
         let mut peer = all.get("peer").clone();
         peer.set(text, peers.pem.replace('\n', "\u{fffd}\n"));

@@ -12,7 +12,8 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(crate) enum Warning<'a> {
     #[strum(serialize = "revision-not-bumped")]
     RecoveryRevisionNotBumped,
-    WithoutTls,
+    #[strum(serialize = "without-tls")]
+    ClusterWithoutTls,
     #[strum(serialize = "tls-sets-nothing")]
     TlsBlockEmpty,
     LeaderNetworkUnknown {
@@ -22,11 +23,12 @@ pub(crate) enum Warning<'a> {
     AllMembersRestartAtOnce,
     #[strum(serialize = "authorities-replaced")]
     CaRotationInProgress {
-        step: u8,
+        rotation_step_number: u8,
     },
     /// The cluster gets servers in new networks, whose round trips may change etcd's timing. `new_networks` is `None`
     /// while their names are unknown.
-    TimingMayChange {
+    #[strum(serialize = "timing-may-change")]
+    RaftTimingMayChange {
         new_networks: Option<String>,
     },
     ElectionTimeoutShort {
@@ -35,7 +37,7 @@ pub(crate) enum Warning<'a> {
         advised_ms: u32,
     },
     #[strum(serialize = "restore-ignored")]
-    NothingRestored {
+    RestoreHasNoEffect {
         cluster_data_is_lost: bool,
     },
     #[strum(serialize = "preflight-warnings")]
@@ -47,14 +49,15 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "failed-after-recovery")]
     RecoveredButLaterStepFailed {
         cluster: &'a str,
-        source: String,
+        data_source_description: String,
     },
-    /// The plan rolls the cluster back to the snapshot `file`. `time_phrase` is a text such as "was taken at …".
+    /// The plan rolls the cluster back to the snapshot in `snapshot_file`. `snapshot_time_phrase` is a text such as
+    /// "was taken at …".
     RollbackPlanned {
         cluster: &'a str,
-        file: &'a str,
-        time_phrase: String,
-        revision: i64,
+        snapshot_file: &'a str,
+        snapshot_time_phrase: String,
+        snapshot_revision: i64,
     },
     /// The configured rollback does not run, because `accept_data_loss` names a different token than the state has.
     #[strum(serialize = "rollback-inert")]
@@ -64,7 +67,7 @@ pub(crate) enum Warning<'a> {
     },
     ClusterRolledBack {
         cluster: &'a str,
-        file: &'a str,
+        snapshot_file: &'a str,
     },
     #[strum(serialize = "restore-not-bumped")]
     RestoreRevisionNotBumped,
@@ -79,7 +82,8 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         lost_servers: Option<Vec<&'a str>>,
     },
-    ServerNotWritten {
+    #[strum(serialize = "server-not-written")]
+    PeerAddressesNotWritten {
         server: &'a str,
         may_have_been_written: bool,
         reason: &'a str,
@@ -92,13 +96,14 @@ pub(crate) enum Warning<'a> {
     },
     ServerOfAnotherCluster {
         server: &'a str,
-        token: &'a str,
+        other_cluster_token: &'a str,
     },
     ServerOfAnotherMember {
         server: &'a str,
-        member: &'a str,
+        other_member_name: &'a str,
     },
-    DataKept {
+    #[strum(serialize = "data-kept")]
+    MemberDataKeptOnServer {
         server: &'a str,
         directory: &'a str,
     },
@@ -108,19 +113,19 @@ pub(crate) enum Warning<'a> {
         is_adopted: bool,
     },
     #[strum(serialize = "certificate-names-dropped")]
-    CertificateNamesLost {
+    ServerCertificateNamesDropped {
         names: Vec<&'a str>,
     },
-    /// The members of an imported cluster run with different options. Each of `lines` has one option with its value on
-    /// one server.
+    /// The members of an imported cluster run with different options. Each of `differing_option_lines` has one option
+    /// with its value on one server.
     AdoptionOptionsDiffer {
-        lines: Vec<String>,
+        differing_option_lines: Vec<String>,
     },
-    /// The plan makes members without TLS listen on public addresses. Each of `listeners` names a server with its
-    /// public address and port.
+    /// The plan makes members without TLS listen on public addresses. Each of `server_and_address_descriptions` names a
+    /// server with its public address and port.
     #[strum(serialize = "plain-port-opens")]
     PlaintextPortOpens {
-        listeners: Vec<String>,
+        server_and_address_descriptions: Vec<String>,
     },
     AdoptionOptionsDropped {
         options: Vec<&'a str>,
@@ -150,7 +155,7 @@ impl From<Warning<'_>> for Diagnostic {
                     nested attribute: check the spelling, as in `revoked` and `ca_rotation`. If you meant the defaults, no action is needed.";
                 Diagnostic::warning(code, "`tls` has no setting", detail).at(CLUSTER.tls())
             }
-            Warning::WithoutTls => {
+            Warning::ClusterWithoutTls => {
                 let detail = "Anyone who can reach the members' ports can read and change all data of the cluster. If a network of your own protects \
                     every connection, no action is needed. Otherwise remove `enabled = false` from `tls` before you create the cluster: an existing \
                     cluster can't be changed to TLS.";
@@ -169,11 +174,11 @@ impl From<Warning<'_>> for Diagnostic {
                     Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
             }
-            Warning::CaRotationInProgress { step } => {
-                let detail = if step == 3 {
+            Warning::CaRotationInProgress { rotation_step_number } => {
+                let detail = if rotation_step_number == 3 {
                     "Step 3 of 3: a rolling restart removes the old CAs. A client whose certificate is from the old client CA can't connect after this \
                      step. Any apply takes this step, even an apply for a different change. Apply only when all clients have their new certificates."
-                } else if step == 2 {
+                } else if rotation_step_number == 2 {
                     "Step 2 of 3: the new CAs issue the members' certificates, without a restart. A client that trusts only the old CA can't connect \
                      after this step. Next, give your clients certificates from the new client CA. Then apply once more, to remove the old CAs."
                 } else {
@@ -185,7 +190,7 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
-            Warning::TimingMayChange { new_networks } => {
+            Warning::RaftTimingMayChange { new_networks } => {
                 let names = new_networks.unwrap_or_else(|| "not known yet".to_owned());
                 let detail = format!(
                     "The cluster gets servers in new networks ({names}). The apply measures their round trips before it changes anything. If those are \
@@ -209,7 +214,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
             }
-            Warning::NothingRestored {
+            Warning::RestoreHasNoEffect {
                 cluster_data_is_lost: true,
             } => {
                 let detail = "`restore` takes effect only when a cluster is created. If this plan updates the etcd_cluster in place, it restores \
@@ -217,7 +222,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "Only a replacement of the cluster restores the snapshot", detail)
                     .at(CLUSTER.restore())
             }
-            Warning::NothingRestored {
+            Warning::RestoreHasNoEffect {
                 cluster_data_is_lost: false,
             } => {
                 let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
@@ -233,9 +238,12 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("{}\n\n{codes}", messages.join("\n\n"));
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.servers())
             }
-            Warning::RecoveredButLaterStepFailed { cluster, source } => {
+            Warning::RecoveredButLaterStepFailed {
+                cluster,
+                data_source_description,
+            } => {
                 let detail = format!(
-                    "The cluster was recovered from {source}. The errors of this apply come from later steps. Keep `recovery` in the \
+                    "The cluster was recovered from {data_source_description}. The errors of this apply come from later steps. Keep `recovery` in the \
                      configuration, correct the errors, and apply again. Keep the old machines off."
                 );
                 Diagnostic::warning(
@@ -247,12 +255,12 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::RollbackPlanned {
                 cluster,
-                file,
-                time_phrase,
-                revision,
+                snapshot_file,
+                snapshot_time_phrase,
+                snapshot_revision,
             } => {
                 let detail = format!(
-                    "The snapshot {file} {time_phrase}, and has the revision {revision}. The apply stops all members, renames their data, and starts a new \
+                    "The snapshot {snapshot_file} {snapshot_time_phrase}, and has the revision {snapshot_revision}. The apply stops all members, renames their data, and starts a new \
                      cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, don't apply this \
                      plan. Once an apply has stopped the members, it has to be finished."
                 );
@@ -269,10 +277,10 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "`recovery` has no effect", detail).at(CLUSTER.recovery().accept_data_loss())
             }
-            Warning::ClusterRolledBack { cluster, file } => {
+            Warning::ClusterRolledBack { cluster, snapshot_file } => {
                 let detail = format!(
                     "The old members are stopped, and their data is in `member.before-<time>` in the data directories. The members of this apply \
-                     continue from {file}. What is left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients \
+                     continue from {snapshot_file}. What is left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients \
                      that watch keys. Some, such as Traefik, keep old values without an error.\n  3. Remove `recovery`, and apply."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is rolled back"), detail).at(CLUSTER.recovery())
@@ -305,12 +313,12 @@ impl From<Warning<'_>> for Diagnostic {
                      with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
                      (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
-                    crate::host::manual_commands::disable_on_any_init_system(&[format!("etcd-{cluster}")])
+                    crate::host::manual_commands::stop_and_disable_on_any_init_system(&[format!("etcd-{cluster}")])
                 );
                 Diagnostic::warning(code, "The old machines could form a second cluster", detail)
                     .at(CLUSTER.recovery().lost())
             }
-            Warning::ServerNotWritten {
+            Warning::PeerAddressesNotWritten {
                 server,
                 may_have_been_written,
                 reason,
@@ -342,18 +350,24 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
             }
-            Warning::ServerOfAnotherCluster { server, token } => {
+            Warning::ServerOfAnotherCluster {
+                server,
+                other_cluster_token,
+            } => {
                 let detail = format!(
-                    "The server belongs to a different cluster with the same name, whose token is {token:?}. The files of that cluster were not \
+                    "The server belongs to a different cluster with the same name, whose token is {other_cluster_token:?}. The files of that cluster were not \
                         touched. No action is needed if you expect that cluster on {server}. Otherwise check whether the server's addresses lead to the \
                         right machine."
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail)
             }
-            Warning::ServerOfAnotherMember { server, member } => {
+            Warning::ServerOfAnotherMember {
+                server,
+                other_member_name,
+            } => {
                 let detail = format!(
-                    "The machine holds a different member of the same cluster, {member}. The files of that member were not touched. No action is needed \
-                     if you renamed the server, or gave its address to {member}. Otherwise check whether the addresses of {server} lead to the right \
+                    "The machine holds a different member of the same cluster, {other_member_name}. The files of that member were not touched. No action is needed \
+                     if you renamed the server, or gave its address to {other_member_name}. Otherwise check whether the addresses of {server} lead to the right \
                      machine."
                 );
                 Diagnostic::warning(
@@ -362,7 +376,7 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::DataKept { server, directory } => {
+            Warning::MemberDataKeptOnServer { server, directory } => {
                 let detail = format!(
                     "The provider removed a member that was in no Terraform state. The member's data is in {directory} on the server. No action is \
                      needed. When you no longer need that data, delete it on {server} to free the disk space."
@@ -386,26 +400,28 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
             }
-            Warning::CertificateNamesLost { names } => {
+            Warning::ServerCertificateNamesDropped { names } => {
                 let detail = format!(
                     "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. \
                      Unless no client uses these names, add this line to `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
                 );
                 Diagnostic::warning(code, "New certificates may lack some names of members", detail)
             }
-            Warning::AdoptionOptionsDiffer { lines } => {
+            Warning::AdoptionOptionsDiffer { differing_option_lines } => {
                 let detail = format!(
                     "One `config` for all members would change these options. A member can't start with an address of another server. Give each member \
                      its own value, for example from a map by `each.key`:\n\n  {}",
-                    lines.join("\n  ")
+                    differing_option_lines.join("\n  ")
                 );
                 Diagnostic::warning(code, "The members' options differ", detail)
             }
-            Warning::PlaintextPortOpens { listeners } => {
+            Warning::PlaintextPortOpens {
+                server_and_address_descriptions,
+            } => {
                 let detail = format!(
                     "With a `public_address`, these members listen for peers on all addresses: {}. {}.",
-                    listeners.join(", "),
-                    crate::core::topology::NO_TLS_PUBLIC_PORT_ADVICE
+                    server_and_address_descriptions.join(", "),
+                    crate::core::topology::PUBLIC_PORT_WITHOUT_TLS_ADVICE
                 );
                 Diagnostic::warning(code, "The plan opens ports without TLS", detail).at(CLUSTER.servers())
             }

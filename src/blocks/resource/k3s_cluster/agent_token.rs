@@ -7,7 +7,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// The number of characters of `agent_token_id`.
-const ID_LENGTH: usize = 8;
+const AGENT_TOKEN_ID_LENGTH: usize = 8;
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let token = config.known(K3S_CLUSTER.agent_token())?;
@@ -42,7 +42,7 @@ pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagno
 /// plan test guesses of the token.
 pub(super) fn generate_token_id(planned: &mut Value) -> Result<(), Diagnostic> {
     if planned.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
-        let id: String = random_hex_token()?.chars().take(ID_LENGTH).collect();
+        let id: String = random_hex_token()?.chars().take(AGENT_TOKEN_ID_LENGTH).collect();
         let has_token = !planned.get(K3S_CLUSTER.agent_token()).is_null();
         planned.set(K3S_CLUSTER.agent_token_id(), has_token.then_some(id));
     }

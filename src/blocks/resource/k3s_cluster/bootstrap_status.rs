@@ -2,8 +2,8 @@
 //! start.
 
 use super::{K3sClusterResource, decode_model};
-use crate::backend::k3s::cluster::cleanup::query_bootstrapped;
-use crate::blocks::ownership::bootstrapped::observed_bootstrapped;
+use crate::backend::k3s::cluster::cleanup::query_is_bootstrapped;
+use crate::blocks::ownership::bootstrap_status::bootstrapped_per_state_or_refresh;
 use crate::config::field::Field;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::value::Value;
@@ -12,9 +12,9 @@ impl K3sClusterResource {
     /// Whether the cluster was bootstrapped. If the state and the refresh leave that open and the plan depends on it,
     /// the servers are queried. `None` if it stays unknown.
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
-        match observed_bootstrapped(&self.connections, prior, K3S_CLUSTER.id()) {
+        match bootstrapped_per_state_or_refresh(&self.connections, prior, K3S_CLUSTER.id()) {
             None if plan_depends_on_bootstrap(prior, planned) => {
-                query_bootstrapped(&self.connections, &decode_model(prior).ok()?).await
+                query_is_bootstrapped(&self.connections, &decode_model(prior).ok()?).await
             }
             observed => observed,
         }

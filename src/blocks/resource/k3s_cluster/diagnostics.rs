@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::refusals::K3sClusterRefusal;
 use super::server_removal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::cleanup::TranslationUser;
-use crate::backend::k3s::cluster::reconcile::FailedCheck;
-use crate::backend::k3s::unit;
-use crate::blocks::ownership::{address_change, earlier_cluster};
-use crate::config::distribution::Distribution;
+use crate::backend::k3s::cluster::cleanup::ServiceUsingAddressTranslation;
+use crate::backend::k3s::cluster::reconcile::FailedPreWriteCheck;
+use crate::backend::k3s::service_units;
+use crate::blocks::ownership::{address_change_refusals, earlier_cluster_advice};
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::bootstrap::BootstrapRefusal;
-use crate::core::membership::k3s::K3sRefusal;
-use crate::core::membership::k3s::addresses::OldMemberRemovalError;
-use crate::core::reconcile::cluster::{ClusterOutcome, ReconcileClusterError};
-use crate::fleet::links::FailedLink;
-use crate::fleet::servers::server_location;
+use crate::core::membership::k3s::K3sStartRefusal;
+use crate::core::membership::k3s::member_addresses::OldMemberRemovalError;
+use crate::core::reconcile::cluster::{ReconcileClusterError, ReconcileClusterOutcome};
+use crate::fleet::servers::machine_identity;
+use crate::fleet::ssh_links::FailedSshLink;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -26,33 +26,42 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 pub(super) fn reconcile_errors(
     (before, cluster): (&K3sClusterModel, &K3sClusterModel),
     (loop_error, renewed): (&ReconcileClusterError, &BTreeSet<String>),
-    checks: Option<FailedCheck>,
+    checks: Option<FailedPreWriteCheck>,
 ) -> Diagnostics {
     let errors: Diagnostics = match loop_error {
-        ReconcileClusterError::WrongServerLocations(wrong) => {
-            server_location::copied_machines_error(&cluster.name, wrong, &unit::manual_cleanup_command(&cluster.name))
-                .unwrap_or_else(|| server_location::misplaced_servers_error(&cluster.name, wrong, &cluster.servers))
-                .into()
-        }
-        ReconcileClusterError::NewPathClosed(_)
+        ReconcileClusterError::AddressesLeadToWrongMachines(wrong) => machine_identity::cloned_machines_error(
+            &cluster.name,
+            wrong,
+            &service_units::manual_cleanup_command(&cluster.name),
+        )
+        .unwrap_or_else(|| machine_identity::wrong_machine_at_address_error(&cluster.name, wrong, &cluster.servers))
+        .into(),
+        ReconcileClusterError::NewPeerAddressUnreachable(_)
         | ReconcileClusterError::NotListeningOnNewAddress(_)
-        | ReconcileClusterError::QuorumOnOldMachines(_) => {
+        | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_) => {
             let servers = (&before.servers, &cluster.servers);
-            address_change::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, servers)
+            address_change_refusals::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, servers)
                 .into_iter()
                 .collect()
         }
-        ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_errors(cluster, refusals),
+        ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_refusal_errors(cluster, refusals),
         ReconcileClusterError::ServerRemovalRefused(refused) => server_removal::server_removal_error(cluster, refused)
             .into_iter()
             .collect(),
-        ReconcileClusterError::OldMembersNotRemoved(why) => old_members_not_removed_error(renewed, why).into(),
+        ReconcileClusterError::ReplacedMachineMembersNotRemoved(why) => {
+            old_members_not_removed_error(renewed, why).into()
+        }
         ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match checks {
-            Some(FailedCheck::TranslationInUse(service)) => service_running_error(service).into(),
-            Some(FailedCheck::MemberAddressesBlocked(blocked_addresses)) => {
-                Diagnostic::from(K3sClusterRefusal::AddressPoolBlocked { blocked_addresses }).into()
+            Some(FailedPreWriteCheck::AddressTranslationInUse(service)) => {
+                translation_still_in_use_error(service).into()
             }
-            Some(FailedCheck::LinksDown(down)) => links_down_error(&down).into_iter().collect(),
+            Some(FailedPreWriteCheck::MemberAddressesFirewalled(blocked_addresses_by_server)) => {
+                Diagnostic::from(K3sClusterRefusal::MemberAddressesFirewalled {
+                    blocked_addresses_by_server,
+                })
+                .into()
+            }
+            Some(FailedPreWriteCheck::SshLinksDown(down)) => ssh_links_down_error(&down).into_iter().collect(),
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
@@ -61,31 +70,37 @@ pub(super) fn reconcile_errors(
 
 /// The errors and warnings about individual servers after a create or update: data moved aside, skipped or failed
 /// writes, and cleanups.
-pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ClusterOutcome<S>) -> Diagnostics {
+pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ReconcileClusterOutcome<S>) -> Diagnostics {
     let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
     let mut all: Diagnostics =
-        earlier_cluster::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
+        earlier_cluster_advice::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
             .into_iter()
             .collect();
     for (server, failure) in &done.unreachable_servers {
         let reason = &failure.message;
-        all.push(Warning::ServerNotWritten { server, reason }.into());
+        all.push(Warning::AddressTranslationNotWritten { server, reason }.into());
     }
-    for (name, failure) in &done.failed_writes {
+    for (name, failure) in &done.write_failures_by_server {
         let detail = format!(
             "The address translation (nftables) could not be set up on the server: {}",
             failure.message
         );
         all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
     }
-    all.append(server_removal::cleanup_diagnostics(cluster, &done.cleanup_outcomes));
+    all.append(server_removal::cleanup_diagnostics(
+        cluster,
+        &done.removed_server_cleanup_outcomes,
+    ));
     all
 }
 
 /// The errors of a refused bootstrap: one for each reason of each server that prevents it.
-fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<BootstrapRefusal>>) -> Diagnostics {
+fn bootstrap_refusal_errors(
+    cluster: &K3sClusterModel,
+    refusals: &BTreeMap<String, Vec<BootstrapRefusal>>,
+) -> Diagnostics {
     let name = &cluster.name;
-    let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sRefusal::OtherCluster { name: of, .. }) if of == name);
+    let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sStartRefusal::BelongsToOtherCluster { name: of, .. }) if of == name);
     let mut is_there = refusals.values().flatten().any(is_there);
     let all = refusals
         .iter()
@@ -93,7 +108,7 @@ fn bootstrap_errors(cluster: &K3sClusterModel, refusals: &BTreeMap<String, Vec<B
     let all = all.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
         if std::mem::take(&mut is_there) {
-            detail.push_str(&earlier_cluster::keep_existing_cluster_advice(
+            detail.push_str(&earlier_cluster_advice::keep_existing_cluster_advice(
                 Distribution::K3s,
                 name,
                 &cluster.servers,
@@ -116,7 +131,7 @@ fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemo
         OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
             manual_commands::start("k3s"),
-            Distribution::K3s.permanent_loss_advice()
+            Distribution::K3s.lost_servers_advice()
         ),
         OldMemberRemovalError::MemberStillResponds(_) | OldMemberRemovalError::Failed(_) => "Apply again.".to_owned(),
     };
@@ -128,37 +143,40 @@ fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemo
     Diagnostic::error("The members of previous machines can't be removed", detail).at(K3S_CLUSTER.servers())
 }
 
-pub(super) fn service_running_error(
-    TranslationUser {
+pub(super) fn translation_still_in_use_error(
+    ServiceUsingAddressTranslation {
         service,
         running_on_servers: running,
-    }: TranslationUser,
+    }: ServiceUsingAddressTranslation,
 ) -> Diagnostic {
     let service = &service;
-    K3sClusterRefusal::ServiceRunning {
+    K3sClusterRefusal::ServiceStillUsesAddressTranslation {
         service,
         servers: running,
     }
     .into()
 }
 
-fn links_down_error(down: &[FailedLink]) -> Option<Diagnostic> {
+fn ssh_links_down_error(down: &[FailedSshLink]) -> Option<Diagnostic> {
     let first = down.first()?;
     let causes: BTreeSet<String> = down
         .iter()
         .map(|one| {
-            if !one.may_be_blocked {
-                return format!("From {} to {}: {}.\n", one.outbound_server, one.relay, one.reason);
+            if !one.may_be_blocked_by_firewall {
+                return format!(
+                    "From {} to {}: {}.\n",
+                    one.outbound_only_server, one.relay_server, one.reason
+                );
             }
             format!(
                 "Allow TCP from {} to {} port {} ({}).\n",
-                one.outbound_server, one.relay, one.relay_endpoint.port, one.reason
+                one.outbound_only_server, one.relay_server, one.relay_endpoint.port, one.reason
             )
         })
         .collect();
     let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
     Some(
         Diagnostic::error("SSH links of outbound_only servers did not come up", detail)
-            .at(K3S_CLUSTER.servers().entry_path(&first.outbound_server)),
+            .at(K3S_CLUSTER.servers().entry_path(&first.outbound_only_server)),
     )
 }

@@ -1,15 +1,15 @@
 //! `etcd_k3s_cluster`: the shared token and member addresses of a k3s cluster. It installs the address translation on
 //! every server. For a new cluster, it also leaves a bootstrap permit on one server.
 
-mod addresses;
 mod agent_token;
 mod bootstrap_status;
 mod diagnostics;
+mod etcd_member_checks;
 mod import;
-mod members;
+mod member_addresses;
+mod nft_rule_digests;
 mod refresh;
 pub(crate) mod refusals;
-mod rules;
 mod schema;
 mod server_removal;
 pub(crate) mod warnings;
@@ -20,17 +20,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, find_translation_user};
+use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, find_service_using_translation};
 use crate::backend::k3s::cluster::reconcile::K3sClusterBackend;
 use crate::backend::k3s::cluster::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
-use crate::backend::k3s::peers::query_versions_and_tokens;
-use crate::blocks::ownership::bootstrapped::{bootstrapped_per_state, with_known_bootstrap_phase};
-use crate::blocks::ownership::{machine_replacement, outdated_state, rebootstrap, shrinking};
-use crate::config::model::bootstrap_phase::{BOOTSTRAPPED, NEEDS_NEW_PERMITS, PERMITS_ISSUED};
-use crate::config::model::cluster::skipped_write_warning_key;
-use crate::config::model::k3s::{self, API_PORT, K3sClusterModel};
-use crate::config::model::mocked::without_mocked_ports;
-use crate::config::model::partial_update;
+use crate::backend::k3s::server_queries::query_versions_and_tokens;
+use crate::blocks::ownership::bootstrap_status::{bootstrapped_per_state, with_known_bootstrap_phase};
+use crate::blocks::ownership::{cluster_shrink_warnings, machine_replacement, outdated_state, rebootstrap_protection};
+use crate::config::model::bootstrap_phase::{PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED};
+use crate::config::model::cluster::unwritten_server_warning_dedup_key;
+use crate::config::model::failed_update_state;
+use crate::config::model::k3s::{self, K3sClusterModel, KUBERNETES_API_PORT};
+use crate::config::model::mocked_ports::cluster_without_mocked_ports;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::model::random::random_hex_token;
@@ -40,10 +40,10 @@ use crate::config::warnings::failure_domain_warning;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::cleanup::{CleanupOutcome, clean_up_all_servers, servers_still_in_cluster};
 use crate::core::reconcile::cluster::reconcile_cluster;
-use crate::core::topology::{AddressTranslation, FailureDomainWarning};
-use crate::fleet::links;
+use crate::core::topology::{FailureDomainWarning, K3sAddressTranslation};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
+use crate::fleet::ssh_links;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -98,9 +98,9 @@ impl K3sClusterResource {
         let before = server_removal::decode_prior_state(&prior);
         let settled = match &before {
             Some(before) => {
-                addresses::resolve_final_addresses(
+                member_addresses::resolve_final_member_addresses(
                     &self.connections,
-                    (&before.decoded, decoded),
+                    (&before.decoded_cluster, decoded),
                     &planned,
                     connect_timeout,
                 )
@@ -116,86 +116,95 @@ impl K3sClusterResource {
         if let Some(before) = before
             .as_ref()
             .filter(|_| prior.get(K3S_CLUSTER.rules()) != planned.get(K3S_CLUSTER.rules()))
-            && let Some(refusal) = members::check_no_unknown_voters(&self.connections, before, &decoded).await
+            && let Some(refusal) =
+                etcd_member_checks::check_no_voter_is_missing_from_state(&self.connections, before, &decoded).await
         {
             return refused(refusal.into());
         }
-        let previous = before.as_ref().map(|before| &before.decoded);
+        let previous = before.as_ref().map(|before| &before.decoded_cluster);
         let backend = K3sClusterBackend {
-            prior_cleanup: K3sClusterCleanup {
+            prior_cluster_cleanup: K3sClusterCleanup {
                 connections: &self.connections,
-                known_bootstrapped: bootstrapped_per_state(&prior),
+                is_bootstrapped_if_known: bootstrapped_per_state(&prior),
                 cluster: &previous.unwrap_or(&decoded).cluster,
                 connect_timeout,
             },
-            prior: before.as_ref(),
-            decoded: &decoded,
-            moved_servers: servers_needing_preflight(&prior, &planned).filter(|_| !prior.is_null()),
+            prior_cluster: before.as_ref(),
+            desired_cluster: &decoded,
+            servers_with_changed_location: servers_needing_preflight(&prior, &planned).filter(|_| !prior.is_null()),
             readdressed_servers,
-            failed_final_check: OnceLock::new(),
+            failed_pre_write_check: OnceLock::new(),
             last_observations: Mutex::default(),
         };
-        let change = backend.cluster_change(prior.known(K3S_CLUSTER.founding()) == Some(NEEDS_NEW_PERMITS));
-        let session = self.connections.session(decoded.cluster.id());
+        let change = backend.to_cluster_change(prior.known(K3S_CLUSTER.founding()) == Some(PHASE_NEEDS_NEW_PERMITS));
+        let session = self.connections.cluster_session(decoded.cluster.id());
         let done = reconcile_cluster(&backend, &session, &change, connect_timeout).await;
         if let Some(loop_error) = &done.error {
             let errors = diagnostics::reconcile_errors(
-                (backend.prior_cleanup.cluster, &decoded.cluster),
+                (backend.prior_cluster_cleanup.cluster, &decoded.cluster),
                 (loop_error, &backend.readdressed_servers),
-                backend.failed_final_check.into_inner(),
+                backend.failed_pre_write_check.into_inner(),
             );
-            return refused(shrinking::add_voter_count_to_errors(
+            return refused(cluster_shrink_warnings::add_voter_count_to_errors(
                 errors,
                 &session,
                 decoded.cluster.servers.len(),
             ));
         }
         backend
-            .close_removed_servers_links(&crate::core::reconcile::cleanup::servers_still_in_cluster(
-                &done.cleanup_outcomes,
+            .close_ssh_links_of_removed_servers(&crate::core::reconcile::cleanup::servers_still_in_cluster(
+                &done.removed_server_cleanup_outcomes,
             ))
             .await;
-        let without_rules = backend.servers_without_pod_rules();
+        let without_rules = backend.servers_unable_to_take_pod_nft_rules();
         planned.set(
             K3S_CLUSTER.rules(),
-            rules::applied_digests(&planned_rules, &decoded, &without_rules),
+            nft_rule_digests::applied_digests(&planned_rules, &decoded, &without_rules),
         );
         for (server, reason) in &without_rules {
             diagnostics.push(Warning::NoNftablesRulesForPods { server, reason }.into());
         }
         diagnostics.append(diagnostics::per_server_diagnostics(&decoded.cluster, &done));
         for name in done.unreachable_servers.keys() {
-            session.once_per_run.should_report(&skipped_write_warning_key(name));
+            session
+                .once_per_run
+                .mark_reported_if_first_in_run(&unwritten_server_warning_dedup_key(name));
         }
-        if done.needs_new_permits {
-            planned.set(K3S_CLUSTER.founding(), NEEDS_NEW_PERMITS);
+        if done.needs_new_bootstrap_permits {
+            planned.set(K3S_CLUSTER.founding(), PHASE_NEEDS_NEW_PERMITS);
         } else if planned.get(K3S_CLUSTER.founding()).is_unknown() {
             planned.set(
                 K3S_CLUSTER.founding(),
                 if done.is_bootstrapped {
-                    BOOTSTRAPPED
+                    PHASE_BOOTSTRAPPED
                 } else {
-                    PERMITS_ISSUED
+                    PHASE_PERMITS_ISSUED
                 },
             );
         }
         if let Some(previous) = previous {
             let is_cleared = |name: &str| {
-                done.cleanup_outcomes.iter().any(|(one, left)| {
+                done.removed_server_cleanup_outcomes.iter().any(|(one, left)| {
                     one == name && matches!(left, CleanupOutcome::Ran(cleared) if cleared.is_fully_cleaned())
                 })
             };
             previous
-                .remove_links(&self.connections, connect_timeout, is_cleared)
+                .remove_ssh_links(&self.connections, connect_timeout, is_cleared)
                 .await;
         }
         let (failed, remaining) = (
-            done.failed_writes.into_keys().collect(),
-            servers_still_in_cluster(&done.cleanup_outcomes),
+            done.write_failures_by_server.into_keys().collect(),
+            servers_still_in_cluster(&done.removed_server_cleanup_outcomes),
         );
         if !prior.is_null() {
-            partial_update::restore_prior_entries(&mut planned, &prior, &[K3S_CLUSTER.rules()], &failed, &remaining);
-            partial_update::restore_prior_entries(
+            failed_update_state::restore_entries_of_failed_servers(
+                &mut planned,
+                &prior,
+                &[K3S_CLUSTER.rules()],
+                &failed,
+                &remaining,
+            );
+            failed_update_state::restore_entries_of_failed_servers(
                 &mut planned,
                 &prior,
                 &[K3S_CLUSTER.addresses(), K3S_CLUSTER.urls()],
@@ -205,7 +214,7 @@ impl K3sClusterResource {
         }
         ApplyResponse {
             state: planned,
-            private: ClusterPrivateState::with_unwritten_servers(done.unreachable_servers.into_keys().collect())
+            private: ClusterPrivateState::with_unwritten_peer_addresses(done.unreachable_servers.into_keys().collect())
                 .encode(),
             diagnostics,
         }
@@ -218,8 +227,8 @@ fn decode_model(block: &Value) -> Result<K3sClusterModel, ConversionError> {
 
 fn decode_cluster(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics) -> Option<DecodedK3sCluster> {
     let topology = k3s::topology(block, &Path::root(), diagnostics)?;
-    let translation = match k3s::has_embedded_etcd(block)? {
-        true => Some(k3s::address_translation(
+    let member_address_translation = match k3s::has_embedded_etcd(block)? {
+        true => Some(k3s::build_virtual_address_translation(
             block,
             &topology,
             assigned,
@@ -230,12 +239,13 @@ fn decode_cluster(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics
     };
     match decode_model(block) {
         Ok(cluster) => Some(DecodedK3sCluster {
-            as_etcd_cluster: cluster.as_etcd_cluster(),
-            pod_translation: (translation.is_none() && cluster.spans_networks(&topology))
-                .then(|| AddressTranslation::without_members(&topology, &k3s::join_ports(block))),
+            embedded_etcd_as_cluster_model: cluster.embedded_etcd_as_cluster_model(),
+            pod_address_translation: (member_address_translation.is_none()
+                && cluster.has_nodes_in_several_networks(&topology))
+            .then(|| K3sAddressTranslation::for_external_datastore(&topology, &k3s::join_ports_or_default(block))),
             cluster,
             topology,
-            translation,
+            member_address_translation,
         }),
         Err(error) => {
             diagnostics.push(Diagnostic::error("The cluster can't be read", error.to_string()));
@@ -246,9 +256,12 @@ fn decode_cluster(block: &Value, assigned: &Value, diagnostics: &mut Diagnostics
 
 /// Sets the attributes that are computed from the servers: `addresses`, `rules`, `links` and `urls`.
 fn set_computed_attributes(block: &mut Value, decoded: &DecodedK3sCluster) {
-    block.set(K3S_CLUSTER.addresses(), addresses::attribute_value(decoded));
-    block.set(K3S_CLUSTER.rules(), rules::desired_digests(decoded));
-    block.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
+    block.set(
+        K3S_CLUSTER.addresses(),
+        member_addresses::addresses_attribute_value(decoded),
+    );
+    block.set(K3S_CLUSTER.rules(), nft_rule_digests::desired_digests(decoded));
+    block.set(K3S_CLUSTER.links(), ssh_links::links_attribute_value(&decoded.topology));
     let urls = decoded
         .topology
         .servers()
@@ -258,7 +271,10 @@ fn set_computed_attributes(block: &mut Value, decoded: &DecodedK3sCluster) {
             let address = server.public_ip().unwrap_or(server.private_address);
             (
                 name.to_string(),
-                Value::from(format!("https://{}", std::net::SocketAddr::new(address, API_PORT))),
+                Value::from(format!(
+                    "https://{}",
+                    std::net::SocketAddr::new(address, KUBERNETES_API_PORT)
+                )),
             )
         });
     block.set(K3S_CLUSTER.urls(), Value::Map(urls.collect()));
@@ -275,7 +291,7 @@ impl Resource for K3sClusterResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(rules::upgrade_v0_state(state))
+        Ok(nft_rule_digests::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
@@ -292,10 +308,10 @@ impl Resource for K3sClusterResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        if let Some(topology) = k3s::topology(&without_mocked_ports(config), &Path::root(), &mut diagnostics)
+        if let Some(topology) = k3s::topology(&cluster_without_mocked_ports(config), &Path::root(), &mut diagnostics)
             && k3s::has_embedded_etcd(config) == Some(true)
         {
-            k3s::address_translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
+            k3s::build_virtual_address_translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
         }
         if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
             let detail = "Set only one of `token` and `token_wo`.";
@@ -332,27 +348,27 @@ impl Resource for K3sClusterResource {
                 prior.get(K3S_CLUSTER.private_flannel()).clone(),
             ),
         }
-        diagnostics.append(crate::fleet::links::check_plan_keeps_ssh_access(
+        diagnostics.append(crate::fleet::ssh_links::check_plan_keeps_ssh_access(
             &self.connections,
             &prior,
             &planned,
         ));
         if let Some(decoded) = decode_cluster(&planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) {
             set_computed_attributes(&mut planned, &decoded);
-            planned.set(K3S_CLUSTER.rules(), rules::planned_digests(&prior, &decoded));
+            planned.set(K3S_CLUSTER.rules(), nft_rule_digests::planned_digests(&prior, &decoded));
             let before = server_removal::decode_prior_state(&prior);
-            if let Some(refusal) =
-                before.and_then(|before| addresses::plan_addresses(&before.decoded, &decoded, &mut planned))
-            {
+            if let Some(refusal) = before.and_then(|before| {
+                member_addresses::plan_member_addresses(&before.decoded_cluster, &decoded, &mut planned)
+            }) {
                 diagnostics.push(refusal);
             }
             for warning in decoded.topology.failure_domains().warnings {
-                if let FailureDomainWarning::TooFewRelays { .. } = warning {
+                if let FailureDomainWarning::TooFewSshRelays { .. } = warning {
                     diagnostics.push(failure_domain_warning(&warning).at(K3S_CLUSTER.servers()));
                 }
             }
             let voters = decoded.cluster.servers.len();
-            if decoded.translation.is_some() && voters % 2 == 0 {
+            if decoded.member_address_translation.is_some() && voters % 2 == 0 {
                 diagnostics.push(Warning::EvenServerCount { voters }.into());
             }
         }
@@ -364,7 +380,7 @@ impl Resource for K3sClusterResource {
         planned.set(
             K3S_CLUSTER.founding(),
             match bootstrap_phase {
-                None | Some(NEEDS_NEW_PERMITS) => Value::Unknown,
+                None | Some(PHASE_NEEDS_NEW_PERMITS) => Value::Unknown,
                 Some(known) => known.into(),
             },
         );
@@ -392,36 +408,44 @@ impl Resource for K3sClusterResource {
             diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
         let (before, after) = (
-            unreachable::servers_in_block(&prior),
-            unreachable::servers_in_block(&planned),
+            unreachable::servers_attribute_by_name(&prior),
+            unreachable::servers_attribute_by_name(&planned),
         );
         diagnostics.append(unreachable::access_denied_errors(&self.connections, &before, &after));
-        diagnostics.append(rebootstrap::plan_create_or_keep(
+        diagnostics.append(rebootstrap_protection::record_and_check_create_or_keep(
             &self.connections,
-            rebootstrap::K3S_RESOURCE_TYPES,
+            rebootstrap_protection::K3S_RESOURCE_TYPES,
             &known,
             &planned,
         ));
-        diagnostics.extend(server_removal::check_shifted_names(&self.connections, &known, &planned).await);
+        diagnostics
+            .extend(server_removal::refuse_name_moved_to_used_machine(&self.connections, &known, &planned).await);
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
-            let session = self.connections.session(id);
-            session.plans.record_cluster_stays();
+            let session = self.connections.cluster_session(id);
+            session.shared_plan_info.record_plan_keeps_cluster();
             if bootstrapped && k3s::has_embedded_etcd(&prior) == Some(true) {
-                outdated_state::record_cluster_servers(&session, &prior, &planned);
-                let down = Box::pin(members::members_down(&self.connections, &prior));
-                diagnostics.append(machine_replacement::check_quorum_risk(&session, &prior, &planned, down).await);
-                diagnostics.extend(shrinking::warn_if_cluster_shrinks_first(&prior, &planned));
+                outdated_state::record_servers_in_state_and_plan(&session, &prior, &planned);
+                let down = Box::pin(etcd_member_checks::query_members_down(&self.connections, &prior));
+                diagnostics.append(
+                    machine_replacement::check_replacements_keep_quorum(&session, &prior, &planned, down).await,
+                );
+                diagnostics.extend(cluster_shrink_warnings::warn_if_cluster_shrinks_before_joins(
+                    &prior, &planned,
+                ));
             }
         }
         // Terraform plans again at the apply, in a process that has not refreshed. So values that this process may not
         // see stay unknown.
-        if now == Some(true) && bootstrap_phase != Some(BOOTSTRAPPED) && plan_depends_on_bootstrap(&prior, &planned) {
+        if now == Some(true)
+            && bootstrap_phase != Some(PHASE_BOOTSTRAPPED)
+            && plan_depends_on_bootstrap(&prior, &planned)
+        {
             planned.set(K3S_CLUSTER.founding(), Value::Unknown);
         }
         PlanResponse {
             planned,
             requires_replace,
-            private: ClusterPrivateState::encode_for_plan(
+            private: ClusterPrivateState::reencode_with_allow_unreachable(
                 &private,
                 prior.is_null() && self.connections.allows_unreachable(),
             ),
@@ -430,15 +454,20 @@ impl Resource for K3sClusterResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let private = ClusterPrivateState::encode_for_plan(&private, self.connections.allows_unreachable());
+        let private =
+            ClusterPrivateState::reencode_with_allow_unreachable(&private, self.connections.allows_unreachable());
         (
             private,
-            rebootstrap::plan_delete(&self.connections, rebootstrap::K3S_RESOURCE_TYPES, prior),
+            rebootstrap_protection::record_and_check_planned_delete(
+                &self.connections,
+                rebootstrap_protection::K3S_RESOURCE_TYPES,
+                prior,
+            ),
         )
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let unwritten = ClusterPrivateState::decode(&request.private).unwritten_servers;
+        let unwritten = ClusterPrivateState::decode(&request.private).servers_with_unwritten_peer_addresses;
         let (state, diagnostics) = self.refresh(request.state, &unwritten).await;
         ReadResponse {
             state,
@@ -448,35 +477,44 @@ impl Resource for K3sClusterResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
-        rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.planned);
+        let timeout = timeouts::valid_timeout_or_default(
+            &request.planned,
+            K3S_CLUSTER.timeouts().create(),
+            DEFAULT_APPLY_TIMEOUT,
+        );
+        rebootstrap_protection::mark_applied_in_run_notes(rebootstrap_protection::K3S_RESOURCE_TYPES, &request.planned);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::get_or_default(&request.planned, K3S_CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::valid_timeout_or_default(
+            &request.planned,
+            K3S_CLUSTER.timeouts().update(),
+            DEFAULT_APPLY_TIMEOUT,
+        );
         self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let connect_timeout =
-            timeouts::get_or_default(&request.prior, K3S_CLUSTER.timeouts().delete(), OBSERVE_CONNECT_TIMEOUT);
-        let allowed = ClusterPrivateState::decode(&request.private).allows_unreachable;
+        let connect_timeout = timeouts::valid_timeout_or_default(
+            &request.prior,
+            K3S_CLUSTER.timeouts().delete(),
+            OBSERVE_CONNECT_TIMEOUT,
+        );
+        let allowed = ClusterPrivateState::decode(&request.private).delete_plan_allowed_unreachable;
         if let Some(refusal) =
             unreachable::refuse_delete_if_unreachable(&self.connections, &request.prior, allowed).await
         {
-            return ApplyResponse::refused(request.prior, request.private, refusal.into());
+            return ApplyResponse::unchanged(request.prior, request.private, refusal.into());
         }
-        rebootstrap::record_applied(rebootstrap::K3S_RESOURCE_TYPES, &request.prior);
+        rebootstrap_protection::mark_applied_in_run_notes(rebootstrap_protection::K3S_RESOURCE_TYPES, &request.prior);
         let diagnostics = match decode_model(&request.prior) {
-            Ok(cluster) => match find_translation_user(&self.connections, &cluster, connect_timeout).await {
-                Some(service) => diagnostics::service_running_error(service).into(),
+            Ok(cluster) => match find_service_using_translation(&self.connections, &cluster, connect_timeout).await {
+                Some(service) => diagnostics::translation_still_in_use_error(service).into(),
                 None => {
                     let backend = K3sClusterCleanup {
                         connections: &self.connections,
-                        known_bootstrapped: bootstrapped_per_state(&request.prior),
+                        is_bootstrapped_if_known: bootstrapped_per_state(&request.prior),
                         cluster: &cluster,
                         connect_timeout,
                     };
@@ -488,10 +526,10 @@ impl Resource for K3sClusterResource {
         };
         if let Some(before) = server_removal::decode_prior_state(&request.prior).filter(|_| !diagnostics.has_errors()) {
             before
-                .decoded
-                .remove_links(&self.connections, connect_timeout, |_| true)
+                .decoded_cluster
+                .remove_ssh_links(&self.connections, connect_timeout, |_| true)
                 .await;
         }
-        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+        ApplyResponse::for_delete(request.prior, request.private, diagnostics)
     }
 }

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, rules};
+use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, nft_rule_digests};
 use crate::backend::k3s::observe;
-use crate::blocks::ownership::bootstrapped::record_refreshed_phase;
-use crate::blocks::ownership::machine_replacement::{self, RefreshedContents};
-use crate::config::distribution::Distribution;
+use crate::blocks::ownership::bootstrap_status::record_refreshed_bootstrap_phase;
+use crate::blocks::ownership::machine_replacement::{self, ServerContentsAtRefresh};
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::DatastoreState;
 use crate::etcd::reconnect;
-use crate::fleet::links;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
+use crate::fleet::ssh_links;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
@@ -32,33 +32,38 @@ impl K3sClusterResource {
             &cluster.servers,
             OBSERVE_CONNECT_TIMEOUT,
             false,
-            |name, host| async move { decoded.observe_server_and_links(&host, name).await },
+            |name, host| async move { decoded.observe_server_and_ssh_links(&host, name).await },
         )
         .await;
         let mut rules = state.known(K3S_CLUSTER.rules()).cloned().unwrap_or_default();
         let mut unreachable = BTreeMap::new();
         for (name, outcome) in &observed {
             match outcome {
-                Ok(observed) if decoded.translation.is_some() => {
+                Ok(observed) if decoded.member_address_translation.is_some() => {
                     if let Some(address) = decoded
-                        .loopback_member_address(name)
-                        .filter(|_| observed.member_address_is_blocked)
+                        .virtual_member_address(name)
+                        .filter(|_| observed.member_address_is_firewalled)
                     {
-                        diagnostics.push(Warning::MemberAddressBlocked { server: name, address }.into());
+                        diagnostics.push(Warning::MemberAddressFirewalled { server: name, address }.into());
                     }
-                    let mut drift =
-                        links::drift_warnings(name, &observed.stopped_link_units, observed.link_keys_need_rotation);
-                    let (service, server) = (decoded.reconnect_service(), name.as_str());
-                    let unit = reconnect::unit_name(&service.name);
-                    if service.drift(&observed.reconnect_service).is_some() {
+                    let mut drift = ssh_links::stopped_link_and_key_rotation_warnings(
+                        name,
+                        &observed.stopped_ssh_link_units,
+                        observed.ssh_link_keys_need_rotation,
+                    );
+                    let (service, server) = (decoded.desired_reconnect_service(), name.as_str());
+                    let unit = reconnect::unit_name(&service.unit_instance_name);
+                    if service.drift(&observed.reconnect_service_state).is_some() {
                         drift.push(Warning::ReconnectServiceDrift { server: name, unit }.into());
-                    } else if let Some(failure) = service.failure(&observed.reconnect_service) {
+                    } else if let Some(reconnect_service_failure) =
+                        service.failure_that_apply_cannot_fix(&observed.reconnect_service_state)
+                    {
                         let distribution = Distribution::K3s;
                         diagnostics.push(
                             MemberWarning::SilentConnectionsNotClosed {
                                 server,
-                                unit,
-                                failure,
+                                reconnect_unit_name: unit,
+                                reconnect_service_failure,
                                 distribution,
                             }
                             .into(),
@@ -71,22 +76,22 @@ impl K3sClusterResource {
                         .filter(|_| drift.is_empty())
                         .unwrap_or_default();
                     diagnostics.extend(drift);
-                    rules.insert(name.clone(), rules::digest(active).into());
+                    rules.insert(name.clone(), nft_rule_digests::short_rules_digest(active).into());
                 }
                 Ok(observed) => match (
-                    &decoded.pod_translation,
+                    &decoded.pod_address_translation,
                     &observed.nftables_problem,
                     &observed.active_nft_rules,
                 ) {
                     (Some(_), Some(reason), _) => {
                         diagnostics.push(Warning::NoNftablesRulesForPods { server: name, reason }.into());
-                        rules.insert(name.clone(), rules::NFTABLES_UNAVAILABLE.into());
+                        rules.insert(name.clone(), nft_rule_digests::NFTABLES_UNAVAILABLE_MARKER.into());
                     }
                     (None, _, None) => {}
                     (_, _, active) => {
                         rules.insert(
                             name.clone(),
-                            rules::digest(active.as_deref().unwrap_or_default()).into(),
+                            nft_rule_digests::short_rules_digest(active.as_deref().unwrap_or_default()).into(),
                         );
                     }
                 },
@@ -94,12 +99,12 @@ impl K3sClusterResource {
                     if unwritten.contains(name) {
                         rules.insert(name.clone(), "".into());
                     }
-                    let consequence = "Keeping the last known state.".to_owned();
+                    let missing_information_sentence = "Keeping the last known state.".to_owned();
                     let unseen = UnobservedServer {
                         connections: &self.connections,
                         name,
                         server: cluster.servers.get(name),
-                        consequence,
+                        missing_information_sentence,
                     };
                     diagnostics.append(unseen.report_and_record_error(error, &mut unreachable));
                 }
@@ -111,12 +116,13 @@ impl K3sClusterResource {
             return (state, error.into());
         }
         state.set(K3S_CLUSTER.rules(), rules);
-        state.set(K3S_CLUSTER.links(), links::links_attribute_value(&decoded.topology));
-        let mut refreshed = phase_from_state(&state).refresh_k3s(cluster.id(), &observe::to_decision_input(&observed));
+        state.set(K3S_CLUSTER.links(), ssh_links::links_attribute_value(&decoded.topology));
+        let mut refreshed =
+            phase_from_state(&state).refresh_from_k3s_servers(cluster.id(), &observe::to_decision_input(&observed));
         // With a `datastore` no server has data.
-        refreshed.all_data_is_lost &= decoded.translation.is_some();
-        let session = self.connections.session(cluster.id());
-        diagnostics.append(record_refreshed_phase(
+        refreshed.all_data_is_lost &= decoded.member_address_translation.is_some();
+        let session = self.connections.cluster_session(cluster.id());
+        diagnostics.append(record_refreshed_bootstrap_phase(
             &session,
             Distribution::K3s,
             &mut state,
@@ -125,14 +131,18 @@ impl K3sClusterResource {
         let machines = observed.iter().map(|(name, observed)| {
             let holds = observed
                 .as_ref()
-                .map_or(RefreshedContents::Unreachable, |observed| match &observed.contents {
-                    holding if holding.data == DatastoreState::EtcdData => RefreshedContents::MemberData,
-                    holding if holding.cluster_id.is_some() => RefreshedContents::FilesWithoutData,
-                    _ => RefreshedContents::NoClusterFiles,
+                .map_or(ServerContentsAtRefresh::Unreachable, |observed| {
+                    match &observed.k3s_state {
+                        holding if holding.datastore_state == DatastoreState::EtcdData => {
+                            ServerContentsAtRefresh::MemberData
+                        }
+                        holding if holding.cluster_id.is_some() => ServerContentsAtRefresh::ClusterFilesWithoutData,
+                        _ => ServerContentsAtRefresh::NoClusterFiles,
+                    }
                 });
             (name.as_str(), holds)
         });
-        if decoded.translation.is_some() {
+        if decoded.member_address_translation.is_some() {
             diagnostics.append(machine_replacement::record_unavailable_servers(
                 &session, &state, unwritten, machines,
             ));

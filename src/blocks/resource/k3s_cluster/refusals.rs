@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use crate::blocks::ownership::rebootstrap::UNTAINT_ADVICE;
+use crate::blocks::ownership::rebootstrap_protection::UNTAINT_ADVICE;
 use crate::config::field::Field;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::tokens::TokenMismatch;
@@ -18,24 +18,26 @@ pub(crate) enum K3sClusterRefusal<'a> {
         attribute: Field,
     },
     #[strum(serialize = "k3s-service-running")]
-    ServiceRunning {
+    ServiceStillUsesAddressTranslation {
         service: &'a str,
         servers: Vec<String>,
     },
     #[strum(serialize = "k3s-address-taken")]
     PrivateAddressIsMemberAddress {
         server: &'a str,
-        address_owner: &'a str,
+        server_with_member_address: &'a str,
         address: Ipv4Addr,
     },
     #[strum(serialize = "k3s-pool-blocked")]
-    AddressPoolBlocked {
-        blocked_addresses: BTreeMap<String, Ipv4Addr>,
+    MemberAddressesFirewalled {
+        blocked_addresses_by_server: BTreeMap<String, Ipv4Addr>,
     },
-    ServerStillInUse {
+    #[strum(serialize = "server-still-in-use")]
+    RemovedServerStillInUse {
         server: &'a str,
     },
-    ServerStillHoldsData {
+    #[strum(serialize = "server-still-holds-data")]
+    RemovedServerStillHoldsData {
         server: &'a str,
     },
 }
@@ -54,30 +56,32 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 )
                 .at(attribute)
             }
-            K3sClusterRefusal::ServiceRunning { service, servers } => {
+            K3sClusterRefusal::ServiceStillUsesAddressTranslation { service, servers } => {
                 let detail = format!(
                     "{service} is running on {}. Without the address translation that this resource manages, and that this run would remove, the \
                      service would lose its peers. This step changed nothing. Run `{}` there, and repeat the Terraform command.",
                     servers.join(", "),
-                    manual_commands::disable(service)
+                    manual_commands::stop_and_disable(service)
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
             }
             K3sClusterRefusal::PrivateAddressIsMemberAddress {
                 server,
-                address_owner,
+                server_with_member_address,
                 address,
             } => {
                 let detail = format!(
-                    "Server {server} has the private address {address}. That is still the member address of server {address_owner} in the same network, so {address_owner} \
+                    "Server {server} has the private address {address}. That is still the member address of server {server_with_member_address} in the same network, so {server_with_member_address} \
                      could not reach {server}. This step changed nothing on any server. Give {server} a different private address, and apply again.\n\nIf {server} has \
                      to keep its address, see \"Give a server a new member address\" in the guide \"k3s operations\"."
                 );
-                let summary = format!("Server {server} has the member address of server {address_owner}");
+                let summary = format!("Server {server} has the member address of server {server_with_member_address}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            K3sClusterRefusal::AddressPoolBlocked { blocked_addresses } => {
-                let lines = blocked_addresses
+            K3sClusterRefusal::MemberAddressesFirewalled {
+                blocked_addresses_by_server,
+            } => {
+                let lines = blocked_addresses_by_server
                     .iter()
                     .map(|(name, address)| format!("\n  {name}: {address}"));
                 let detail = format!(
@@ -88,7 +92,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("Servers can't reach the addresses of the pool", detail).at(K3S_CLUSTER.pool())
             }
-            K3sClusterRefusal::ServerStillInUse { server } => {
+            K3sClusterRefusal::RemovedServerStillInUse { server } => {
                 let detail = format!(
                     "This run tried to remove server {server} from the cluster. k3s is running on server {server} and would no longer reach the other servers, so \
                      the server was not changed. If its etcd_k3s_server is in the state, remove that resource in one apply, and the server in the next. \
@@ -98,7 +102,7 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                 let summary = format!("The cluster is still in use on server {server}");
                 Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            K3sClusterRefusal::ServerStillHoldsData { server } => {
+            K3sClusterRefusal::RemovedServerStillHoldsData { server } => {
                 let detail = format!(
                     "k3s on server {server} did not leave the cluster, and may hold the last copy of the cluster's data. Put its etcd_k3s_server back, \
                      apply, and remove it after other servers have joined. If you don't need the data, move /var/lib/rancher/k3s/server away on that \

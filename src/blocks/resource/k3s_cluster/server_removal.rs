@@ -7,20 +7,20 @@ use std::time::Duration;
 use super::decode_cluster;
 use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, locate_servers};
+use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, server_locations_and_machines};
 use crate::backend::k3s::observe::observe;
-use crate::backend::k3s::unit;
-use crate::blocks::ownership::bootstrapped::is_bootstrapped_in_state;
-use crate::config::distribution::Distribution;
+use crate::backend::k3s::service_units;
+use crate::blocks::ownership::bootstrap_status::is_bootstrapped_in_state;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed_servers;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::server_location::LocationError;
+use crate::core::membership::server_location::WrongMachineError;
 use crate::core::membership::server_removal::ServerRemovalRefusal;
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
-use crate::fleet::servers::{mounts, server_location};
+use crate::fleet::servers::{machine_identity, mounts};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -33,40 +33,40 @@ pub(super) fn decode_prior_state(prior: &Value) -> Option<PriorK3sCluster> {
         return None;
     }
     Some(PriorK3sCluster {
-        decoded: decode_cluster(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
+        decoded_cluster: decode_cluster(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
         is_bootstrapped: is_bootstrapped_in_state(prior),
     })
 }
 
 /// Refuses a plan that gives a server's name to a machine that holds the k3s of another name. That k3s would be deleted
 /// before the cluster's update could refuse.
-pub(super) async fn check_shifted_names(
+pub(super) async fn refuse_name_moved_to_used_machine(
     connections: &Connections,
     prior: &Value,
     planned: &Value,
 ) -> Option<Diagnostic> {
-    let shifted = renamed_servers::shifted_server_names(prior, planned);
+    let shifted = renamed_servers::names_moved_to_other_servers_machines(prior, planned);
     if shifted.is_empty() {
         return None;
     }
     let before = decode_prior_state(prior).filter(|before| before.is_bootstrapped)?;
-    let cluster = &before.decoded.cluster;
+    let cluster = &before.decoded_cluster.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
     let observed = run_on_each_server(connections, &asked, CONNECT_TIMEOUT, false, |_, host| async move {
         observe(&host, cluster).await
     })
     .await;
-    let there = locate_servers(&before.decoded, Some(&before), &observed);
+    let there = server_locations_and_machines(&before.decoded_cluster, Some(&before), &observed);
     let wrong = shifted.into_iter().filter(|(_, other)| {
-        let machine = there.get(other).and_then(|server| server.machine.as_ref());
-        machine.is_some_and(|machine| machine.member_name.as_ref() == Some(other))
+        let machine = there.get(other).and_then(|server| server.responding_machine.as_ref());
+        machine.is_some_and(|machine| machine.installed_member_name.as_ref() == Some(other))
     });
     let wrong: BTreeMap<_, _> = wrong
-        .map(|(name, other)| (name, vec![LocationError::HoldsOtherMember(other)]))
+        .map(|(name, other)| (name, vec![WrongMachineError::HoldsOtherServersMember(other)]))
         .collect();
     (!wrong.is_empty()).then(|| {
-        server_location::misplaced_servers_error(
+        machine_identity::wrong_machine_at_address_error(
             &cluster.name,
             &wrong,
             &renamed_servers::planned_server_models(planned),
@@ -130,24 +130,26 @@ pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, left: &[(String, Cl
 
 fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
     let mut all = Vec::new();
-    if cleared.member_is_running {
-        all.push(K3sClusterRefusal::ServerStillInUse { server }.into());
+    if cleared.blocked_by_running_member {
+        all.push(K3sClusterRefusal::RemovedServerStillInUse { server }.into());
     }
     if let Some(detail) = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "k3s is stopped there.") {
         let summary = format!("Server {server} could not be cleaned up");
-        all.push(mounts::with_mounts_code(server_error(server, summary, detail)));
+        all.push(mounts::with_blocking_mounts_error_code(server_error(
+            server, summary, detail,
+        )));
     }
     all.extend(
         cleared
-            .missing_mount
+            .unmounted_data_mount_point
             .as_ref()
             .map(|point| mounts::unmounted_disk_error(server, point)),
     );
-    if cleared.retained_data_dir.is_some() {
-        all.push(K3sClusterRefusal::ServerStillHoldsData { server }.into());
+    if cleared.blocking_member_data_dir.is_some() {
+        all.push(K3sClusterRefusal::RemovedServerStillHoldsData { server }.into());
     }
-    if let Some(path) = &cleared.kept_data_dir {
-        all.push(Warning::DataKept { server, path }.into());
+    if let Some(path) = &cleared.preserved_data_path {
+        all.push(Warning::K3sDataKeptOnServer { server, path }.into());
     }
     if let Some(other_cluster_id) = &cleared.other_cluster_token {
         all.push(
@@ -175,7 +177,7 @@ fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
 }
 
 fn not_cleaned_up_warning(cluster: &K3sClusterModel, server: &str, reason: &str) -> Diagnostic {
-    let cleanup_command = unit::manual_cleanup_command(&cluster.name);
+    let cleanup_command = service_units::manual_cleanup_command(&cluster.name);
     Warning::ServerNotCleanedUp {
         server,
         cleanup_command,

@@ -24,7 +24,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "k3s-agent-token-removed")]
     AgentTokenRemoved,
     #[strum(serialize = "k3s-address-blocked")]
-    MemberAddressBlocked {
+    MemberAddressFirewalled {
         server: &'a str,
         address: Ipv4Addr,
     },
@@ -33,7 +33,8 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         unit: String,
     },
-    ServerNotWritten {
+    #[strum(serialize = "server-not-written")]
+    AddressTranslationNotWritten {
         server: &'a str,
         reason: &'a str,
     },
@@ -47,7 +48,8 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         other_cluster_id: &'a str,
     },
-    DataKept {
+    #[strum(serialize = "data-kept")]
+    K3sDataKeptOnServer {
         server: &'a str,
         path: &'a str,
     },
@@ -107,7 +109,7 @@ impl From<Warning<'_>> for Diagnostic {
                               the agent.";
                 Diagnostic::warning(code, "Agents need the server token", detail)
             }
-            Warning::MemberAddressBlocked { server, address } => {
+            Warning::MemberAddressFirewalled { server, address } => {
                 let detail = format!(
                     "A firewall on server {server} drops its own packets to {address}, which is the `node-ip` of its k3s. Tailscale does that for all of \
                      100.64.0.0/10. Accept these packets before that rule. With iptables, this lasts until the firewall is started again:\n\n  iptables -I \
@@ -117,7 +119,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Server {server} can't reach its own member address");
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
-            Warning::ServerNotWritten { server, reason } => {
+            Warning::AddressTranslationNotWritten { server, reason } => {
                 let summary = format!("Server {server} was not reached");
                 let detail = format!(
                     "The address translation on the server may be out of date. A later apply brings it up to date. If the server is permanently \
@@ -147,7 +149,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Server {server} was left as it is"), detail)
             }
-            Warning::DataKept { server, path } => {
+            Warning::K3sDataKeptOnServer { server, path } => {
                 let detail = format!(
                     "The database of k3s is in {path} on the server, and local volumes stay in place. The server has left the cluster, and no action is needed. When you no \
                     longer need that data, delete it on {server} to free the disk space."

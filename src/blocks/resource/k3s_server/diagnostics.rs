@@ -1,23 +1,23 @@
 //! The errors and warnings of a k3s server's create, update and delete.
 
-use super::shared_options::option_path;
+use super::cluster_wide_options::option_attribute_path;
 use super::warnings::Warning;
+use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::backend::k3s::server::errors::K3sApplyError;
-use crate::backend::k3s::server::model::K3sServerModel;
-use crate::backend::k3s::unit;
-use crate::config::distribution::Distribution;
+use crate::backend::k3s::service_units;
+use crate::config::distribution_wording::Distribution;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
 use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::Diagnostic;
 
-pub(super) fn reconcile_error(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
+pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
     let at = match error {
         K3sApplyError::BinaryInstallFailed { .. }
         | K3sApplyError::VersionChangeRefused { .. }
         | K3sApplyError::VersionSkew { .. } => K3S_SERVER.install().to_path(),
-        K3sApplyError::SharedOptionsDiffer { differences, .. } => {
-            option_path(server.config.as_ref(), differences.first().map_or("", |one| one.option))
+        K3sApplyError::ClusterWideOptionsDiffer { differences, .. } => {
+            option_attribute_path(server.config.as_ref(), differences.first().map_or("", |one| one.option))
         }
         _ => K3S_SERVER.server().to_path(),
     };
@@ -27,7 +27,7 @@ pub(super) fn reconcile_error(server: &K3sServerModel, error: &K3sApplyError) ->
             format!("The private network is down on server {}", servers.join(", "))
         }
         K3sApplyError::PeersNotConnected(_) => "The etcd members of k3s are not all connected".to_owned(),
-        K3sApplyError::RequirementMissing { .. } | K3sApplyError::TurnNotAcquired { .. } => {
+        K3sApplyError::StartRequirementMissing { .. } | K3sApplyError::ClusterTurnNotAcquired { .. } => {
             format!("k3s on server {name} was not changed")
         }
         _ => format!("k3s on server {name} is not up"),
@@ -40,9 +40,9 @@ pub(super) fn reconcile_error(server: &K3sServerModel, error: &K3sApplyError) ->
 pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcome) -> Option<Diagnostic> {
     let (server, cluster) = (&model.server, &model.cluster);
     match departed {
-        RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::StoppedWithData => None,
+        RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::LastMemberStoppedWithDataKept => None,
         RemovalOutcome::ServerUnreachable { error, .. } => {
-            let cleanup_command = unit::manual_cleanup_command(&cluster.name);
+            let cleanup_command = service_units::manual_cleanup_command(&cluster.name);
             Some(
                 Warning::FilesLeftOnServer {
                     server,
@@ -52,10 +52,10 @@ pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcom
                 .into(),
             )
         }
-        RemovalOutcome::BlockedByMounts(mounts) => {
+        RemovalOutcome::FileDeletionBlockedByMounts(mounts) => {
             let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
             let detail = mounts::blocking_mounts_message(server, &mounts, state)?;
-            Some(mounts::with_mounts_code(delete_error(
+            Some(mounts::with_blocking_mounts_error_code(delete_error(
                 Distribution::K3s,
                 server,
                 detail,

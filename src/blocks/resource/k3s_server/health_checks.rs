@@ -4,17 +4,17 @@ use time::OffsetDateTime;
 
 use super::warnings::Warning;
 use super::{DecodedK3sServer, ETCD_QUERY_TIMEOUT, K3sServerResource};
-use crate::backend::k3s::etcd_client::{borrow_certificate, read_client_certificate};
-use crate::backend::k3s::server::damage::cluster_health_checks;
+use crate::backend::k3s::etcd_client::{borrow_client_certificate, read_client_certificate};
+use crate::backend::k3s::server::config_files::{K3sServerModel, parse_cluster_wide_options};
+use crate::backend::k3s::server::damaged_data::cluster_health_checks;
 use crate::backend::k3s::server::flannel;
-use crate::backend::k3s::server::install::K3sInstallation;
-use crate::backend::k3s::server::model::{K3sServerModel, parse_shared_options};
-use crate::config::model::service_state::ServiceState;
+use crate::backend::k3s::server::install::ObservedK3sInstallation;
+use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::damage::{DataDamage, detect_copied_data};
-use crate::core::membership::k3s::versions::irreversible_upgrade;
+use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::k3s::versions::minor_versions_if_irreversible_upgrade;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::preconnect::InitialResponses;
+use crate::fleet::members::preconnect::FirstRefreshResponses;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -28,17 +28,17 @@ impl K3sServerResource {
         state: &mut Value,
         decoded: &DecodedK3sServer,
         host: &Host,
-        observed: &K3sInstallation,
+        observed: &ObservedK3sInstallation,
     ) -> Diagnostics {
         let mut diagnostics: Diagnostics = writable_binary_warning(decoded, observed).into_iter().collect();
-        let encrypts = observed.configuration.as_deref().map(parse_shared_options);
+        let encrypts = observed.config_file_contents.as_deref().map(parse_cluster_wide_options);
         if observed.encryption_config_lacks_key
             && encrypts.is_some_and(|options| options.has_value("secrets-encryption", "true"))
             && self
                 .connections
-                .session(decoded.server.cluster.id())
+                .cluster_session(decoded.server.cluster.id())
                 .once_per_run
-                .should_report("no encryption key")
+                .mark_reported_if_first_in_run("no encryption key")
         {
             let server = &decoded.server.server;
             diagnostics.push(Warning::SecretsNotEncrypted { server }.into());
@@ -48,39 +48,48 @@ impl K3sServerResource {
         };
         let tls = match observed.is_running() {
             true => read_client_certificate(host).await,
-            false => borrow_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await,
+            false => {
+                borrow_client_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await
+            }
         };
         let Some(tls) = tls else {
             return diagnostics;
         };
-        let etcd_client = EtcdClient::new(&self.connections, &decoded.etcd_cluster, &decoded.topology, Some(tls))
-            .with_address_translation(all);
+        let etcd_client = EtcdClient::new(
+            &self.connections,
+            &decoded.embedded_etcd_as_cluster_model,
+            &decoded.topology,
+            Some(tls),
+        )
+        .with_address_translation(all);
         let of_cluster = cluster_health_checks(
             &self.connections,
-            (&decoded.etcd_cluster, &decoded.server.cluster.name),
+            (&decoded.embedded_etcd_as_cluster_model, &decoded.server.cluster.name),
             &etcd_client,
         );
         let server = &decoded.server.server;
         diagnostics.extend(
             observed
                 .runs_without_wal
-                .then(|| MemberWarning::MemberWalDeleted { server }.into()),
+                .then(|| MemberWarning::MemberRunsWithDeletedWal { server }.into()),
         );
         if observed.is_crash_looping {
             diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
         }
         if observed.is_running() && !observed.expired_certificates.is_empty() {
             // With expired certificates, no client can find out whether there is a quorum.
-            if ServiceState::Running.is_recorded_in(state) {
-                ServiceState::CertificatesExpired.write_to(state);
+            if ServiceState::Running.is_service_attribute_of(state) {
+                ServiceState::CertificatesExpired.set_as_service_attribute_of(state);
             }
             diagnostics.extend(of_cluster.expired_certificates_warning(server, &observed.expired_certificates));
             return diagnostics;
         }
         let responded = async {
             let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
-            InitialResponses::query(
-                &self.connections.session(decoded.etcd_cluster.token()),
+            FirstRefreshResponses::query(
+                &self
+                    .connections
+                    .cluster_session(decoded.embedded_etcd_as_cluster_model.token()),
                 api,
                 ETCD_QUERY_TIMEOUT,
             )
@@ -92,24 +101,24 @@ impl K3sServerResource {
         };
         let mut damage = None;
         match responded {
-            Some(InitialResponses {
+            Some(FirstRefreshResponses {
                 api,
                 status,
                 members,
                 write_probe,
             }) => {
                 damage = detect_copied_data(server, status.member_id, &etcd_client.servers_by_member_id(&members));
-                if status.is_learner && ServiceState::Running.is_recorded_in(state) {
-                    ServiceState::Learner.write_to(state);
+                if status.is_learner && ServiceState::Running.is_service_attribute_of(state) {
+                    ServiceState::RunningAsLearner.set_as_service_attribute_of(state);
                 }
-                diagnostics.append(of_cluster.warnings_for_status(server, &api, &status).await);
-                diagnostics.extend(of_cluster.unknown_members_warning(&members));
+                diagnostics.append(of_cluster.warnings_from_member_status(server, &api, &status).await);
+                diagnostics.extend(of_cluster.members_not_in_config_warning(&members));
                 diagnostics.extend(of_cluster.split_brain_warning(&api, &members).await);
                 diagnostics.extend(of_cluster.stalled_writes_warning(write_probe, &status, &members).await);
             }
             None => {
                 if !observed.is_running() && observed.member_id_in_data.is_some() {
-                    let survey = of_cluster.survey_after_election(server, None).await;
+                    let survey = of_cluster.survey_allowing_for_election(server, None).await;
                     damage = survey
                         .and_then(|survey| survey.detect_own_data_damage((server, false), observed.member_id_in_data));
                 }
@@ -118,10 +127,10 @@ impl K3sServerResource {
         }
         if let Some(damage) = damage {
             if matches!(damage, DataDamage::CopiedFromOtherServer { .. }) {
-                ServiceState::HasCopiedData.write_to(state);
+                ServiceState::HasCopyOfOtherMembersData.set_as_service_attribute_of(state);
             }
-            let advice = of_cluster.data_repair_advice(server, &damage).await;
-            diagnostics.push(Warning::MemberHasWrongData { server, advice }.into());
+            let repair_advice = of_cluster.data_repair_advice(server, &damage).await;
+            diagnostics.push(Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into());
         }
         diagnostics
     }
@@ -129,21 +138,24 @@ impl K3sServerResource {
 
 /// Returns whether k3s has to restart because its option `flannel-iface` changes, and the warning about that option, if
 /// any.
-pub(super) fn check_flannel_interface(
+pub(super) fn flannel_restart_need_and_warning(
     decoded: &DecodedK3sServer,
-    observed: &K3sInstallation,
+    observed: &ObservedK3sInstallation,
 ) -> (bool, Option<Diagnostic>) {
-    let (server, interfaces) = (&decoded.server.server, &observed.interfaces);
-    let configuration = observed.configuration.as_deref().unwrap_or(&decoded.config_file_text);
-    let desired = flannel::interface_to_write(&decoded.server, configuration, interfaces);
-    if observed.is_running() && desired != interfaces.written_flannel_iface.as_deref() {
+    let (server, interfaces) = (&decoded.server.server, &observed.network_interfaces);
+    let configuration = observed
+        .config_file_contents
+        .as_deref()
+        .unwrap_or(&decoded.config_file_text);
+    let desired = flannel::flannel_iface_to_write(&decoded.server, configuration, interfaces);
+    if observed.is_running() && desired != interfaces.flannel_iface_set_by_provider.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         return (
             true,
             Some(Warning::RestartsForDerivedOptions { server, options }.into()),
         );
     }
-    let unset = flannel::needed_interface(&decoded.server, configuration, interfaces).filter(|_| desired.is_none());
+    let unset = flannel::needed_flannel_iface(&decoded.server, configuration, interfaces).filter(|_| desired.is_none());
     (
         false,
         unset.map(|interface| Warning::FlannelOnPublicInterface { server, interface }.into()),
@@ -151,7 +163,10 @@ pub(super) fn check_flannel_interface(
 }
 
 /// A warning if certificates of k3s expire soon. Expired etcd certificates have a separate warning.
-pub(super) fn certificate_expiry_warning(decoded: &DecodedK3sServer, observed: &K3sInstallation) -> Option<Diagnostic> {
+pub(super) fn certificate_expiry_warning(
+    decoded: &DecodedK3sServer,
+    observed: &ObservedK3sInstallation,
+) -> Option<Diagnostic> {
     let expiring = observed
         .expiring_certificates
         .filter(|_| observed.is_running() && observed.expired_certificates.is_empty())?;
@@ -163,13 +178,13 @@ pub(super) fn certificate_expiry_warning(decoded: &DecodedK3sServer, observed: &
     );
     Some(match expiring.restart_did_not_renew && !observed.restart_pending {
         true => Warning::CertificatesNotRenewed { server, expiry_date }.into(),
-        false => Warning::CertificatesExpire { server, expiry_date }.into(),
+        false => Warning::CertificatesExpireSoon { server, expiry_date }.into(),
     })
 }
 
 /// A warning if a user other than root can change the k3s binary, which root runs.
-fn writable_binary_warning(decoded: &DecodedK3sServer, observed: &K3sInstallation) -> Option<Diagnostic> {
-    let writable_path = observed.non_root_writable_path.as_ref()?;
+fn writable_binary_warning(decoded: &DecodedK3sServer, observed: &ObservedK3sInstallation) -> Option<Diagnostic> {
+    let writable_path = observed.binary_path_writable_by_non_root.as_ref()?;
     let server = &decoded.server.server;
     Some(Warning::BinaryWritableByOthers { server, writable_path }.into())
 }
@@ -181,7 +196,7 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
         .install
         .as_ref()
         .is_some_and(|install| install.host_path.is_some());
-    Warning::BinaryReplaced {
+    Warning::BinaryReplacedOutsideTerraform {
         server: name,
         binary,
         is_preinstalled,
@@ -192,7 +207,7 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
 /// A warning if the change from the version `from` to `to` upgrades k3s to another minor version, which can't be
 /// undone.
 pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
-    let (old_version, new_version) = irreversible_upgrade(from, to)?;
+    let (old_version, new_version) = minor_versions_if_irreversible_upgrade(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
     Some(
         Warning::IrreversibleUpgrade {

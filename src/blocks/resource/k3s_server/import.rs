@@ -1,13 +1,13 @@
 //! Imports a k3s server that this provider created and that no state has anymore.
 
-use super::{K3sServerResource, decode_server, plan_attributes};
-use crate::backend::k3s::server::model;
+use super::{K3sServerResource, decode_server, plan_computed_attributes};
+use crate::backend::k3s::server::config_files;
 use crate::blocks::import::k3s::read_cluster;
 use crate::blocks::import::{import_error_with_code, import_id, member_import_response};
 use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
-use crate::core::membership::object_id::TerraformObjectId;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
@@ -23,9 +23,9 @@ impl K3sServerResource {
     ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
         let given = import_id::parse_member_import(request, "etcd_k3s_server")?;
         let mut found = read_cluster(&self.connections, &given).await?;
-        let server = found.servers.remove(&given.server).unwrap_or_default();
-        let (Some(options), Some(binary)) = (server.options_yaml, server.binary_path) else {
-            let what = format!("k3s on server {}", given.server);
+        let server = found.servers.remove(&given.member_server_name).unwrap_or_default();
+        let (Some(options), Some(binary)) = (server.k3s_options_yaml, server.binary_path) else {
+            let what = format!("k3s on server {}", given.member_server_name);
             return Err(import_error_with_code(
                 RefusalCode::ImportMemberUnusable,
                 &what,
@@ -37,7 +37,7 @@ impl K3sServerResource {
         cluster.set(K3S_CLUSTER.agent_token(), Value::Null);
         let mut state = object!(K3S_SERVER {
             cluster,
-            server: given.server.as_str(),
+            server: given.member_server_name.as_str(),
             install: object!(INSTALL { host_path: binary }),
             on_destroy: "keep_data"
         });
@@ -45,22 +45,25 @@ impl K3sServerResource {
         let Some(plain) = decode_server(&state, &mut diagnostics) else {
             return Err(diagnostics);
         };
-        let further = model::infer_user_config(&options, &plain.config_file_text);
+        let further = config_files::infer_user_config(&options, &plain.config_file_text);
         if !further.is_empty() {
             let further = further.into_iter().map(|(option, value)| (option, value.into()));
             state.set(K3S_SERVER.config(), Value::Map(further.collect()));
         }
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
-        let (state, diagnostics) = plan_attributes(&Value::Null, state);
+        let (state, diagnostics) = plan_computed_attributes(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
-        state.set(K3S_SERVER.id(), format!("{}/{}", given.cluster_name, given.server));
+        state.set(
+            K3S_SERVER.id(),
+            format!("{}/{}", given.cluster_name, given.member_server_name),
+        );
         state.set(
             K3S_SERVER.join_token(),
             server.join_token.map(|token| token.expose().to_owned()),
         );
-        Ok((state, server.owning_object))
+        Ok((state, server.owning_terraform_object))
     }
 }

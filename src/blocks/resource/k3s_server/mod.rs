@@ -1,16 +1,16 @@
 //! `etcd_k3s_server`: k3s on one server, with embedded etcd or with an external datastore.
 
-mod agents;
+mod agent_join_token;
+mod cluster_wide_options;
 mod diagnostics;
 mod health_checks;
 mod import;
+mod local_volume_warnings;
 mod ownership;
 mod plan;
 pub(crate) mod refusals;
 mod schema;
-mod shared_options;
 mod state;
-mod volumes;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -19,32 +19,32 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::backend::k3s::peers::query_versions_and_tokens;
-use crate::backend::k3s::server::apply_context::K3sServerApply;
-use crate::backend::k3s::server::model::K3sServerModel;
+use crate::backend::k3s::server::apply_context::K3sServerApplyContext;
+use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::backend::k3s::server::removal::K3sServerRemoval;
-use crate::backend::k3s::server::{install, model, server_resource_key};
+use crate::backend::k3s::server::{config_files, install, k3s_server_key_in_process};
+use crate::backend::k3s::server_queries::query_versions_and_tokens;
 use crate::blocks::import::import_id;
-use crate::blocks::ownership::change::MemberApplyRequest;
-use crate::blocks::ownership::{ordering, shrinking};
-use crate::config::distribution::Distribution;
+use crate::blocks::ownership::member_apply_request::MemberApplyRequest;
+use crate::blocks::ownership::{change_order_refusals, cluster_shrink_warnings};
+use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::k3s::API_PORT;
+use crate::config::model::k3s::KUBERNETES_API_PORT;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::service_state::ServiceState;
-use crate::config::model::{k3s as cluster_model, server_change};
+use crate::config::model::service_attribute::ServiceState;
+use crate::config::model::{k3s as cluster_model, member_move_refusal};
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::config::schema::{download_password, timeouts};
 use crate::core::membership::k3s::tokens::{self, TokenFingerprint};
 use crate::core::membership::k3s::versions::check_upgrade;
 use crate::core::membership::leaving::DeleteReason;
-use crate::core::membership::object_id::is_superseded_by_newer_object;
-use crate::core::topology::{AddressTranslation, Topology};
+use crate::core::membership::terraform_object_id::is_superseded_by_newer_object;
+use crate::core::topology::{K3sAddressTranslation, Topology};
 use crate::fleet::members::member_removal::DeleteRequest;
-use crate::fleet::members::ownership_claim::Owner;
+use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::warnings::MemberWarning;
-use crate::fleet::servers::clock;
+use crate::fleet::servers::clock_skew;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
 use crate::host::Secret;
@@ -56,13 +56,13 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use ownership::RESOURCE_TYPE;
-use plan::plan_attributes;
+use plan::plan_computed_attributes;
 use state::{state_after_apply, write_observed_attributes};
 use warnings::Warning;
 
 const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(600);
 const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a refresh waits for a response from etcd.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -74,8 +74,8 @@ pub struct K3sServerResource {
 struct DecodedK3sServer {
     server: K3sServerModel,
     topology: Topology,
-    address_translation: Option<AddressTranslation>,
-    etcd_cluster: ClusterModel,
+    address_translation: Option<K3sAddressTranslation>,
+    embedded_etcd_as_cluster_model: ClusterModel,
     config_file_text: String,
     api_url: String,
     private_api_url: String,
@@ -91,7 +91,7 @@ impl K3sServerResource {
             Ok(request) => request,
             Err(refused) => return *refused,
         };
-        let (prior, planned, config) = (&request.prior, &request.planned, &request.config);
+        let (prior, planned, config) = (&request.prior_state, &request.planned_state, &request.config);
         let mut diagnostics = Diagnostics::new();
         let Some(mut decoded) = decode_server(planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
@@ -101,7 +101,7 @@ impl K3sServerResource {
             return request.failure_response(diagnostics);
         };
         if let Some(install) = &mut decoded.server.install {
-            download_password::insert_into_url(&mut install.url, config.get(K3S_SERVER.install()));
+            download_password::insert_password_into_url(&mut install.url, config.get(K3S_SERVER.install()));
         }
         let given = [
             config.get(K3S_SERVER.token_wo()),
@@ -120,30 +120,31 @@ impl K3sServerResource {
         let checksum = [prior, planned]
             .into_iter()
             .find_map(|block| block.known(K3S_SERVER.binary_sha256()));
-        let mut member_apply = K3sServerApply {
+        let mut member_apply = K3sServerApplyContext {
             connections: &self.connections,
             server: &decoded.server,
             topology: &decoded.topology,
-            translation: decoded.address_translation.as_ref(),
-            as_etcd_cluster: &decoded.etcd_cluster,
-            configuration: &decoded.config_file_text,
-            token: token.as_ref(),
+            member_address_translation: decoded.address_translation.as_ref(),
+            embedded_etcd_as_cluster_model: &decoded.embedded_etcd_as_cluster_model,
+            rendered_k3s_config: &decoded.config_file_text,
+            server_token: token.as_ref(),
             agent_token: agent_token.as_ref(),
-            cluster_size: ordering::cluster_size(prior, planned),
+            prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
             deadline: Instant::now() + timeout,
             ownership_claim: &request.ownership_claim,
             prior_version: prior.known(K3S_SERVER.running_version()),
-            expected_binary_and_checksum: planned.known(K3S_SERVER.binary()).zip(checksum),
+            expected_binary_path_and_checksum: planned.known(K3S_SERVER.binary()).zip(checksum),
             planned_restart: plan::planned_restart(prior, planned),
         };
-        let entity = server_resource_key(decoded.server.cluster.id(), &decoded.server.server);
+        let entity = k3s_server_key_in_process(decoded.server.cluster.id(), &decoded.server.server);
         let (state, diagnostics) = match request
-            .run_as_owner(entity, Box::pin(member_apply.run()), Result::is_ok)
+            .run_while_recorded_as_owner(entity, Box::pin(member_apply.run()), Result::is_ok)
             .await
         {
             Ok(up) => {
-                let servers = &up.unverified_servers;
-                let warning = (!servers.is_empty()).then(|| MemberWarning::ConnectionsNotVerified { servers }.into());
+                let servers = &up.servers_with_unverified_connections;
+                let warning =
+                    (!servers.is_empty()).then(|| MemberWarning::PeerConnectionsNotVerified { servers }.into());
                 (
                     state_after_apply(planned.clone(), &decoded, &up),
                     warning.into_iter().collect(),
@@ -151,13 +152,13 @@ impl K3sServerResource {
             }
             Err(error) => {
                 let may_wait = error.own_server_is_unreachable() && !self.connections.is_stop_requested();
-                let Some(state) = state::state_if_postponable(prior, planned).filter(|_| may_wait) else {
+                let Some(state) = state::state_if_update_can_be_postponed(prior, planned).filter(|_| may_wait) else {
                     let (cluster, error) = (
                         &decoded.server.cluster,
-                        diagnostics::reconcile_error(&decoded.server, &error),
+                        diagnostics::apply_error_diagnostic(&decoded.server, &error),
                     );
-                    let session = self.connections.session(cluster.id());
-                    return request.failure_response(shrinking::add_voter_count_to_errors(
+                    let session = self.connections.cluster_session(cluster.id());
+                    return request.failure_response(cluster_shrink_warnings::add_voter_count_to_errors(
                         error.into(),
                         &session,
                         cluster.servers.len(),
@@ -192,7 +193,7 @@ impl K3sServerResource {
         let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
         };
-        let host = match self.connections.connect(server, READ_TIMEOUT, false).await {
+        let host = match self.connections.connect(server, REFRESH_TIMEOUT, false).await {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;
@@ -213,33 +214,33 @@ impl K3sServerResource {
         }
         write_observed_attributes(&mut state, &decoded, &observed);
         if observed.is_running() && observed.binary_checksum_differs(decoded.server.binary_sha256.as_deref()) {
-            ServiceState::RestartPending.write_to(&mut state);
+            ServiceState::RestartPending.set_as_service_attribute_of(&mut state);
             diagnostics.push(health_checks::replaced_binary_warning(&decoded.server));
         } else if let Some(checksum) = &observed.binary_checksum {
             // The next start runs the binary that is on the server.
             state.set(K3S_SERVER.binary_sha256(), checksum.as_str());
         }
         state.set(K3S_SERVER.binary(), observed.binary_path.clone());
-        state.set(K3S_SERVER.configuration(), observed.configuration.clone());
+        state.set(K3S_SERVER.configuration(), observed.config_file_contents.clone());
         // A damaged binary reports no version. The data is still that of the version that ran last, which the apply
         // installs again.
-        if let Some(version) = observed.version.as_ref().filter(|version| *version != "unknown") {
+        if let Some(version) = observed.binary_version.as_ref().filter(|version| *version != "unknown") {
             state.set(K3S_SERVER.running_version(), version.as_str());
         }
-        let rotated = tokens::configured_token_differs(
+        let rotated = tokens::configured_token_differs_from_stored(
             name,
             &query_versions_and_tokens(&self.connections, &decoded.server.cluster).await,
         );
         if rotated
             && self
                 .connections
-                .session(decoded.server.cluster.id())
+                .cluster_session(decoded.server.cluster.id())
                 .once_per_run
-                .should_report("rotated token")
+                .mark_reported_if_first_in_run("rotated token")
         {
             diagnostics.push(Warning::TokenRotated.into());
         }
-        let (flannel_differs, of_flannel) = health_checks::check_flannel_interface(&decoded, &observed);
+        let (flannel_differs, of_flannel) = health_checks::flannel_restart_need_and_warning(&decoded, &observed);
         diagnostics.extend(
             [
                 of_flannel,
@@ -253,19 +254,19 @@ impl K3sServerResource {
             || flannel_differs
             || (observed.needs_restart_to_renew_certs() && observed.expired_certificates.is_empty())
         {
-            ServiceState::RestartPending.write_to(&mut state);
+            ServiceState::RestartPending.set_as_service_attribute_of(&mut state);
         }
-        if observed.member_was_removed {
-            ServiceState::MemberRemoved.write_to(&mut state);
+        if observed.etcd_member_was_removed {
+            ServiceState::MemberRemovedOutsideTerraform.set_as_service_attribute_of(&mut state);
         }
         if is_superseded_by_newer_object(
-            PrivateState::decode(private).object_id.as_ref(),
-            observed.owning_object.as_ref(),
+            PrivateState::decode(private).terraform_object_id.as_ref(),
+            observed.owning_terraform_object.as_ref(),
         ) {
-            ServiceState::OwnedByOtherObject.write_to(&mut state);
+            ServiceState::OwnedByOtherTerraformObject.set_as_service_attribute_of(&mut state);
         }
         diagnostics.append(self.check_health(&mut state, &decoded, &host, &observed).await);
-        let far_off = clock::clock_skew_warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
+        let far_off = clock_skew::clock_skew_warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
         diagnostics.extend(far_off);
         (state, diagnostics)
     }
@@ -280,12 +281,12 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
     let address_translation = match cluster_model::has_embedded_etcd(cluster)? {
         true => {
             let addresses = cluster.get(K3S_CLUSTER.addresses());
-            // Single unknown addresses get placeholders here. `plan_attributes` leaves the values that depend on them
-            // unknown.
+            // Single unknown addresses get placeholders here. `plan_computed_attributes` leaves the values that depend
+            // on them unknown.
             if addresses.is_unknown() {
                 return None;
             }
-            Some(cluster_model::address_translation(
+            Some(cluster_model::build_virtual_address_translation(
                 cluster,
                 &topology,
                 addresses,
@@ -302,7 +303,7 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
             return None;
         }
     };
-    // The plan's checks only need to know that the token is new. `plan_attributes` leaves the options unknown.
+    // The plan's checks only need to know that the token is new. `plan_computed_attributes` leaves the options unknown.
     if cluster.get(K3S_CLUSTER.agent_token_id()).is_unknown() {
         server.cluster.agent_token_id = Some("new".to_owned());
     }
@@ -317,10 +318,10 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
         place.public_ip().unwrap_or(place.private_address),
         place.private_address,
     ]
-    .map(|address| format!("https://{}", std::net::SocketAddr::new(address, API_PORT)));
-    let config_file_text = model::render_config(&server, &topology, address_translation.as_ref())?;
+    .map(|address| format!("https://{}", std::net::SocketAddr::new(address, KUBERNETES_API_PORT)));
+    let config_file_text = config_files::render_config(&server, &topology, address_translation.as_ref())?;
     Some(DecodedK3sServer {
-        etcd_cluster: server.cluster.as_etcd_cluster(),
+        embedded_etcd_as_cluster_model: server.cluster.embedded_etcd_as_cluster_model(),
         server,
         topology,
         address_translation,
@@ -357,10 +358,13 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let (mut planned, mut diagnostics) = plan_attributes(&request.prior, request.planned);
+        let (mut planned, mut diagnostics) = plan_computed_attributes(&request.prior, request.planned);
         // A planned server means that its cluster stays.
         if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
-            self.connections.session(id).plans.record_cluster_stays();
+            self.connections
+                .cluster_session(id)
+                .shared_plan_info
+                .record_plan_keeps_cluster();
         }
         let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
         let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
@@ -371,7 +375,11 @@ impl Resource for K3sServerResource {
         {
             planned.set(K3S_SERVER.join_token(), Value::Unknown);
         }
-        diagnostics.extend(agents::plan_agent_join_token(&request.prior, &mut planned, config));
+        diagnostics.extend(agent_join_token::plan_agent_join_token(
+            &request.prior,
+            &mut planned,
+            config,
+        ));
         let known = |block: &Value| {
             let needed = [
                 K3S_SERVER.server().untyped(),
@@ -381,7 +389,7 @@ impl Resource for K3sServerResource {
             let known = needed.iter().all(|name| block.get(name).is_wholly_known());
             known.then(|| decode_server(block, &mut Diagnostics::new())).flatten()
         };
-        diagnostics.append(server_change::refuse_move_to_other_server(
+        diagnostics.append(member_move_refusal::refuse_move_to_other_server(
             self.name(),
             &request.prior,
             &planned,
@@ -397,43 +405,51 @@ impl Resource for K3sServerResource {
             if let (Some(id), Some(warning)) = (
                 request.prior.known(K3S_SERVER.cluster().id()),
                 health_checks::irreversible_upgrade_warning(&planned, &from, &to),
-            ) && self.connections.session(id).once_per_run.should_report("no way back")
+            ) && self
+                .connections
+                .cluster_session(id)
+                .once_per_run
+                .mark_reported_if_first_in_run("no way back")
             {
                 diagnostics.push(warning);
             }
         }
         if let Some(now) = known(&planned) {
             let before = known(&request.prior).filter(|before| before.server.cluster.id() == now.server.cluster.id());
-            diagnostics.append(shared_options::check_shared_options(
+            diagnostics.append(cluster_wide_options::check_cluster_wide_options(
                 &self.connections,
                 before.as_ref(),
                 &now,
             ));
             let changes_shared = |before: &DecodedK3sServer| {
-                model::parse_shared_options(&before.config_file_text)
-                    != model::parse_shared_options(&now.config_file_text)
+                config_files::parse_cluster_wide_options(&before.config_file_text)
+                    != config_files::parse_cluster_wide_options(&now.config_file_text)
             };
             if now.server.has_embedded_etcd() && before.as_ref().is_some_and(changes_shared) {
                 let (session, change) = (
-                    self.connections.session(now.server.cluster.id()),
+                    self.connections.cluster_session(now.server.cluster.id()),
                     "the options that all servers share",
                 );
-                diagnostics.extend(ordering::refuse_swap_with_restart(
+                diagnostics.extend(change_order_refusals::refuse_server_swap_with_restart(
                     &session,
                     &request.prior,
                     &planned,
                     change,
                 ));
             }
-            let new_token = agents::agent_token_differs(&request.prior, config);
+            let new_token = agent_join_token::agent_token_differs(&request.prior, config);
             let of_restart = plan::derived_options_restart_warning(&request.prior, &planned, &now, new_token);
             let of_families = plan::dual_stack_error(before.as_ref(), &now);
             diagnostics.extend([of_restart, of_families].into_iter().flatten());
         }
-        diagnostics.append(volumes::plan_warning(&request.prior, &planned));
-        let (private, twice) = RESOURCE_TYPE.plan_create_or_keep(&self.connections, &request.prior, request.private);
+        diagnostics.append(local_volume_warnings::volume_loss_warning_for_plan(
+            &request.prior,
+            &planned,
+        ));
+        let (private, twice) =
+            RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, &request.prior, request.private);
         diagnostics.append(twice);
-        let private = volumes::with_keep_data_flag(&request.prior, &planned, private);
+        let private = local_volume_warnings::with_keep_data_flag(&request.prior, &planned, private);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -443,14 +459,19 @@ impl Resource for K3sServerResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, mut diagnostics) = RESOURCE_TYPE.plan_delete(&self.connections, prior, &private).await;
-        diagnostics.append(volumes::delete_warning(prior));
+        let (private, mut diagnostics) = RESOURCE_TYPE
+            .check_ownership_for_delete(&self.connections, prior, &private)
+            .await;
+        diagnostics.append(local_volume_warnings::volume_loss_warning_for_delete(prior));
         (private.encode(), diagnostics)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         if let Some(id) = request.state.known(K3S_SERVER.cluster().id()) {
-            self.connections.session(id).plans.record_member_refresh();
+            self.connections
+                .cluster_session(id)
+                .shared_plan_info
+                .record_member_refresh();
         }
         let (state, diagnostics) = self.refresh(request.state, &request.private).await;
         ReadResponse {
@@ -461,59 +482,62 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
-        let (cluster_plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
+        let (planned_cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let mut diagnostics = Diagnostics::new();
         let (cluster, allowed) = (
             request.prior.get(K3S_SERVER.cluster()),
-            private.has_flag(PrivateFlag::AllowsUnreachable),
+            private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable),
         );
         if let Some(refusal) = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await {
             diagnostics.push(refusal);
         } else if let Some(mut decoded) = decode_server(&request.prior, &mut diagnostics) {
-            if private.has_flag(PrivateFlag::ReplacementKeepsData) {
+            if private.has_flag(PrivateFlag::K3sReplacementKeepsData) {
                 decoded.server.on_destroy = None;
             }
-            let reason = if private.has_flag(PrivateFlag::PlannedCreate) {
+            let reason = if private.has_flag(PrivateFlag::PlanCreatesResource) {
                 DeleteReason::Replacement
             } else {
                 DeleteReason::PermanentRemoval
             };
             let owner = match reason {
-                DeleteReason::PermanentRemoval => self.check_ownership(&decoded, &private).await,
-                DeleteReason::Replacement => Owner::ThisObject,
+                DeleteReason::PermanentRemoval => self.determine_owner(&decoded, &private).await,
+                DeleteReason::Replacement => MemberOwner::ThisTerraformObject,
             };
-            if owner != Owner::ThisObject {
+            if owner != MemberOwner::ThisTerraformObject {
                 let server = &decoded.server.server;
-                diagnostics.extend(owner.delete_warning(Distribution::K3s.member_noun(), server));
+                diagnostics.extend(owner.left_running_warning(Distribution::K3s.member_noun(), server));
                 tracing::info!(
                     server,
                     "k3s there belongs to a newer Terraform resource: it stays as it is"
                 );
-                return ApplyResponse::deleted(request.prior, Vec::new(), diagnostics);
+                return ApplyResponse::for_delete(request.prior, Vec::new(), diagnostics);
             }
             let steps = K3sServerRemoval {
                 connections: &self.connections,
                 server: &decoded.server,
                 topology: &decoded.topology,
-                translation: decoded.address_translation.as_ref(),
-                as_etcd_cluster: &decoded.etcd_cluster,
+                member_address_translation: decoded.address_translation.as_ref(),
+                embedded_etcd_as_cluster_model: &decoded.embedded_etcd_as_cluster_model,
             };
             let delete = DeleteRequest {
                 reason,
-                cluster_plan,
-                plan_allows_unreachable: private.has_flag(PrivateFlag::AllowsUnreachable),
-                object_id: private.object_id.clone(),
+                planned_cluster_outcome,
+                plan_allows_unreachable: private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable),
+                terraform_object_id: private.terraform_object_id.clone(),
                 timeout,
             };
             let of_departed = |departed| diagnostics::removal_diagnostic(&decoded.server, departed);
@@ -528,15 +552,19 @@ impl Resource for K3sServerResource {
                 .await,
             );
         }
-        let mut object = private.object_id.clone();
-        if private.has_flag(PrivateFlag::PlannedCreate)
+        let mut object = private.terraform_object_id.clone();
+        if private.has_flag(PrivateFlag::PlanCreatesResource)
             && object.is_none()
             && diagnostics.has_errors()
             && let Some(decoded) = decode_server(&request.prior, &mut Diagnostics::new())
         {
             // The plan of a tainted resource does not get its private state.
-            object = self.recorded_owner(&decoded).await;
+            object = self.read_owner_recorded_on_server(&decoded).await;
         }
-        ApplyResponse::deleted(request.prior, PrivateState::for_object(object).encode(), diagnostics)
+        ApplyResponse::for_delete(
+            request.prior,
+            PrivateState::with_only_object_id(object).encode(),
+            diagnostics,
+        )
     }
 }

@@ -4,16 +4,16 @@ use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
 use super::{DecodedK3sServer, decode_server};
 use crate::backend::k3s::server::apply_context::PlannedRestart;
-use crate::backend::k3s::server::{binary, install, model};
-use crate::config::model::service_state::ServiceState;
+use crate::backend::k3s::server::{binary, config_files, install};
+use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    ServiceState::Running.write_to(&mut planned);
+    ServiceState::Running.set_as_service_attribute_of(&mut planned);
     let known =
         planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
     let decoded = if known && planned.known(K3S_SERVER.server()).is_some() {
@@ -40,7 +40,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
             _ if same && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
             Some(checksum) => checksum.into(),
             // The checksum is kept unless a restart is pending, which may accept a replaced binary.
-            None if same && !ServiceState::RestartPending.is_recorded_in(prior) => {
+            None if same && !ServiceState::RestartPending.is_service_attribute_of(prior) => {
                 prior.get(K3S_SERVER.binary_sha256()).clone()
             }
             None => Value::Unknown,
@@ -82,7 +82,10 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
     }
     // A replaced cluster has new CAs.
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
-    if planned.get(K3S_SERVER.kubeconfig()).is_null() || !same_cluster || api_address(prior) != api_address(&planned) {
+    if planned.get(K3S_SERVER.kubeconfig()).is_null()
+        || !same_cluster
+        || kubernetes_api_address(prior) != kubernetes_api_address(&planned)
+    {
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)
@@ -95,7 +98,7 @@ fn own_server_entry(block: &Value) -> &Value {
 }
 
 /// The address of this server in its `url` and `kubeconfig`: the public address, or the private one if it has none.
-fn api_address(block: &Value) -> &Value {
+fn kubernetes_api_address(block: &Value) -> &Value {
     match own_server_entry(block).get(SERVER.public_address()) {
         Value::Null => own_server_entry(block).get(SERVER.private_address()),
         public => public,
@@ -125,7 +128,7 @@ pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart 
         [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
     if !prior.is_null() && before != after {
         PlannedRestart::ByRestartTriggers
-    } else if ServiceState::RestartPending.is_recorded_in(prior) {
+    } else if ServiceState::RestartPending.is_service_attribute_of(prior) {
         PlannedRestart::ShownInPlan
     } else {
         PlannedRestart::NoRestart
@@ -151,7 +154,8 @@ pub(super) fn derived_options_restart_warning(
     now: &DecodedK3sServer,
     has_new_agent_token: bool,
 ) -> Option<Diagnostic> {
-    let mut options = model::changed_options(prior.known(K3S_SERVER.configuration())?, &now.config_file_text);
+    let mut options =
+        config_files::changed_option_names(prior.known(K3S_SERVER.configuration())?, &now.config_file_text);
     let is_users = |option: &String| {
         let was = prior.get(K3S_SERVER.config()).entry(option).as_str();
         was != now

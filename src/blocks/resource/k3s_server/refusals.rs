@@ -1,7 +1,7 @@
 //! The refusals that the plan of a k3s server makes. `docs/guides/codes.md` lists their codes.
 
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::k3s::shared_options::OptionDifference;
+use crate::core::membership::k3s::cluster_wide_options::OptionDifference;
 use crate::core::membership::k3s::versions::VersionRefusal;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -16,7 +16,7 @@ pub(crate) enum K3sServerRefusal<'a> {
         difference: &'a OptionDifference,
     },
     #[strum(serialize = "options-differ")]
-    SharedOptionsDiffer {
+    ClusterWideOptionsDiffer {
         server: &'a str,
         other_server: &'a str,
         difference: &'a OptionDifference,
@@ -45,7 +45,7 @@ impl From<K3sServerRefusal<'_>> for Diagnostic {
                     detail,
                 )
             }
-            K3sServerRefusal::SharedOptionsDiffer {
+            K3sServerRefusal::ClusterWideOptionsDiffer {
                 server,
                 other_server,
                 difference,

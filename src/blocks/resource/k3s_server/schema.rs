@@ -1,9 +1,9 @@
 //! The schema of a k3s server, and the validation of its configuration.
 
-use crate::backend::k3s::server::model::RESERVED_OPTIONS;
+use crate::backend::k3s::server::config_files::RESERVED_OPTIONS_WITH_REASONS;
 use crate::backend::k3s::server::release;
 use crate::config::field::Field;
-use crate::config::model::cluster_reference::with_remembered_cluster;
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::{INSTALL, K3S_SERVER};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -14,7 +14,7 @@ pub(super) fn schema() -> Schema {
     Schema {
         version: 0,
         description: "A k3s server, with embedded etcd or with an external datastore.",
-        attributes: with_remembered_cluster(K3S_SERVER.attributes()),
+        attributes: with_cluster_kept_in_private_state(K3S_SERVER.attributes()),
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
             are listed at https://github.com/k3s-io/k3s/releases.";
         diagnostics.push(Diagnostic::error("`version` names no release of k3s", detail).at(K3S_SERVER.version()));
     }
-    diagnostics.append(download_password::validate(install, &at));
+    diagnostics.append(download_password::validate_url_and_password(install, &at));
     if given(INSTALL.url()) && !given(INSTALL.sha256()) {
         let detail = "Set `sha256`. The server checks the downloaded binary against it before running the binary.";
         diagnostics.push(Diagnostic::error("url needs sha256", detail).at(at.join(INSTALL.sha256())));
@@ -47,7 +47,7 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
         let at = K3S_SERVER.config().entry_path(option);
         let plain = option.trim_end_matches('+');
-        if let Some((_, why)) = RESERVED_OPTIONS.iter().find(|(owned, _)| *owned == plain) {
+        if let Some((_, why)) = RESERVED_OPTIONS_WITH_REASONS.iter().find(|(owned, _)| *owned == plain) {
             diagnostics
                 .push(Diagnostic::error(format!("{plain} can't be set"), format!("In this provider, {why}.")).at(at));
         } else if plain != option

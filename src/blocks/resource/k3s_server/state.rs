@@ -1,32 +1,39 @@
 //! Builds the state of a k3s server.
 
-use super::{DecodedK3sServer, agents};
-use crate::backend::k3s::server::apply_context::K3sServerOutcome;
-use crate::backend::k3s::server::install::K3sInstallation;
-use crate::config::model::cluster_reference;
-use crate::config::model::k3s::API_PORT;
-use crate::config::model::service_state::ServiceState;
+use super::{DecodedK3sServer, agent_join_token};
+use crate::backend::k3s::server::apply_context::K3sServerApplyOutcome;
+use crate::backend::k3s::server::install::ObservedK3sInstallation;
+use crate::config::model::k3s::KUBERNETES_API_PORT;
+use crate::config::model::service_attribute::ServiceState;
+use crate::config::model::write_only_cluster_argument;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_safe_text;
+use crate::plugin::verbatim_user_data::as_safe_text;
 
 /// Writes what was observed on the server into `state`: the service's state, the kubeconfig and the join tokens.
-pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sServer, observed: &K3sInstallation) {
+pub(super) fn write_observed_attributes(
+    state: &mut Value,
+    decoded: &DecodedK3sServer,
+    observed: &ObservedK3sInstallation,
+) {
     let service = match observed.service_state() {
         unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
         unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
     };
-    service.write_to(state);
+    service.set_as_service_attribute_of(state);
     if let Some(kubeconfig) = &observed.kubeconfig {
-        let here = format!("https://127.0.0.1:{API_PORT}");
+        let here = format!("https://127.0.0.1:{KUBERNETES_API_PORT}");
         state.set(
             K3S_SERVER.kubeconfig(),
             kubeconfig.expose().replace(&here, &decoded.api_url),
         );
     }
-    state.set(K3S_SERVER.agent_join_token(), agents::agent_join_token(observed));
+    state.set(
+        K3S_SERVER.agent_join_token(),
+        agent_join_token::agent_join_token(observed),
+    );
     // If the cluster's token is never stored, `join_token` isn't either, since it contains that token.
     if let Some(token) = &observed.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
@@ -37,7 +44,7 @@ pub(super) fn write_observed_attributes(state: &mut Value, decoded: &DecodedK3sS
 }
 
 /// The state of a k3s server after a successful create or update.
-pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: &K3sServerOutcome) -> Value {
+pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: &K3sServerApplyOutcome) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
@@ -58,7 +65,7 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
     }
     let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
-    ServiceState::Running.write_to(&mut state);
+    ServiceState::Running.set_as_service_attribute_of(&mut state);
     state.set(K3S_SERVER.binary(), up.binary.path.as_str());
     state.set(K3S_SERVER.running_version(), up.binary.version.as_str());
     state.unknown_as_null()
@@ -67,18 +74,18 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
 /// The state to store if an update could not reach the server. `None` if the update can't be postponed, because it
 /// changes more than the server's list of the other servers. The next refresh that reaches the server finds its old
 /// options, and the plan shows them.
-pub(super) fn state_if_postponable(prior: &Value, planned: &Value) -> Option<Value> {
+pub(super) fn state_if_update_can_be_postponed(prior: &Value, planned: &Value) -> Option<Value> {
     let name = planned.known(K3S_SERVER.server())?;
     let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
     let may_differ = [
-        K3S_SERVER.cluster().as_str(),
-        K3S_SERVER.configuration().as_str(),
-        K3S_SERVER.agent_join_token().as_str(),
-        K3S_SERVER.timeouts().as_str(),
+        K3S_SERVER.cluster().attribute_name(),
+        K3S_SERVER.configuration().attribute_name(),
+        K3S_SERVER.agent_join_token().attribute_name(),
+        K3S_SERVER.timeouts().attribute_name(),
     ];
     let unchanged = |attribute: &str, value: &Value| {
         may_differ.contains(&attribute)
-            || cluster_reference::is_cluster_reference_attribute(attribute)
+            || write_only_cluster_argument::is_companion_of_cluster_argument(attribute)
             || value.is_unknown()
             || prior.entry(attribute) == value
     };
@@ -113,14 +120,22 @@ mod tests {
         let before = block(1, "x", "");
         let mut planned = block(2, "x", "");
         planned.set("binary", Value::Unknown);
-        let state = state_if_postponable(&before, &planned).expect("it may wait");
+        let state = state_if_update_can_be_postponed(&before, &planned).expect("it may wait");
         assert_eq!(state, block(2, "x", ""));
         assert_eq!(
-            state_if_postponable(&before, &block(2, "y", "")),
+            state_if_update_can_be_postponed(&before, &block(2, "y", "")),
             None,
             "its own address"
         );
-        assert_eq!(state_if_postponable(&before, &block(2, "x", "z")), None, "its options");
-        assert_eq!(state_if_postponable(&Value::Null, &planned), None, "a new server");
+        assert_eq!(
+            state_if_update_can_be_postponed(&before, &block(2, "x", "z")),
+            None,
+            "its options"
+        );
+        assert_eq!(
+            state_if_update_can_be_postponed(&Value::Null, &planned),
+            None,
+            "a new server"
+        );
     }
 }

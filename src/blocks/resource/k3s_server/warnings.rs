@@ -4,7 +4,7 @@ use time::Date;
 
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::k3s::shared_options::OptionDifference;
+use crate::core::membership::k3s::cluster_wide_options::OptionDifference;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -31,13 +31,13 @@ pub(crate) enum Warning<'a> {
         error: String,
     },
     #[strum(serialize = "member-data-invalid")]
-    MemberHasWrongData {
+    MemberDataIsDamagedOrCopied {
         server: &'a str,
-        advice: String,
+        repair_advice: String,
     },
     TokenRotated,
     #[strum(serialize = "k3s-certificates-expire")]
-    CertificatesExpire {
+    CertificatesExpireSoon {
         server: &'a str,
         expiry_date: Date,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Warning<'a> {
         expiry_date: Date,
     },
     #[strum(serialize = "k3s-volumes-deleted")]
-    VolumesDeleted {
+    LocalVolumesWillBeDeleted {
         server: &'a str,
     },
     #[strum(serialize = "k3s-restarts")]
@@ -68,7 +68,7 @@ pub(crate) enum Warning<'a> {
         writable_path: &'a str,
     },
     #[strum(serialize = "program-replaced")]
-    BinaryReplaced {
+    BinaryReplacedOutsideTerraform {
         server: &'a str,
         binary: &'a str,
         is_preinstalled: bool,
@@ -90,7 +90,7 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::VolumesDeleted { server } => {
+            Warning::LocalVolumesWillBeDeleted { server } => {
                 let detail = format!(
                     "The k3s on server {server} has `on_destroy = \"delete_data\"`. Whenever it is destroyed or replaced, also by \
                      `replace_triggered_by`, the local volumes in \
@@ -104,7 +104,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(K3S_SERVER.on_destroy())
             }
-            Warning::CertificatesExpire { server, expiry_date } => {
+            Warning::CertificatesExpireSoon { server, expiry_date } => {
                 let detail = format!(
                     "A certificate of k3s on server {server} is valid only until {expiry_date}, and k3s renews its certificates only when it starts. \
                      `terraform apply` restarts the servers one at a time, and their pods keep running."
@@ -191,9 +191,9 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::MemberHasWrongData { server, advice } => {
+            Warning::MemberDataIsDamagedOrCopied { server, repair_advice } => {
                 let summary = format!("The etcd of k3s on server {server} has a different member's data");
-                Diagnostic::warning(code, summary, advice).at(K3S_SERVER.server())
+                Diagnostic::warning(code, summary, repair_advice).at(K3S_SERVER.server())
             }
             Warning::TokenRotated => {
                 let detail = "The token was changed on the servers, outside of Terraform, and the configuration still has the previous token. k3s can't \
@@ -208,7 +208,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("A user other than root can change k3s on server {server}");
                 Diagnostic::warning(code, summary, detail).at(K3S_SERVER.install())
             }
-            Warning::BinaryReplaced {
+            Warning::BinaryReplacedOutsideTerraform {
                 server,
                 binary,
                 is_preinstalled,

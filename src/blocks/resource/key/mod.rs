@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::claims::{AccessEntity, EntityClaim};
-use crate::blocks::access::updating::{self, ApplyReason};
-use crate::blocks::access::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_owned_by_newer_object, plan_destroy,
-    plan_resource, refresh_response,
+use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_owned_by_newer_terraform_object,
+    plan_destroy, plan_id_and_replacement, refresh_response,
 };
-use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::etcd::api::MemberApi;
@@ -45,15 +45,18 @@ impl KeyResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let entity = AccessEntity::from_block(ENTITY_KIND, state);
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (there, private) = tokio::try_join!(
             api.get_key_entry(key_name(state), REFRESH_TIMEOUT),
             entity.refreshed_private_state(&api, &request.private)
         )?;
         let Some(there) = there else { return Ok(None) };
         let before = PrivateState::decode(&request.private);
-        let private = PrivateState::decode(&private).with_flag(PrivateFlag::StoresExactValue);
-        let private = private.with_flag_set_to(before.has_flag(PrivateFlag::ValueIsBase64), PrivateFlag::ValueIsBase64);
+        let private = PrivateState::decode(&private).with_flag(PrivateFlag::StateHasExactKeyValue);
+        let private = private.with_flag_set_to(
+            before.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64),
+            PrivateFlag::KeyValueIsConfiguredAsBase64,
+        );
         Ok(Some((
             value::refreshed_state(state.clone(), &there, &before)?,
             private.encode(),
@@ -62,19 +65,19 @@ impl KeyResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut written = None;
-        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
-            written = Some(write::write_key_and_claim(api, &request, claim).await?);
+        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
+            written = Some(write::write_key_and_owner_record(api, &request, claim).await?);
             Ok(())
         };
         let what = format!("The key {}", key_name(&request.planned));
         let named = (ENTITY_KIND, what.as_str(), KEY.key().to_path());
-        let mut response = updating::create_or_update(&self.connections, named, &request, work).await;
+        let mut response = create_or_update::create_or_update(&self.connections, named, &request, work).await;
         if response.diagnostics.has_errors() {
             response.private = request.private;
             return response;
         }
         if request.planned.get(KEY.revision()).is_unknown() {
-            let revision = written.as_ref().and_then(|written| written.revision);
+            let revision = written.as_ref().and_then(|written| written.revision_to_store);
             response
                 .state
                 .set(KEY.revision(), revision.or(request.prior.known(KEY.revision())));
@@ -83,10 +86,13 @@ impl KeyResource {
             .diagnostics
             .extend(written.into_iter().flat_map(|written| written.warnings));
         let private = PrivateState::decode(&response.private)
-            .with_flag_set_to(value::planned_value_is_exact(&request), PrivateFlag::StoresExactValue)
+            .with_flag_set_to(
+                value::planned_value_is_byte_exact(&request),
+                PrivateFlag::StateHasExactKeyValue,
+            )
             .with_flag_set_to(
                 !request.config.get(KEY.value_base64()).is_null(),
-                PrivateFlag::ValueIsBase64,
+                PrivateFlag::KeyValueIsConfiguredAsBase64,
             );
         response.private = private.encode();
         response
@@ -96,25 +102,28 @@ impl KeyResource {
         let api = &TargetCluster::from_block(&self.connections, prior)?
             .connect_for_delete()
             .await?;
-        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let noted = entity.read_owner_record(api).await?.map_or(0, |note| note.revision);
-            if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
+            let noted = entity
+                .read_owner_record(api)
+                .await?
+                .map_or(0, |note| note.written_at_revision);
+            if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
                 return Ok(());
             }
             if entity.is_being_replaced(private) {
-                return Ok(entity.leave_to_successor(api).await?);
+                return Ok(entity.mark_as_left_to_next_owner(api).await?);
             }
-            let both = [(key_name(prior), None), (entity.claim_key(), None)];
+            let both = [(key_name(prior), None), (entity.owner_record_etcd_key(), None)];
             if api
-                .compare_and_swap(&[(entity.claim_key(), noted)], &both, REFRESH_TIMEOUT)
+                .compare_and_swap(&[(entity.owner_record_etcd_key(), noted)], &both, REFRESH_TIMEOUT)
                 .await?
                 .is_some()
             {
                 return Ok(());
             }
         }
-        Err(AccessRefusal::KeyContended.into())
+        Err(AccessRefusal::KeyChangedConcurrently.into())
     }
 }
 
@@ -132,7 +141,7 @@ impl Resource for KeyResource {
         Schema {
             version: 0,
             description: "One key and its value. The provider writes it over SSH, so no client port has to be open.",
-            attributes: with_remembered_cluster(KEY.attributes()),
+            attributes: with_cluster_kept_in_private_state(KEY.attributes()),
         }
     }
 
@@ -157,10 +166,10 @@ impl Resource for KeyResource {
         value::plan_value_base64(&prior, &request.config, &mut request.planned);
         let revision = match ApplyReason::from_plan(&prior, &request.planned, &request.private) {
             ApplyReason::OnlyClusterAttributeChanged | ApplyReason::OwnershipLost => prior.get(KEY.revision()).clone(),
-            ApplyReason::Create | ApplyReason::ArgumentsChanged | ApplyReason::ClusterDataReplaced => Value::Unknown,
+            ApplyReason::Create | ApplyReason::OwnArgumentsChanged | ApplyReason::ClusterDataReplaced => Value::Unknown,
         };
         request.planned.set(KEY.revision(), revision);
-        plan_resource(&self.connections, ENTITY_KIND, request)
+        plan_id_and_replacement(&self.connections, ENTITY_KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

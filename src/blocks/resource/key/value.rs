@@ -4,16 +4,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::key_name;
-use crate::blocks::access::{AccessError, error_diagnostic};
+use crate::blocks::keys_and_auth::{AccessError, error_diagnostic};
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{KEY, decode_base64};
 use crate::core::access::AccessRefusal;
-use crate::etcd::api::keys::{KeyEntry, MAX_LISTING_BYTES};
+use crate::etcd::api::keys::{MAX_LISTING_BYTES, ValueAndRevision};
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_safe_text;
+use crate::plugin::verbatim_user_data::as_safe_text;
 
 fn value_bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
     block
@@ -23,7 +23,7 @@ fn value_bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Opt
 }
 
 /// The key's value from `value` or `value_base64`, which plans and the state show. `None` for a write-only secret.
-pub(super) fn public_value(block: &Value) -> Option<Vec<u8>> {
+pub(super) fn non_secret_value(block: &Value) -> Option<Vec<u8>> {
     value_bytes(block, KEY.value(), KEY.value_base64())
 }
 
@@ -33,9 +33,9 @@ pub(super) fn write_only_value(config: &Value) -> Option<Vec<u8>> {
 
 /// Whether the planned value is known to be byte-exact, so that it may be written. With `ignore_changes` it comes from
 /// the state, where an earlier provider version may have altered it.
-pub(super) fn planned_value_is_exact(request: &ApplyRequest) -> bool {
-    public_value(&request.planned) == public_value(&request.config)
-        || PrivateState::decode(&request.private).has_flag(PrivateFlag::StoresExactValue)
+pub(super) fn planned_value_is_byte_exact(request: &ApplyRequest) -> bool {
+    non_secret_value(&request.planned) == non_secret_value(&request.config)
+        || PrivateState::decode(&request.private).has_flag(PrivateFlag::StateHasExactKeyValue)
 }
 
 pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
@@ -50,18 +50,18 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
                       Terraform does not store a secret, so only its version shows a change.";
         return Some(Diagnostic::error("A key needs exactly one value", detail).at(KEY.value()));
     }
-    let refusal = check_size(
+    let refusal = check_key_and_value_size(
         key_name(config),
-        &write_only_value(config).or_else(|| public_value(config))?,
+        &write_only_value(config).or_else(|| non_secret_value(config))?,
     )
     .err()?;
     Some(error_diagnostic("The key's value is too large", &refusal).at(KEY.value()))
 }
 
 /// Refuses a key and value that together are too large for a refresh to read back.
-pub(super) fn check_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
+pub(super) fn check_key_and_value_size(key: &str, value: &[u8]) -> Result<(), AccessError> {
     match key.len() + value.len() {
-        size if size > MAX_LISTING_BYTES => Err(AccessRefusal::ValueTooLarge(size).into()),
+        size if size > MAX_LISTING_BYTES => Err(AccessRefusal::ValueTooLargeToRefresh(size).into()),
         _ => Ok(()),
     }
 }
@@ -86,10 +86,10 @@ pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Val
 /// revision has changed, `value_wo_version` becomes null, so that the plan shows the drift.
 pub(super) fn refreshed_state(
     mut state: Value,
-    there: &KeyEntry,
+    there: &ValueAndRevision,
     private: &PrivateState,
 ) -> Result<Value, AccessError> {
-    let known = public_value(&state);
+    let known = non_secret_value(&state);
     let is_secret = !state.get(KEY.value_wo_version()).is_null()
         || (known.is_none() && !private.has_flag(PrivateFlag::JustImported));
     if is_secret {
@@ -99,13 +99,13 @@ pub(super) fn refreshed_state(
             state.set(KEY.value(), Value::Null);
         }
     } else {
-        let too_large = || AccessRefusal::KeysTooLarge(format!("the key {:?}", key_name(&state)));
+        let too_large = || AccessRefusal::KeysTooLargeForState(format!("the key {:?}", key_name(&state)));
         let value = there.value.as_deref().ok_or_else(too_large)?;
         // The configuration's own spelling stays, also with escape sequences.
         if known.as_deref() != Some(value) {
             let text = as_safe_text(value)
                 .ok()
-                .filter(|_| !private.has_flag(PrivateFlag::ValueIsBase64));
+                .filter(|_| !private.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64));
             state.set(KEY.value(), text);
             state.set(KEY.value_base64(), text.is_none().then(|| STANDARD.encode(value)));
         }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     fn refreshed_text_and_base64(state: &[(&str, Value)], value: &[u8], private: &PrivateState) -> [Option<String>; 2] {
-        let there = KeyEntry {
+        let there = ValueAndRevision {
             value: Some(value.to_vec()),
             mod_revision: 7,
         };
@@ -150,7 +150,11 @@ mod tests {
         assert_eq!(refreshed_text_and_base64(&binary, b"\xff", &none), encoded("/w\r\n"));
         assert_eq!(refreshed_text_and_base64(&binary, b"a", &none), plain("a"));
         assert_eq!(
-            refreshed_text_and_base64(&binary, b"a", &none.clone().with_flag(PrivateFlag::ValueIsBase64)),
+            refreshed_text_and_base64(
+                &binary,
+                b"a",
+                &none.clone().with_flag(PrivateFlag::KeyValueIsConfiguredAsBase64)
+            ),
             encoded("YQ==")
         );
         assert_eq!(refreshed_text_and_base64(&[], b"hush", &none), [None, None]);

@@ -2,37 +2,40 @@
 //! Terraform wrote the value.
 
 use super::{MAX_WRITE_ATTEMPTS, key_name, value};
-use crate::blocks::access::claims::{EntityClaim, OwnerRecord};
-use crate::blocks::access::updating::{ApplyReason, cluster_data_was_replaced};
-use crate::blocks::access::warnings::AccessWarning;
-use crate::blocks::access::{AccessError, REFRESH_TIMEOUT, manual_commands};
+use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, OwnerRecord};
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, manual_commands};
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
-use crate::core::access::key::{ChangeTrigger, KeyOwner, KeyStep, ObservedKey, decide_key_step};
+use crate::core::access::key_ownership::{KeyOwner, KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
 use crate::etcd::api::MemberApi;
-use crate::etcd::api::keys::KeyEntry;
-use crate::fleet::run_notes::PlanEvent;
+use crate::etcd::api::keys::ValueAndRevision;
+use crate::fleet::run_notes::RunNoteEvent;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 pub(super) struct WriteOutcome {
     /// The key's revision to store in the state. `None` if the key does not have the planned value, so that the next
     /// refresh finds the drift, even of a secret.
-    pub revision: Option<i64>,
+    pub revision_to_store: Option<i64>,
     pub warnings: Diagnostics,
 }
 
-pub(super) async fn write_key_and_claim(
+pub(super) async fn write_key_and_owner_record(
     api: &MemberApi,
     request: &ApplyRequest,
-    claim: &mut EntityClaim<'_>,
+    claim: &mut EntityOwnershipClaim<'_>,
 ) -> Result<WriteOutcome, AccessError> {
-    let (key, trigger) = (key_name(&request.planned), change_trigger(request));
+    let (key, trigger) = (key_name(&request.planned), key_write_reason(request));
     let secret = value::write_only_value(&request.config);
     let is_secret = secret.is_some();
-    let desired =
-        secret.or_else(|| value::public_value(&request.planned).filter(|_| value::planned_value_is_exact(request)));
-    let (note_key, object) = (claim.entity().claim_key().to_owned(), claim.object().to_string());
+    let desired = secret
+        .or_else(|| value::non_secret_value(&request.planned).filter(|_| value::planned_value_is_byte_exact(request)));
+    let (note_key, object) = (
+        claim.entity().owner_record_etcd_key().to_owned(),
+        claim.terraform_object_id().to_string(),
+    );
     for _ in 0..MAX_WRITE_ATTEMPTS {
         let (there, note) = tokio::try_join!(
             api.get_key_entry(key, REFRESH_TIMEOUT),
@@ -40,15 +43,15 @@ pub(super) async fn write_key_and_claim(
         )?;
         let (revision, noted) = (
             there.as_ref().map(|there| there.mod_revision),
-            note.as_ref().map(|note| note.revision),
+            note.as_ref().map(|note| note.written_at_revision),
         );
         // An ephemeral secret may differ in each run.
         let is_untouched =
-            is_secret && trigger != ChangeTrigger::ValueChanged && request.prior.known(KEY.revision()) == revision;
+            is_secret && trigger != KeyWriteReason::ValueChanged && request.prior.known(KEY.revision()) == revision;
         let found = match &there {
-            None => ObservedKey::Missing,
-            Some(there) if is_untouched || (desired.is_some() && there.value == desired) => ObservedKey::SameValue,
-            Some(_) => ObservedKey::DifferentValue,
+            None => ObservedKeyValue::Missing,
+            Some(there) if is_untouched || (desired.is_some() && there.value == desired) => ObservedKeyValue::SameValue,
+            Some(_) => ObservedKeyValue::DifferentValue,
         };
         let owner = key_owner(claim, note.as_ref(), there.as_ref());
         let mut observed = vec![(note_key.as_str(), noted.unwrap_or(0))];
@@ -58,19 +61,20 @@ pub(super) async fn write_key_and_claim(
         match (step, &desired) {
             (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
-            (KeyStep::WriteValueAndClaim, Some(desired)) => {
-                value::check_size(key, desired)?;
+            (KeyStep::WriteValueAndOwnerRecord, Some(desired)) => {
+                value::check_key_and_value_size(key, desired)?;
                 changes.push((key, Some(desired)));
                 // A planned change overwrites whatever the key has, however often an application writes it.
-                observed.extend((trigger != ChangeTrigger::ValueChanged).then_some((key, revision.unwrap_or(0))));
+                observed.extend((trigger != KeyWriteReason::ValueChanged).then_some((key, revision.unwrap_or(0))));
             }
-            (KeyStep::WriteValueAndClaim, None) => warnings.push(AccessWarning::KeyNotWritten { key }),
-            (KeyStep::WriteClaimOnly | KeyStep::NoChange, _) => {
-                let is_news = found == ObservedKey::DifferentValue && trigger != ChangeTrigger::Reclaim;
+            (KeyStep::WriteValueAndOwnerRecord, None) => warnings.push(AccessWarning::KeyNotWritten { key }),
+            (KeyStep::WriteOwnerRecordOnly | KeyStep::NoChange, _) => {
+                let is_news =
+                    found == ObservedKeyValue::DifferentValue && trigger != KeyWriteReason::RecordedOwnerDiffers;
                 warnings.extend(is_news.then_some(AccessWarning::KeyValueDiffers { key }));
             }
         }
-        let mut revision = revision.filter(|_| found == ObservedKey::SameValue);
+        let mut revision = revision.filter(|_| found == ObservedKeyValue::SameValue);
         if step != KeyStep::NoChange {
             let size = key.len() + desired.as_ref().map_or(0, Vec::len);
             let changed = match api.compare_and_swap(&observed, &changes, REFRESH_TIMEOUT).await {
@@ -78,51 +82,60 @@ pub(super) async fn write_key_and_claim(
                 changed => changed?,
             };
             let Some(now) = changed else { continue };
-            claim.mark_record_written();
+            claim.mark_owner_record_written();
             revision = if changes.len() > 1 { Some(now) } else { revision };
         }
-        let is_taken = owner == KeyOwner::OtherResource
-            && found != ObservedKey::Missing
-            && trigger != ChangeTrigger::ClusterDataReplaced;
+        let is_taken = owner == KeyOwner::OtherTerraformObject
+            && found != ObservedKeyValue::Missing
+            && trigger != KeyWriteReason::ClusterDataReplaced;
         warnings.extend(is_taken.then_some(AccessWarning::KeyTakenFromOtherResource { key }));
         let warnings = warnings
             .into_iter()
             .map(|warning| Diagnostic::from(warning).at(KEY.key()))
             .collect();
-        return Ok(WriteOutcome { revision, warnings });
+        return Ok(WriteOutcome {
+            revision_to_store: revision,
+            warnings,
+        });
     }
-    Err(AccessRefusal::KeyContended.into())
+    Err(AccessRefusal::KeyChangedConcurrently.into())
 }
 
 /// Why the apply writes the key: a create, a new value, replaced cluster data, or only to renew its claim. A value that
 /// only changes its form, such as from base64 to text, does not count as new.
-fn change_trigger(request: &ApplyRequest) -> ChangeTrigger {
+fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
     let (prior, planned) = (&request.prior, &request.planned);
-    let is_new = value::public_value(prior) != value::public_value(planned)
+    let is_new = value::non_secret_value(prior) != value::non_secret_value(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
     match ApplyReason::from_plan(prior, planned, &request.private) {
-        ApplyReason::Create => ChangeTrigger::Create,
-        _ if is_new => ChangeTrigger::ValueChanged,
-        _ if cluster_data_was_replaced(prior, planned) => ChangeTrigger::ClusterDataReplaced,
-        _ => ChangeTrigger::Reclaim,
+        ApplyReason::Create => KeyWriteReason::Create,
+        _ if is_new => KeyWriteReason::ValueChanged,
+        _ if cluster_data_was_replaced(prior, planned) => KeyWriteReason::ClusterDataReplaced,
+        _ => KeyWriteReason::RecordedOwnerDiffers,
     }
 }
 
-fn key_owner(claim: &EntityClaim<'_>, note: Option<&OwnerRecord>, there: Option<&KeyEntry>) -> KeyOwner {
+fn key_owner(
+    claim: &EntityOwnershipClaim<'_>,
+    note: Option<&OwnerRecord>,
+    there: Option<&ValueAndRevision>,
+) -> KeyOwner {
     let Some(note) = note.filter(|note| note.owner.is_some()) else {
         return KeyOwner::Unclaimed;
     };
-    let snapshot = note.is_from_snapshot.then(|| KeyOwner::ClaimFromSnapshot {
-        terraform_wrote_value: there.is_some_and(|there| there.mod_revision == note.revision),
-    });
-    if note.owner.as_ref() == Some(claim.object()) {
+    let snapshot = note
+        .was_restored_from_snapshot
+        .then(|| KeyOwner::OwnerRestoredFromSnapshot {
+            terraform_wrote_value: there.is_some_and(|there| there.mod_revision == note.written_at_revision),
+        });
+    if note.owner.as_ref() == Some(claim.terraform_object_id()) {
         return snapshot.unwrap_or(KeyOwner::ThisResource);
     }
-    match note.owner_event_in_this_run() {
-        _ if note.is_left_to_successor() => KeyOwner::Predecessor,
-        Some(PlanEvent::Comes) => KeyOwner::OtherBlock,
-        Some(_) => KeyOwner::Predecessor,
-        None => snapshot.unwrap_or(KeyOwner::OtherResource),
+    match note.planned_event_for_owner() {
+        _ if note.is_left_to_next_owner() => KeyOwner::ResourceBeingDeleted,
+        Some(RunNoteEvent::Comes) => KeyOwner::OtherBlockInThisConfig,
+        Some(_) => KeyOwner::ResourceBeingDeleted,
+        None => snapshot.unwrap_or(KeyOwner::OtherTerraformObject),
     }
 }
 
@@ -138,5 +151,5 @@ fn key_exists_refusal(request: &ApplyRequest, is_secret: bool) -> AccessRefusal 
         false => "Import it (`terraform import`) to manage it, or choose a different key".to_owned(),
     };
     let key = key.to_owned();
-    AccessRefusal::KeyExists { key, advice }
+    AccessRefusal::KeyWrittenByOtherWriter { key, advice }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::drift;
-use super::model::MemberModel;
-use crate::backend::etcd::member::moved_peers::{AddressChanges, peer_endpoints};
+use super::schema::MemberModel;
+use crate::backend::etcd::member::address_changes::{AddressChanges, peer_endpoints};
 use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
@@ -26,16 +26,16 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
     };
     let own = topology.find_server(&member.server).ok();
     let now = own
-        .and_then(|(name, _)| topology.peer_address_view(name).ok())
-        .map(|view| view.initial_cluster);
+        .and_then(|(name, _)| topology.peer_addresses_used_by(name).ok())
+        .map(|view| view.initial_cluster_with_addresses);
     let now: BTreeMap<&str, &str> = now
         .as_deref()
         .unwrap_or_default()
         .split(',')
         .filter_map(|one| one.split_once('='))
         .collect();
-    let mut moved_peers = peer_endpoints(&member.server, topology);
-    moved_peers.retain(|name, _| {
+    let mut new_peer_endpoints = peer_endpoints(&member.server, topology);
+    new_peer_endpoints.retain(|name, _| {
         let host = |all: &BTreeMap<&str, &str>| Some(host_and_port(all.get(name.as_str())?)?.0.to_owned());
         // Behind a NAT whose address stays, the machine's private address may have changed. A changed port is not a
         // move: etcd learns of it from the member list.
@@ -46,14 +46,14 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
     let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
-    let public = member.server().and_then(|own| own.public_address.as_deref());
+    let public = member.server_model().and_then(|own| own.public_address.as_deref());
     let own_address_changed =
         private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
     AddressChanges {
-        moved_peers,
+        new_peer_endpoints,
         own_address_changed,
         listed_peer_url_may_differ: previous_ports.contains_key(&member.server) || drift::has_peer_url_mismatch(prior),
-        previous_peer_ports: previous_ports,
+        previous_ports_by_peer: previous_ports,
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
             public_address: Some(public.into()),
             egress_addresses: Vec::new(),
             outbound_only: false,
-            link_forwards_ssh: false,
+            ssh_link_forwards_own_sshd: false,
             peer_port: 2380,
             client_port: 2379,
         }
@@ -130,7 +130,7 @@ mod tests {
             std::net::SocketAddr::from(([203, 0, 113, 9], 2380)).into(),
         )]);
         assert_eq!(
-            found.moved_peers, expected,
+            found.new_peer_endpoints, expected,
             "not a1 itself, not a2 that stayed, not c1 that is new"
         );
         assert!(!found.own_address_changed);

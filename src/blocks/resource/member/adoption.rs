@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::refusals::MemberBlockRefusal;
-use super::{MemberResource, READ_TIMEOUT, drift};
-use crate::backend::etcd::member::model::{METRICS_OPTION, default_data_dir};
+use super::{MemberResource, REFRESH_TIMEOUT, drift};
+use crate::backend::etcd::member::derived_settings::{METRICS_URLS_OPTION, default_data_dir};
 use crate::backend::etcd::member::parts::configuration::client_listen_addresses;
-use crate::backend::etcd::member::parts::old_service::data_dir_after_adopted_member;
+use crate::backend::etcd::member::parts::pre_adoption_service::data_dir_after_adopted_member;
 use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 use crate::config::schema::member::MEMBER;
 use crate::core::topology::{ClusterName, Server, Topology};
-use crate::etcd::foreign_member::{ForeignMember, ListenUrl};
-use crate::etcd::layout::PACKAGE_DATA_DIR;
+use crate::etcd::adoptable_member::{AdoptableMember, ListenUrl};
+use crate::etcd::layout::OS_PACKAGE_DATA_DIR;
 use crate::etcd::other_installation::OtherInstallation;
-use crate::fleet::members::foreign_service::{self, ObservedForeignService};
+use crate::fleet::members::pre_adoption_service::{self, ObservedPreAdoptionService};
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
@@ -48,18 +48,19 @@ impl MemberResource {
             }
             return Diagnostics::new();
         }
-        let Ok(observation) = foreign_service::observe_foreign_service(&host, name, service, desired.as_str()).await
+        let Ok(observation) =
+            pre_adoption_service::observe_pre_adoption_service(&host, name, service, desired.as_str()).await
         else {
             return Diagnostics::new();
         };
         match (
-            &observation.chosen_data_dir,
-            observation.adoptable_member(service, &server),
+            &observation.data_dir_chosen_by_adoption,
+            observation.member_and_version_if_adoptable(service, &server),
             ClusterName::parse(name),
         ) {
             (Some(chosen), ..) if desired.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
             (None, Ok((old, _)), Ok(name)) => {
-                return plan_hand_over(&server.name, &name, observation, &old, planned, desired);
+                return plan_takeover_from_old_service(&server.name, &name, observation, &old, planned, desired);
             }
             _ => {}
         }
@@ -73,23 +74,26 @@ impl MemberResource {
                 .entry(block.known(MEMBER.server())?);
             from_value(server).ok().filter(|_| server.is_wholly_known())
         })?;
-        let host = self.connections.connect(&server, READ_TIMEOUT, false).await.ok()?;
+        let host = self.connections.connect(&server, REFRESH_TIMEOUT, false).await.ok()?;
         Some((server, host))
     }
 }
 
 /// Plans a hand-over from the old service that has not begun: chooses the data directory, and returns the adoption's
 /// refusals and warnings. `desired` is the configuration's `data_dir`.
-fn plan_hand_over(
+fn plan_takeover_from_old_service(
     server: &str,
     cluster: &ClusterName,
-    observation: ObservedForeignService,
-    old: &ForeignMember,
+    observation: ObservedPreAdoptionService,
+    old: &AdoptableMember,
     planned: &mut Value,
     desired: &Value,
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
-    match observation.data_dir.choose_destination(cluster, desired.as_str()) {
+    match observation
+        .data_dir
+        .choose_data_dir_after_adoption(cluster, desired.as_str())
+    {
         Err(reason) => findings.push(MemberBlockRefusal::AdoptionDataDirUnusable { server, reason }.into()),
         Ok(place) if desired.is_null() => planned.set(MEMBER.data_dir(), place),
         Ok(_) => {}
@@ -99,56 +103,79 @@ fn plan_hand_over(
         .as_ref()
         .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
     findings.extend(commands.map(|commands| {
-        MemberBlockRefusal::AdoptionEtcDirUnusable {
+        MemberBlockRefusal::AdoptionEtcDirHasWrongPermissions {
             server,
             repair_commands: commands,
         }
         .into()
     }));
-    findings.extend(check_lost_options(server, &old.config, planned));
-    findings.extend(lost_revocations_error(server, old, planned));
+    findings.extend(check_options_dropped_by_adoption(
+        server,
+        &old.config_attribute_options,
+        planned,
+    ));
+    findings.extend(dropped_revocation_lists_error(server, old, planned));
     let paths = observation
         .data_dir
-        .path
+        .resolved_path_if_has_data
         .as_deref()
         .zip(planned.known(MEMBER.data_dir()));
-    let (data_dir_move, dropped_unit_settings) =
-        (paths.filter(|(from, to)| from != to), &observation.extra_unit_settings);
+    let (old_and_new_data_dir, dropped_unit_settings) = (
+        paths.filter(|(from, to)| from != to),
+        &observation.unit_settings_with_side_effects,
+    );
     findings.push(
         Warning::AdoptionNeedsPreparation {
             server,
-            data_dir_move,
+            old_and_new_data_dir,
             dropped_unit_settings,
         }
         .into(),
     );
     let now = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find_server(server).ok()?))) {
-        findings.extend(check_opened_listeners(old, now, own));
-        findings.extend(closed_listeners_warning(old, own));
+        findings.extend(check_new_plaintext_listeners(old, now, own));
+        findings.extend(dropped_client_listeners_warning(old, own));
     }
     let installation = OtherInstallation {
-        has_package: observation.has_etcd_package,
-        data_dir: observation.data_dir.path,
+        has_os_package: observation.has_etcd_os_package,
+        pre_adoption_service_data_dir: observation.data_dir.resolved_path_if_has_data,
     };
-    findings.extend(other_installation_warnings(&installation, planned, false));
+    findings.extend(other_etcd_installation_warnings(&installation, planned, false));
     findings.into_iter().collect()
 }
 
 /// Reports the options of the old service that `config` lacks. This is a warning if `config` is set, and a refusal if
 /// it is not, since the user has not decided about them yet.
-fn check_lost_options(server: &str, old: &BTreeMap<String, String>, planned: &Value) -> Option<Diagnostic> {
+fn check_options_dropped_by_adoption(
+    server: &str,
+    old: &BTreeMap<String, String>,
+    planned: &Value,
+) -> Option<Diagnostic> {
     let config = planned.get(MEMBER.config());
-    let is_kept =
-        |key: &str| !config.entry(key).is_null() || (key == METRICS_OPTION && !planned.get(MEMBER.metrics()).is_null());
+    let is_kept = |key: &str| {
+        !config.entry(key).is_null() || (key == METRICS_URLS_OPTION && !planned.get(MEMBER.metrics()).is_null())
+    };
     let line =
         |(key, value): (&String, &String)| format!("\n    {} = {}", hcl_string_literal(key), hcl_string_literal(value));
-    let config_lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
+    let suggested_config_lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
     match config {
-        _ if config_lines.is_empty() => None,
+        _ if suggested_config_lines.is_empty() => None,
         Value::Unknown => None,
-        Value::Null => Some(MemberBlockRefusal::AdoptionOptionsLost { server, config_lines }.into()),
-        _ => Some(Warning::AdoptionOptionsLeftOut { server, config_lines }.into()),
+        Value::Null => Some(
+            MemberBlockRefusal::AdoptionWouldDropOptions {
+                server,
+                suggested_config_lines,
+            }
+            .into(),
+        ),
+        _ => Some(
+            Warning::AdoptionOptionsLeftOut {
+                server,
+                suggested_config_lines,
+            }
+            .into(),
+        ),
     }
 }
 
@@ -162,7 +189,7 @@ fn hcl_string_literal(text: &str) -> String {
 
 /// Warns or refuses if a member without TLS would listen on more addresses after its adoption. Without TLS, anyone who
 /// reaches a port has access to all data.
-fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
+fn check_new_plaintext_listeners(old: &AdoptableMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
     let listened = |urls: &[ListenUrl], at: Option<IpAddr>| {
         urls.iter()
             .filter_map(ListenUrl::ip_address)
@@ -185,7 +212,7 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
     if peers_open && everywhere && !topology.has_several_networks() {
         let public_address = server.public_address.as_ref()?.to_string();
         return Some(
-            MemberBlockRefusal::AdoptionOpensPeerPort {
+            MemberBlockRefusal::AdoptionWouldExposePeerPort {
                 server: name,
                 listener: peers,
                 public_address,
@@ -206,7 +233,7 @@ fn check_opened_listeners(old: &ForeignMember, topology: &Topology, server: &Ser
 }
 
 /// A warning about the addresses on which the old service listens for clients, and the adopted member will not.
-fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diagnostic> {
+fn dropped_client_listeners_warning(old: &AdoptableMember, server: &Server) -> Option<Diagnostic> {
     let new = client_listen_addresses(server, old.uses_tls);
     let stays = |url: &&ListenUrl| {
         let address = url.ip_address().unwrap_or(server.loopback_address());
@@ -236,12 +263,12 @@ fn closed_listeners_warning(old: &ForeignMember, server: &Server) -> Option<Diag
 
 /// An error if the old service has certificate revocation lists, and `tls.revoked` is not set. The old lists apply
 /// until the hand-over, and only `tls.revoked` afterward.
-fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) -> Option<Diagnostic> {
+fn dropped_revocation_lists_error(server: &str, old: &AdoptableMember, planned: &Value) -> Option<Diagnostic> {
     let tls = planned.get(MEMBER.cluster().tls());
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
-    let revocation_list_files = &old.revocation_lists;
+    let revocation_list_files = &old.crl_files;
     (!revocation_list_files.is_empty() && !is_decided).then(|| {
-        MemberBlockRefusal::AdoptionRevocationsLost {
+        MemberBlockRefusal::AdoptionWouldDropRevocationLists {
             server,
             revocation_list_files,
         }
@@ -250,28 +277,28 @@ fn lost_revocations_error(server: &str, old: &ForeignMember, planned: &Value) ->
 }
 
 /// Warns if another installation of etcd on the server can damage the member's data or replace its binary.
-/// `data_is_there` is true if the data is in `data_dir` already.
-pub(super) fn other_installation_warnings(
+/// `data_is_already_in_dir` is true if the data is in `data_dir` already.
+pub(super) fn other_etcd_installation_warnings(
     installation: &OtherInstallation,
     block: &Value,
-    data_is_there: bool,
+    data_is_already_in_dir: bool,
 ) -> Vec<Diagnostic> {
     let server = block.known(MEMBER.server()).unwrap_or_default();
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
     let dir = block
         .known(MEMBER.data_dir())
-        .and_then(|data_dir| installation.owned_dir_containing(data_dir));
+        .and_then(|data_dir| installation.own_data_dir_containing(data_dir));
     let of_data = dir.map(|dir| Warning::DataInOtherInstallationDir {
         server,
         cluster,
         directory: dir,
-        belongs_to_package: installation.has_package && dir == PACKAGE_DATA_DIR,
-        data_is_there,
+        dir_belongs_to_os_package: installation.has_os_package && dir == OS_PACKAGE_DATA_DIR,
+        data_is_already_in_dir,
     });
     let path = block.known(MEMBER.binary().host_path());
     let of_binary = path
-        .filter(|path| installation.owns_binary_at(path))
-        .map(|_| Warning::BinaryBelongsToPackage { server });
+        .filter(|path| installation.package_owns_binary_at(path))
+        .map(|_| Warning::BinaryBelongsToOsPackage { server });
     of_data.into_iter().chain(of_binary).map(Diagnostic::from).collect()
 }
 
@@ -284,7 +311,8 @@ mod tests {
     #[test]
     fn lost_options_are_refused_unless_config_is_set() {
         let old = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
-        let reported = |config: Value| check_lost_options("a1", &old, &Value::object([("config", config)]));
+        let reported =
+            |config: Value| check_options_dropped_by_adoption("a1", &old, &Value::object([("config", config)]));
         let refused = reported(Value::Null).unwrap();
         assert_eq!(refused.code, Some("adoption-options-lost"));
         assert!(
@@ -302,9 +330,9 @@ mod tests {
     #[test]
     fn revoked_certificates_are_not_accepted_again() {
         let options = [("client-crl-file".to_owned(), "/etc/crl.der".to_owned())];
-        let old = ForeignMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+        let old = AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
         let reported = |tls: Value| {
-            lost_revocations_error("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]))
+            dropped_revocation_lists_error("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]))
         };
         assert_eq!(reported(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
         assert!(reported(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
@@ -320,7 +348,7 @@ mod tests {
                 public_address: has_public.then(|| format!("203.0.113.{last}").parse().unwrap()),
                 egress_addresses: Vec::new(),
                 outbound_only: false,
-                link_forwards_ssh: false,
+                ssh_link_forwards_own_sshd: false,
                 peer_port: 2380,
                 client_port: 2379,
             };
@@ -335,8 +363,8 @@ mod tests {
             .unwrap();
             let urls = [("listen-peer-urls", 2380), ("listen-client-urls", 2379)];
             let options = urls.map(|(key, port)| (key.to_owned(), format!("http://{listens}:{port}")));
-            let old = ForeignMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
-            check_opened_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
+            let old = AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+            check_new_plaintext_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
         };
         assert_eq!(code("10.0.0.11", ["a", "a"], true), Some("adoption-opens-peer-port"));
         assert_eq!(code("10.0.0.11", ["a", "b"], true), Some("adoption-opens-ports"));

@@ -1,9 +1,9 @@
 //! Finds the CAs' private keys for a member: in its own arguments, in its cluster, or in the provider's configuration.
 
 use super::MemberResource;
-use super::model::MemberModel;
+use super::schema::MemberModel;
 use crate::config::model::ca_keys::CaKeys;
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::PrivateKeyPem;
 use crate::plugin::value::Value;
@@ -39,13 +39,13 @@ impl MemberResource {
         };
         let cas = config.get(MEMBER.cluster().certificate_authorities());
         [
-            (MEMBER.peer_ca_private_key_wo(), AUTHORITIES.peer(), peer),
-            (MEMBER.client_ca_private_key_wo(), AUTHORITIES.client(), client),
+            (MEMBER.peer_ca_private_key_wo(), CLUSTER_CAS.peer(), peer),
+            (MEMBER.client_ca_private_key_wo(), CLUSTER_CAS.client(), client),
         ]
         .map(|(own, kind, of_provider)| {
             let of_cluster = match cas.is_unknown() || cas.get(kind).is_unknown() {
                 true => Value::Unknown,
-                false => cas.get(kind).get(AUTHORITY.private_key()).clone(),
+                false => cas.get(kind).get(CA.private_key()).clone(),
             };
             [config.get(own).clone(), of_cluster, of_provider]
         })

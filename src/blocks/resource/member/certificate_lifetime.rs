@@ -7,7 +7,7 @@ use time::format_description::well_known::Rfc3339;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::config::model::cluster::{parse_certificate_lifetime, parse_rfc3339};
-use crate::config::schema::cluster::{AUTHORITIES, AUTHORITY};
+use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, parse};
 use crate::plugin::diagnostics::Diagnostic;
@@ -19,17 +19,17 @@ const MAX_RECORDED_CERTIFICATES: usize = 2000;
 
 /// Whether the expiry of a certificate in the state does not match the planned `tls.certificate_lifetime`: it is later
 /// than that lifetime allows, or, without the setting, earlier than its CA's expiry.
-pub(super) fn lifetime_differs(prior: &Value, planned: &Value) -> bool {
+pub(super) fn expiry_contradicts_planned_lifetime(prior: &Value, planned: &Value) -> bool {
     let desired = planned
         .known(MEMBER.cluster().tls().certificate_lifetime())
         .and_then(parse_certificate_lifetime);
     let kinds = [
-        (CERTIFICATES.peer(), AUTHORITIES.peer()),
-        (CERTIFICATES.client(), AUTHORITIES.client()),
+        (CERTIFICATES.peer(), CLUSTER_CAS.peer()),
+        (CERTIFICATES.client(), CLUSTER_CAS.client()),
     ];
     kinds.into_iter().any(|(kind, ca)| {
         let ca = planned.get(MEMBER.cluster().certificate_authorities()).get(ca);
-        let ca = ca.known(AUTHORITY.certificate()).and_then(|pem| parse(pem).ok());
+        let ca = ca.known(CA.certificate()).and_then(|pem| parse(pem).ok());
         let end = prior
             .get(MEMBER.certificate_expiry())
             .known(kind)
@@ -48,9 +48,9 @@ pub(super) fn lifetime_extended_warning(prior: &Value, planned: &Value) -> Optio
     let cluster = planned.known(MEMBER.cluster().name())?;
     // A rotation issues other certificates anyway, and its new CAs end later than the present certificates.
     let cas = MEMBER.cluster().certificate_authorities();
-    let rotates = [AUTHORITIES.peer(), AUTHORITIES.client()].into_iter().any(|kind| {
+    let rotates = [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].into_iter().any(|kind| {
         let [before, after] = [prior, planned].map(|block| block.get(cas).get(kind));
-        before.get(AUTHORITY.certificate()) != after.get(AUTHORITY.certificate())
+        before.get(CA.certificate()) != after.get(CA.certificate())
     });
     (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
 }

@@ -3,17 +3,17 @@
 use std::cmp::Ordering;
 
 use super::warnings::Warning;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, READ_TIMEOUT, decode_member};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, REFRESH_TIMEOUT, decode_member};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
-use crate::backend::etcd::member::versions::version_report;
-use crate::blocks::ownership::ordering::{
-    refuse_join_during_change, refuse_swap_with_restart, too_few_stay_to_restart,
+use crate::backend::etcd::member::version_change::version_report_from_status;
+use crate::blocks::ownership::change_order_refusals::{
+    refuse_join_with_blocking_change, refuse_server_swap_with_restart, too_few_members_stay_to_restart,
 };
 use crate::blocks::snapshot::planned_restore::planned_restore;
 use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::member::{MemberVersionReport, can_join_without_restart};
+use crate::core::membership::member::{MemberVersionReport, can_join_before_others_restart};
 use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -21,11 +21,15 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-pub(super) async fn check_plan(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+pub(super) async fn check_plan_against_cluster_change(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Diagnostics {
     let found = [
         check_restart_and_join_order(connections, prior, planned).await,
         no_compaction_warning(connections, prior, planned),
-        rollback_not_bumped_warning(connections, planned),
+        rollback_revision_not_bumped_warning(connections, planned),
     ];
     found.into_iter().flatten().collect()
 }
@@ -37,7 +41,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     if prior.known(MEMBER.cluster().token()) != Some(token) {
         return None;
     }
-    let (session, server) = (connections.session(token), planned.known(MEMBER.server())?);
+    let (session, server) = (connections.cluster_session(token), planned.known(MEMBER.server())?);
     let is_linked = |block: &Value| {
         block
             .get(MEMBER.cluster().servers())
@@ -49,7 +53,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     // restart.
     if is_linked(planned) && !is_linked(prior) {
         let change = format!("`outbound_only` and `peer_port` of {server}");
-        if let Some(refusal) = refuse_join_during_change(&session, prior, planned, &change) {
+        if let Some(refusal) = refuse_join_with_blocking_change(&session, prior, planned, &change) {
             return Some(refusal);
         }
     }
@@ -57,16 +61,16 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     match desired.cmp(&minor(prior, MEMBER.running_version())?) {
         Ordering::Equal => None,
         Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
-            refuse_join_during_change(&session, prior, planned, "`version`")
+            refuse_join_with_blocking_change(&session, prior, planned, "`version`")
         }
-        _ if !too_few_stay_to_restart(prior, planned) => None,
+        _ if !too_few_members_stay_to_restart(prior, planned) => None,
         _ => {
-            let staying = query_remaining_members(connections, prior, planned)
+            let staying = query_versions_of_staying_members(connections, prior, planned)
                 .await
                 .unwrap_or_default();
-            match can_join_without_restart(desired, &staying) {
+            match can_join_before_others_restart(desired, &staying) {
                 true => None,
-                false => refuse_swap_with_restart(&session, prior, planned, "`version`"),
+                false => refuse_server_swap_with_restart(&session, prior, planned, "`version`"),
             }
         }
     }
@@ -74,7 +78,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
 
 /// Queries the versions of the members whose servers stay in the cluster. They have to be queried, since a member's
 /// plan does not get the other members' states, and the apply of a saved plan has no refresh.
-async fn query_remaining_members(
+async fn query_versions_of_staying_members(
     connections: &Connections,
     prior: &Value,
     planned: &Value,
@@ -85,13 +89,13 @@ async fn query_remaining_members(
     let servers = planned.get(MEMBER.cluster().servers());
     member.cluster.servers.retain(|name, _| !servers.entry(name).is_null());
     let staying: Vec<String> = member.cluster.servers.keys().cloned().collect();
-    let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, READ_TIMEOUT)
+    let etcd_client = client_with_borrowed_certificate(connections, &member.cluster, &topology, REFRESH_TIMEOUT)
         .await
         .ok()?;
     let responses = etcd_client.query_statuses(&staying, ETCD_QUERY_TIMEOUT).await;
     responses
         .iter()
-        .map(|(name, _, status)| version_report(*name == member.server, status))
+        .map(|(name, _, status)| version_report_from_status(*name == member.server, status))
         .collect()
 }
 
@@ -106,12 +110,17 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
             .iter()
             .any(|(option, _)| !options.entry(option).is_null());
     let name = planned.known(MEMBER.cluster().name())?;
-    let is_first = || connections.session(name).once_per_run.should_report("no compaction");
+    let is_first = || {
+        connections
+            .cluster_session(name)
+            .once_per_run
+            .mark_reported_if_first_in_run("no compaction")
+    };
     (prior.is_null() && is_restored && !is_set && is_first())
         .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
 }
 
-fn rollback_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
+fn rollback_revision_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.is_rollback;
     (rolls_back && !can_bump_revision(&version)).then(|| Warning::RollbackRevisionNotBumped { version }.into())

@@ -1,13 +1,13 @@
 //! A member's errors and warnings, each with its attribute.
 
 use super::drift;
-use super::model::MemberModel;
+use super::schema::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::observation::SnapshotSetting;
+use crate::backend::etcd::member::observation::FaultySnapshotSetting;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::joining::ADVICE_BEFORE_CA_ROTATION;
+use crate::core::membership::join_checks::ADVICE_BEFORE_CA_ROTATION;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
@@ -19,7 +19,7 @@ use crate::plugin::value::Value;
 
 /// A warning about the members that were already down before the member on `server` was changed, so that the
 /// connections to them were not verified. Empty if there are none.
-pub(super) fn others_not_verified_warning(server: &str, unverified_members: &[String]) -> Diagnostics {
+pub(super) fn other_members_not_verified_warning(server: &str, unverified_members: &[String]) -> Diagnostics {
     if unverified_members.is_empty() {
         return Diagnostics::new();
     }
@@ -30,37 +30,44 @@ pub(super) fn others_not_verified_warning(server: &str, unverified_members: &[St
     .into()
 }
 
-/// A warning if the member could not dial moved peers at their new addresses. Empty if `peer_messages`, which describe
+/// A warning if the member could not dial moved peers at their new addresses. Empty if `undialed_peer_descriptions`, which describe
 /// those peers, is empty.
-pub(super) fn peers_not_dialed_warning(member: &MemberModel, peer_messages: &[String]) -> Diagnostics {
-    if peer_messages.is_empty() {
+pub(super) fn moved_peers_not_dialed_warning(
+    member: &MemberModel,
+    undialed_peer_descriptions: &[String],
+) -> Diagnostics {
+    if undialed_peer_descriptions.is_empty() {
         return Diagnostics::new();
     }
     let server = &member.server;
-    Diagnostic::from(Warning::MovedPeersNotDialed { server, peer_messages }).into()
+    Diagnostic::from(Warning::MovedPeersNotDialed {
+        server,
+        undialed_peer_descriptions,
+    })
+    .into()
 }
 
 /// Renders the error of a member's create or update as a diagnostic, at the attribute that it concerns. The summary
 /// says "is not up" only if there is no `prior` state, since an existing member may still be running.
-pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
+pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
     let at = match error {
-        MemberApplyError::Binary(_) => MEMBER.binary().to_path(),
+        MemberApplyError::BinaryInstallOrCheckFailed(_) => MEMBER.binary().to_path(),
         MemberApplyError::SnapshotScheduleBlocked { setting: at, .. } => match at {
-            SnapshotSetting::WholeAttribute => MEMBER.snapshots().to_path(),
-            SnapshotSetting::Schedule => MEMBER.snapshots().schedule().to_path(),
-            SnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
-            SnapshotSetting::Bucket => MEMBER.snapshots().s3().to_path(),
+            FaultySnapshotSetting::WholeAttribute => MEMBER.snapshots().to_path(),
+            FaultySnapshotSetting::Schedule => MEMBER.snapshots().schedule().to_path(),
+            FaultySnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
+            FaultySnapshotSetting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
         MemberApplyError::VersionOlderThanSnapshot { .. } | MemberApplyError::VersionChangeRefused { .. } => {
             MEMBER.version().to_path()
         }
         MemberApplyError::JoinRefused { .. } => MEMBER.config().to_path(),
-        MemberApplyError::DesiredFiles(DesiredFilesError::InvalidConfig(_))
+        MemberApplyError::RenderingFilesFailed(DesiredFilesError::InvalidConfig(_))
         | MemberApplyError::ConfigurationRejected { .. } => MEMBER.config().to_path(),
-        MemberApplyError::DesiredFiles(_) => MEMBER.cluster().certificate_authorities().to_path(),
+        MemberApplyError::RenderingFilesFailed(_) => MEMBER.cluster().certificate_authorities().to_path(),
         MemberApplyError::Refused { refusal, .. } => match refusal {
-            MemberRefusal::ForeignData
+            MemberRefusal::ForeignFilesInDataDir
             | MemberRefusal::DataInOtherDirectory(_)
             | MemberRefusal::DataDiskUnmounted(_)
             | MemberRefusal::MountPointInsideData(_) => MEMBER.data_dir().to_path(),
@@ -78,7 +85,7 @@ pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &Membe
     } else if existed
         && matches!(
             error,
-            MemberApplyError::ConnectionFailed(_) | MemberApplyError::Binary(_)
+            MemberApplyError::ConnectionFailed(_) | MemberApplyError::BinaryInstallOrCheckFailed(_)
         )
     {
         "could not be updated"
@@ -105,15 +112,15 @@ pub(super) fn reconcile_error(member: &MemberModel, prior: &Value, error: &Membe
 fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
     let (cluster, data) = (&member.cluster.name, member.data_dir());
     match refusal {
-        MemberRefusal::ForeignData => format!(" The data directory is {data}."),
-        MemberRefusal::TokenAndIdsUnreadable | MemberRefusal::UnrecognizedData => {
+        MemberRefusal::ForeignFilesInDataDir => format!(" The data directory is {data}."),
+        MemberRefusal::TokenAndIdsUnreadable | MemberRefusal::DataIdsDifferAndNoQuorum => {
             format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
         }
         MemberRefusal::DataInOtherDirectory(_) if existed => {
             " Before that, remove this member from the state (`terraform state rm`), because the state has a different data directory too."
                 .to_owned()
         }
-        MemberRefusal::OtherCluster(_) => {
+        MemberRefusal::BelongsToOtherCluster(_) => {
             let layout = ClusterName::parse(cluster).ok();
             let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
             layout.map_or_else(String::new, |layout| {
@@ -121,8 +128,8 @@ fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) 
                 format!("\nTo move that data aside, run as root on the server:\n\n  {command}")
             })
         }
-        MemberRefusal::RunningButNotListed | MemberRefusal::NoQuorum => {
-            let command = manual_commands::stop_member(&format!("etcd-{cluster}"));
+        MemberRefusal::RunningButNotInMemberList | MemberRefusal::NoQuorumForRestart => {
+            let command = manual_commands::stop_on_any_init_system(&format!("etcd-{cluster}"));
             format!("\nTo stop the service, run as root on the server:\n\n  {command}")
         }
         _ => String::new(),

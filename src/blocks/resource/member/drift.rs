@@ -1,29 +1,30 @@
 //! The attribute `drift`: changes on a server since the last apply that no other attribute shows. A plan shows it, and
 //! an apply empties it.
 
-mod sentences;
+mod v0_state_upgrade;
 
-pub(super) use sentences::upgrade_v0_state;
+pub(super) use v0_state_upgrade::upgrade_v0_state;
 
 use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::damage::DataDamage;
+use crate::core::membership::data_damage::DataDamage;
 use crate::etcd::reconnect;
 use crate::plugin::value::Value;
 
 // The keys in `drift` for the parts of a member that are not files.
-const MEMBER_LIST_KEY: &str = "member list";
-const MEMBER_ID_KEY: &str = "member ID";
-const PEER_URL_KEY: &str = "peer URL";
-const OWNER_OBJECT_KEY: &str = "object";
-const SERVER_KEY: &str = "server";
+const MEMBER_LIST_DRIFT_KEY: &str = "member list";
+const MEMBER_ID_DRIFT_KEY: &str = "member ID";
+const PEER_URL_DRIFT_KEY: &str = "peer URL";
+const TERRAFORM_OWNER_DRIFT_KEY: &str = "object";
+const UNREACHABLE_SERVER_DRIFT_KEY: &str = "server";
 
 /// Whether the member was imported and still belongs to its old service, even if that service is stopped. `state` is
 /// that of the last refresh.
 pub(super) fn awaits_adoption(state: &Value, observed: &ObservedMemberServer) -> bool {
     observed.cluster_token.is_none()
-        && (observed.foreign_service_is_running() || (is_adoption_pending(state) && observed.foreign_service.is_some()))
+        && (observed.pre_adoption_service_is_running()
+            || (is_adoption_pending(state) && observed.pre_adoption_service.is_some()))
 }
 
 /// Adds an entry to `drift` if `damage` is data that was copied from another server, which no other attribute shows.
@@ -32,20 +33,20 @@ pub(super) fn record_copied_data(state: &mut Value, damage: &DataDamage) {
         let text = format!("is that of the member on {source_server}, whose data was copied");
         add_entry(
             state,
-            MEMBER_ID_KEY,
-            DriftEntry::with_detail(DriftKind::CopiedData, text),
+            MEMBER_ID_DRIFT_KEY,
+            DriftEntry::with_detail(DriftKind::DataOfAnotherMember, text),
         );
     }
 }
 
 /// Adds an entry to `drift` for a member that another Terraform object has claimed. The next apply claims it back.
-pub(super) fn record_other_owner(state: &mut Value) {
-    add_entry(state, OWNER_OBJECT_KEY, DriftKind::OwnedByOtherResource);
+pub(super) fn record_other_terraform_owner(state: &mut Value) {
+    add_entry(state, TERRAFORM_OWNER_DRIFT_KEY, DriftKind::OwnedByOtherResource);
 }
 
 /// Adds an entry to `drift` for a member that is missing from the cluster's member list.
 pub(super) fn record_removed_from_cluster(state: &mut Value) {
-    add_entry(state, MEMBER_LIST_KEY, DriftKind::RemovedFromMemberList);
+    add_entry(state, MEMBER_LIST_DRIFT_KEY, DriftKind::RemovedFromMemberList);
 }
 
 /// Adds an entry to `drift` if the member's peer URLs in the member list, `listed`, are not exactly the `desired` one.
@@ -54,7 +55,7 @@ pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], des
         let text = format!("is {} in the member list", listed.join(", "));
         add_entry(
             state,
-            PEER_URL_KEY,
+            PEER_URL_DRIFT_KEY,
             DriftEntry::with_detail(DriftKind::ListedPeerUrlDiffers, text),
         );
     }
@@ -63,42 +64,42 @@ pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], des
 /// The value of `drift` for an unreachable server on which the last apply could not write its changes.
 pub(super) fn unreachable_server_drift() -> Value {
     let mut drift = Drift::default();
-    drift.insert(SERVER_KEY, DriftKind::ServerUnreachable);
-    attribute_value(drift)
+    drift.insert(UNREACHABLE_SERVER_DRIFT_KEY, DriftKind::ServerUnreachable);
+    drift_to_attribute_value(drift)
 }
 
 /// The value of `drift` for an imported member that still runs as the old `service`.
 pub(super) fn not_adopted_drift(service: &str) -> Value {
     let mut drift = Drift::default();
-    drift.insert(service, DriftKind::NotAdopted);
-    attribute_value(drift)
+    drift.insert(service, DriftKind::NotYetAdopted);
+    drift_to_attribute_value(drift)
 }
 
 /// Whether the last refresh found that the member's data was copied from the member of another server.
 pub(super) fn has_copied_data(state: &Value) -> bool {
-    has_any_kind(state, &[DriftKind::CopiedData])
+    has_drift_of_any_kind(state, &[DriftKind::DataOfAnotherMember])
 }
 
 /// Whether the apply that repairs the drift in `state` may make the member join the cluster again, with a new ID.
-pub(super) fn needs_rejoin(state: &Value) -> bool {
-    has_any_kind(
+pub(super) fn repair_may_need_rejoin(state: &Value) -> bool {
+    has_drift_of_any_kind(
         state,
         &[
             DriftKind::RemovedFromMemberList,
             DriftKind::NoMemberData,
-            DriftKind::TokenMissing,
+            DriftKind::DataWithoutClusterToken,
         ],
     )
 }
 
 /// Whether the last refresh found a different peer URL for the member in the cluster's member list.
 pub(super) fn has_peer_url_mismatch(state: &Value) -> bool {
-    has_any_kind(state, &[DriftKind::ListedPeerUrlDiffers])
+    has_drift_of_any_kind(state, &[DriftKind::ListedPeerUrlDiffers])
 }
 
 /// Whether the apply that repairs the drift in `state` may install a different etcd binary.
 pub(super) fn needs_binary_reinstall(state: &Value) -> bool {
-    has_any_kind(
+    has_drift_of_any_kind(
         state,
         &[
             DriftKind::BinaryMissing,
@@ -110,18 +111,18 @@ pub(super) fn needs_binary_reinstall(state: &Value) -> bool {
 
 /// Whether the member in `state` still has to be adopted from its old service, even if the adoption has begun.
 pub(super) fn is_adoption_pending(state: &Value) -> bool {
-    has_any_kind(state, &[DriftKind::NotAdopted, DriftKind::AdoptionUnfinished])
+    has_drift_of_any_kind(state, &[DriftKind::NotYetAdopted, DriftKind::AdoptionUnfinished])
 }
 
 /// Whether the member in `state` has to be adopted, and no step of the adoption has begun. Only then can its data
 /// directory still be chosen.
 pub(super) fn is_adoption_not_begun(state: &Value) -> bool {
-    has_any_kind(state, &[DriftKind::NotAdopted])
+    has_drift_of_any_kind(state, &[DriftKind::NotYetAdopted])
 }
 
 /// Whether the apply that repairs the drift in `state` issues certificates.
 pub(super) fn needs_new_certificates(state: &Value) -> bool {
-    has_any_kind(
+    has_drift_of_any_kind(
         state,
         &[
             DriftKind::CertificateMissing,
@@ -133,9 +134,9 @@ pub(super) fn needs_new_certificates(state: &Value) -> bool {
 
 /// Whether the repair of all drift in `state` can wait while the server is down. That holds if the only entries are an
 /// unreachable server and the service that closes silent connections.
-pub(super) fn can_be_postponed(state: &Value) -> bool {
+pub(super) fn repair_can_wait_for_server(state: &Value) -> bool {
     let (service, mut drift) = (
-        reconnect_service_key(state),
+        reconnect_service_drift_key(state),
         state.known(MEMBER.drift()).into_iter().flatten(),
     );
     drift.all(|(part, value)| {
@@ -146,15 +147,18 @@ pub(super) fn can_be_postponed(state: &Value) -> bool {
 /// Whether the drift in `state` has an entry for the service that closes silent connections, so that the apply changes
 /// that service.
 pub(super) fn has_reconnect_service_drift(state: &Value) -> bool {
-    !state.get(MEMBER.drift()).entry(&reconnect_service_key(state)).is_null()
+    !state
+        .get(MEMBER.drift())
+        .entry(&reconnect_service_drift_key(state))
+        .is_null()
 }
 
-fn reconnect_service_key(state: &Value) -> String {
+fn reconnect_service_drift_key(state: &Value) -> String {
     reconnect::unit_name(state.known(MEMBER.cluster().name()).unwrap_or_default())
 }
 
 /// Converts `drift` to the value of the attribute `drift`: a map from each part of the member to its difference.
-pub(super) fn attribute_value(drift: Drift) -> Value {
+pub(super) fn drift_to_attribute_value(drift: Drift) -> Value {
     Value::Map(
         drift
             .into_attribute_entries()
@@ -178,6 +182,6 @@ fn drift_kinds(state: &Value) -> impl Iterator<Item = Option<DriftKind>> {
 }
 
 /// Whether the state's `drift` has an entry of one of the kinds in `any`.
-fn has_any_kind(state: &Value, any: &[DriftKind]) -> bool {
+fn has_drift_of_any_kind(state: &Value, any: &[DriftKind]) -> bool {
     drift_kinds(state).flatten().any(|kind| any.contains(&kind))
 }

@@ -3,20 +3,20 @@
 use super::refusals::MemberBlockRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
-use crate::core::topology::Address;
+use crate::core::topology::IpOrDnsName;
 use crate::etcd::version::{MinorVersion, Version};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// Adds an error for each part of the plan that does not work with etcd 3.4.
 pub(super) fn check_compatibility(planned: &Value, diagnostics: &mut Diagnostics) {
-    check_source_address(planned, diagnostics);
-    check_links_and_dns_names(planned, diagnostics);
+    refuse_unconfigured_source_address(planned, diagnostics);
+    refuse_ssh_links_and_dns_names(planned, diagnostics);
 }
 
 /// Refuses etcd 3.4 if the server connects to its peers from an address that the configuration lacks. etcd 3.4 has one
 /// certificate for both directions, and compares a connection's source address with it.
-fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
+fn refuse_unconfigured_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
     let (Some(server), Some(Ok(version))) = (
         planned.known(MEMBER.server()),
         planned.known(MEMBER.version()).map(Version::parse),
@@ -30,11 +30,11 @@ fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
         .unwrap_or_default();
     let sources: Vec<&str> = sources.iter().filter_map(Value::as_str).collect();
     let tls = planned.known(MEMBER.cluster().tls().enabled()).unwrap_or(true);
-    if sources.is_empty() || !tls || version.minor() > MinorVersion::V3_4 {
+    if sources.is_empty() || !tls || version.nearest_known_minor() > MinorVersion::V3_4 {
         return;
     }
     diagnostics.push(
-        MemberBlockRefusal::VersionRejectsSourceAddress {
+        MemberBlockRefusal::Etcd34WouldRejectSourceAddress {
             server,
             source_addresses: sources,
         }
@@ -45,10 +45,10 @@ fn check_source_address(planned: &Value, diagnostics: &mut Diagnostics) {
 /// Refuses etcd 3.4 if a server is `outbound_only`, or has a DNS name as its public address. etcd 3.4 compares a
 /// connection's source address with the peer's certificate. Over a link, that address is the receiving server's own,
 /// and a changing address is in no certificate.
-fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
+fn refuse_ssh_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
     let version = planned.known(MEMBER.version()).map(Version::parse);
     let servers = planned.get(MEMBER.cluster().servers());
-    let is_name = |address: &str| matches!(address.parse(), Ok(Address::Name(_)));
+    let is_name = |address: &str| matches!(address.parse(), Ok(IpOrDnsName::Name(_)));
     let why = |server: &Value| {
         let name = server.known(SERVER.public_address()).is_some_and(is_name);
         let linked = server.known(SERVER.outbound_only()) == Some(true);
@@ -62,8 +62,8 @@ fn check_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics) {
         .flatten()
         .find_map(|(name, server)| Some((name, why(server)?)));
     if let (Some(Ok(version)), Some((server, why))) = (version, found)
-        && version.minor() == MinorVersion::V3_4
+        && version.nearest_known_minor() == MinorVersion::V3_4
     {
-        diagnostics.push(MemberBlockRefusal::ServerNeedsNewerVersion { server, reason: why }.into());
+        diagnostics.push(MemberBlockRefusal::ServerSetupNeedsEtcd35OrLater { server, reason: why }.into());
     }
 }

@@ -1,7 +1,7 @@
 //! The checksum and origin of the etcd binary that a member is to run.
 
 use crate::backend::etcd::member::binary::ExpectedBinary;
-use crate::backend::etcd::member::binary::owner::UploadedBinaries;
+use crate::backend::etcd::member::binary::file_ownership::UploadedBinaries;
 use crate::config::field::Field;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::plugin::value::Value;
@@ -21,7 +21,7 @@ pub(super) fn from_state_and_plan(prior: &Value, planned: &Value) -> ExpectedBin
         !prior.is_null() && same(MEMBER.version().untyped()) && !same(MEMBER.binary().untyped()) && !on_server;
     let mut known = ExpectedBinary::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
     let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
-    known.previous_upload = uploaded.map(|(version, local)| UploadedBinaries::new(version, local));
+    known.previously_uploaded_binaries = uploaded.map(|(version, local)| UploadedBinaries::new(version, local));
     known
 }
 

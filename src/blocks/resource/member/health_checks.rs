@@ -10,15 +10,15 @@ use super::DecodedMember;
 use super::warnings::Warning;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::{copied_data, transfer};
-use crate::config::distribution::Distribution;
-use crate::config::model::service_state::ServiceState;
-use crate::core::membership::damage::DataDamage;
+use crate::backend::etcd::member::{copied_data_detection, database_transfer};
+use crate::config::distribution_wording::Distribution;
+use crate::config::model::service_attribute::ServiceState;
+use crate::core::membership::data_damage::DataDamage;
 use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::observe_service;
-use crate::fleet::members::preconnect::InitialResponses;
+use crate::fleet::members::preconnect::FirstRefreshResponses;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -29,7 +29,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of waiting for an etcd process that did not respond at first.
 pub(super) enum StartupOutcome {
-    Responded(Box<InitialResponses>),
+    Responded(Box<FirstRefreshResponses>),
     /// The etcd process has exited, and systemd starts another one.
     Exited,
     Unresponsive,
@@ -37,7 +37,7 @@ pub(super) enum StartupOutcome {
 
 pub(super) struct MemberHealthChecks<'a> {
     pub connections: &'a Connections,
-    pub decoded: &'a DecodedMember,
+    pub decoded_member: &'a DecodedMember,
     pub etcd_client: &'a EtcdClient<'a>,
 }
 
@@ -48,7 +48,7 @@ impl MemberHealthChecks<'_> {
         ended: &BTreeMap<&'static str, OffsetDateTime>,
     ) -> Option<Diagnostic> {
         self.cluster_health_checks()
-            .expired_certificates_warning(&self.decoded.member.server, ended)
+            .expired_certificates_warning(&self.decoded_member.member.server, ended)
     }
 
     /// The warnings for a member whose service is not running: that the cluster has no quorum, if so.
@@ -56,9 +56,9 @@ impl MemberHealthChecks<'_> {
         self.cluster_health_checks().check_quorum().await.into_iter().collect()
     }
 
-    pub(super) async fn warnings_for_status(&self, api: &MemberApi, status: &Status) -> Diagnostics {
+    pub(super) async fn warnings_from_member_status(&self, api: &MemberApi, status: &Status) -> Diagnostics {
         self.cluster_health_checks()
-            .warnings_for_status(&self.decoded.member.server, api, status)
+            .warnings_from_member_status(&self.decoded_member.member.server, api, status)
             .await
     }
 
@@ -74,31 +74,32 @@ impl MemberHealthChecks<'_> {
                 of_cluster.no_quorum_warning(&member_states).await.into_iter().collect(),
             );
         }
-        let server = &self.decoded.member.server;
+        let server = &self.decoded_member.member.server;
         let warning = Diagnostic::from(
-            match transfer::received_database_bytes(host, &self.decoded.member.cluster.name).await {
+            match database_transfer::received_database_bytes(host, &self.decoded_member.member.cluster.name).await {
                 Some(received_bytes) => Warning::MemberReceivingDatabase { server, received_bytes },
                 None => Warning::MemberUnresponsive {
                     server,
                     others_have_quorum: has_quorum.is_some(),
-                    log_tail: observe_service::read_start_log(host, &self.decoded.layout.unit_name())
+                    log_tail: observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name())
                         .await
                         .excerpt,
                 },
             },
         );
         // A member may not respond for lack of a quorum, and then nothing is wrong with it.
-        (has_quorum.map(|_| ServiceState::Unresponsive), warning.into())
+        (has_quorum.map(|_| ServiceState::RunningButUnresponsive), warning.into())
     }
 
-    /// The damage, if a running member that does not respond has another member's data. Only its log shows that.
-    pub(super) async fn detect_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
+    /// Detects whether a running member that does not respond has another member's data, which only its log shows.
+    /// `None` if the log shows no such damage.
+    pub(super) async fn detect_data_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
         let DecodedMember {
             member,
             topology,
             layout,
             ..
-        } = self.decoded;
+        } = self.decoded_member;
         let probe = ObserveOptions {
             read_member_id_from_wal: true,
             ..ObserveOptions::default()
@@ -106,19 +107,21 @@ impl MemberHealthChecks<'_> {
         let observed = observe::observe(host, member, layout, probe).await.ok()?;
         // A survey would wait for this member again. If the others have a quorum, the plan shows it as unresponsive
         // anyway.
-        copied_data::detect_copy_on_server(member, topology, &observed, None)
+        copied_data_detection::detect_copied_member_data(member, topology, &observed, None)
     }
 
     /// Queries the member for its status and member list. `None` if it does not respond. Connecting and querying may
     /// each take the whole `timeout`.
-    pub(super) async fn query_member(&self, timeout: Duration) -> Option<Box<InitialResponses>> {
+    pub(super) async fn query_status_and_member_list(&self, timeout: Duration) -> Option<Box<FirstRefreshResponses>> {
         let api = self
             .etcd_client
-            .member_api(&self.decoded.member.server, timeout)
+            .member_api(&self.decoded_member.member.server, timeout)
             .await
             .ok()?;
-        let session = self.connections.session(self.decoded.member.cluster.token());
-        InitialResponses::query(&session, api, timeout).await.map(Box::new)
+        let session = self
+            .connections
+            .cluster_session(self.decoded_member.member.cluster.token());
+        FirstRefreshResponses::query(&session, api, timeout).await.map(Box::new)
     }
 
     /// Waits until an etcd process that has just started responds or exits. A process that exits during this wait is in
@@ -130,10 +133,10 @@ impl MemberHealthChecks<'_> {
     ) -> StartupOutcome {
         let until = Instant::now() + STARTUP_TIMEOUT;
         loop {
-            if let Some(response) = self.query_member(QUERY_TIMEOUT).await {
+            if let Some(response) = self.query_status_and_member_list(QUERY_TIMEOUT).await {
                 return StartupOutcome::Responded(response);
             }
-            if let Ok(process) = observe::observe_process(host, &self.decoded.layout, QUERY_TIMEOUT).await
+            if let Ok(process) = observe::observe_process(host, &self.decoded_member.layout, QUERY_TIMEOUT).await
                 && process != observed.process
             {
                 return StartupOutcome::Exited;
@@ -152,20 +155,20 @@ impl MemberHealthChecks<'_> {
     }
 
     pub(super) fn cluster_health_checks(&self) -> ClusterHealthChecks<'_> {
-        let cluster = &self.decoded.member.cluster;
+        let cluster = &self.decoded_member.member.cluster;
         ClusterHealthChecks {
             connections: self.connections,
             cluster,
-            configured_name: &cluster.name,
+            configured_cluster_name: &cluster.name,
             etcd_client: self.etcd_client,
-            unit_name: self.decoded.layout.unit_name(),
+            member_unit_name: self.decoded_member.layout.unit_name(),
             distribution: Distribution::Etcd,
         }
     }
 
     /// A warning if the member's process keeps exiting, and the member does not respond with a leader.
     pub(super) async fn detect_crash_loop(&self, host: &Host, observed: &ObservedMemberServer) -> Option<Diagnostic> {
-        let server = &self.decoded.member.server;
+        let server = &self.decoded_member.member.server;
         if !observed.is_crash_looping || self.responds_with_leader(server).await {
             return None;
         }
@@ -175,15 +178,15 @@ impl MemberHealthChecks<'_> {
     /// The warning for a member whose process has exited, or keeps exiting.
     pub(super) async fn crash_loop_warning(&self, host: &Host) -> Diagnostic {
         self.cluster_health_checks()
-            .crash_loop_warning(host, &self.decoded.member.server)
+            .crash_loop_warning(host, &self.decoded_member.member.server)
             .await
     }
 
     /// The warning that the member's data is damaged or belongs to another member, with advice on how to replace it.
     pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
-        let server = &self.decoded.member.server;
-        let advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
-        Warning::MemberHasWrongData { server, advice }.into()
+        let server = &self.decoded_member.member.server;
+        let repair_advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
+        Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into()
     }
 
     async fn responds_with_leader(&self, server: &str) -> bool {

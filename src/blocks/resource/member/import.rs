@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{MemberResource, drift, model, plan};
+use super::{MemberResource, drift, plan, schema};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
 use crate::blocks::import::{ImportedMember, import_error_with_code, import_id, member_import_response, read_cluster};
 use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::etcd::config::extra_options;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::etcd::config::user_options_in_config_file;
 use crate::etcd::layout::{binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;
 use crate::etcd::yaml;
@@ -42,29 +42,33 @@ impl MemberResource {
     ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
         let given = import_id::parse_member_import(request, "etcd_member")?;
         let found = read_cluster(&self.connections, &given).await?;
-        let what = format!("The member on server {}", given.server);
-        let member = found.members.get(&given.server).cloned().unwrap_or_default();
-        let state = match &given.adopted_from {
-            Some(_) => Ok(state_of_foreign_member(
-                &given.server,
+        let what = format!("The member on server {}", given.member_server_name);
+        let member = found
+            .members
+            .get(&given.member_server_name)
+            .cloned()
+            .unwrap_or_default();
+        let state = match &given.pre_adoption_service {
+            Some(_) => Ok(state_of_member_to_adopt(
+                &given.member_server_name,
                 found.cluster_attributes,
                 &member,
             )),
-            None => state_of_managed_member(&given.server, found.cluster_attributes, &member),
+            None => state_of_provider_made_member(&given.member_server_name, found.cluster_attributes, &member),
         };
         let state = with_schema_defaults(
             state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &what, &problem))?,
         );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
-        let (state, diagnostics) = plan::plan_attributes(&Value::Null, state);
+        let (state, diagnostics) = plan::plan_computed_attributes(&Value::Null, state);
         if diagnostics.has_errors() {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
-        if let Some(service) = &given.adopted_from {
+        if let Some(service) = &given.pre_adoption_service {
             set_pre_adoption_attributes(&mut state, &member, service);
         }
-        Ok((state, member.owning_object))
+        Ok((state, member.owning_terraform_object))
     }
 }
 
@@ -72,8 +76,8 @@ impl MemberResource {
 /// configuration or certificates of the provider, and drift for the pending adoption.
 fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, service: &str) {
     for (name, value) in [
-        (MEMBER.peer_url(), &member.peer_url),
-        (MEMBER.client_url(), &member.client_url),
+        (MEMBER.peer_url(), &member.comma_separated_peer_urls),
+        (MEMBER.client_url(), &member.comma_separated_client_urls),
         (MEMBER.member_id(), &member.member_id),
         (MEMBER.cluster_id(), &member.cluster_id),
     ] {
@@ -93,7 +97,7 @@ fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, servi
 /// Sets each null attribute that has a default in the schema to that default, since an import can't read defaults from
 /// a server.
 fn with_schema_defaults(mut state: Value) -> Value {
-    for attribute in model::schema().attributes {
+    for attribute in schema::schema().attributes {
         if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
             state.set_entry(attribute.name, default);
         }
@@ -102,19 +106,19 @@ fn with_schema_defaults(mut state: Value) -> Value {
 }
 
 /// The imported state of a member that this provider did not create.
-fn state_of_foreign_member(server: &str, cluster: Value, found: &ImportedMember) -> Value {
+fn state_of_member_to_adopt(server: &str, cluster: Value, found: &ImportedMember) -> Value {
     let version = found
         .version
         .as_deref()
         .and_then(|version| Version::parse(version).ok());
-    let executable = found.executable.as_deref().unwrap_or_default();
+    let executable = found.executable_path.as_deref().unwrap_or_default();
     object!(MEMBER {
         cluster,
         server,
         version: found.version.clone(),
         binary: version.map_or(Value::Null, |version| binary_attribute(executable, &version)),
-        data_dir: found.data_dir.clone(),
-        config: config_attribute(found.extra_options.clone())
+        data_dir: found.data_dir_if_adopted.clone(),
+        config: config_attribute(found.extra_options_if_adopted.clone())
     })
 }
 
@@ -139,8 +143,8 @@ fn config_attribute(extra: BTreeMap<String, String>) -> Value {
 
 /// The imported state of a member that this provider created, from the files on its server. The error explains why the
 /// member can't be imported.
-fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
-    let (Some(configuration), Some(executable)) = (&found.configuration, &found.executable) else {
+fn state_of_provider_made_member(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
+    let (Some(configuration), Some(executable)) = (&found.config_file_contents, &found.executable_path) else {
         return Err(
             "The member's configuration or service is missing on the server. Run `terraform apply` without an import to create the member.".into(),
         );
@@ -168,10 +172,10 @@ fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember)
         binary: binary_attribute(executable, &version),
         data_dir,
         config: config_attribute(without_default_compaction(
-            extra_options(configuration, &version),
+            user_options_in_config_file(configuration, &version),
             found
         )),
-        snapshots: found.snapshots.clone()
+        snapshots: found.snapshots_attribute.clone()
     }))
 }
 
@@ -179,7 +183,7 @@ fn state_of_managed_member(server: &str, cluster: Value, found: &ImportedMember)
 /// cluster compacts without any option in `config`.
 fn without_default_compaction(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
-    if found.bootstrapped_empty_at.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
+    if found.empty_bootstrap_time.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
         all.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));
     }
     all

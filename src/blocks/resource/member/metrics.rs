@@ -1,10 +1,10 @@
 //! The attributes `metrics` and `scrape_target`.
 
-use crate::backend::etcd::member::model::METRICS_OPTION;
+use crate::backend::etcd::member::derived_settings::METRICS_URLS_OPTION;
 use crate::config::declare::{attributes, object};
 use crate::config::field::Field;
 use crate::config::schema::member::{MEMBER, METRICS, MetricsModel, SCRAPE_TARGET};
-use crate::core::topology::{LINK_PORT, Topology};
+use crate::core::topology::{SSH_LINK_PORT, Topology};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
@@ -24,10 +24,16 @@ fn invalid_metrics_error<T>(name: Field<T>, text: impl Into<String>) -> Diagnost
 pub(super) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let metrics = config.get(MEMBER.metrics());
 
-    if metrics.as_map().is_some() && config.get(MEMBER.config()).entry(METRICS_OPTION).as_str().is_some() {
+    if metrics.as_map().is_some()
+        && config
+            .get(MEMBER.config())
+            .entry(METRICS_URLS_OPTION)
+            .as_str()
+            .is_some()
+    {
         diagnostics.push(invalid_metrics_error(
             METRICS.listen(),
-            format!("Both `metrics` and {METRICS_OPTION} in `config` are set. Remove the option from `config`."),
+            format!("Both `metrics` and {METRICS_URLS_OPTION} in `config` are set. Remove the option from `config`."),
         ));
     }
 }
@@ -48,7 +54,7 @@ pub(super) fn plan_scrape_target(planned: &mut Value, topology: Option<&Topology
     let taken = [
         (server.peer_port, "peers"),
         (server.client_port, "clients"),
-        (LINK_PORT, "links"),
+        (SSH_LINK_PORT, "links"),
     ];
     let (port, purpose) = taken.into_iter().find(|(port, _)| *port == metrics.port)?;
     Some(invalid_metrics_error(

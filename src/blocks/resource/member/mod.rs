@@ -3,34 +3,34 @@
 mod address_changes;
 pub(crate) mod adoption;
 mod apply;
+mod auxiliary_services;
 mod ca_keys;
 mod certificate_lifetime;
-mod ciphers;
+mod cipher_suites;
 mod cluster_change_checks;
+mod data_without_token;
 mod diagnostics;
-mod download;
+mod distant_leader_warning;
+mod download_checks;
 mod drift;
 mod etcd_3_4;
 mod expected_binary;
-mod far_leader;
 mod health_checks;
 mod import;
-mod join;
-mod leave;
+mod join_checks;
+mod member_removal;
 mod metrics;
-pub mod model;
 mod ownership;
 mod plan;
 mod quota;
 mod refresh;
 pub(crate) mod refusals;
 mod restarts;
-mod side_services;
+pub mod schema;
 mod snapshots;
 mod state;
-mod tokenless_data;
 mod v2_api;
-mod versions;
+mod version_change_checks;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -54,13 +54,13 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use model::MemberModel;
 use ownership::RESOURCE_TYPE;
 use refusals::MemberBlockRefusal;
+use schema::MemberModel;
 
 const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_DELETE_TIMEOUT: Duration = Duration::from_secs(120);
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a refresh or a plan waits for a response from etcd.
 const ETCD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -77,7 +77,7 @@ impl MemberResource {
     /// are available. Also plans `certificates_issued`.
     fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
         let mut reported = Diagnostics::new();
-        if certificate_lifetime::lifetime_differs(prior, planned)
+        if certificate_lifetime::expiry_contradicts_planned_lifetime(prior, planned)
             && let Ok(DecodedMember { member, .. }) = decode_member(prior)
             && let CaKeys {
                 peer: Some(_),
@@ -88,9 +88,9 @@ impl MemberResource {
             planned.set(MEMBER.certificate_serials(), Value::Unknown);
             let is_first = |_: &Diagnostic| {
                 self.connections
-                    .session(member.cluster.token())
+                    .cluster_session(member.cluster.token())
                     .once_per_run
-                    .should_report("lifetime")
+                    .mark_reported_if_first_in_run("lifetime")
             };
             reported = certificate_lifetime::lifetime_extended_warning(prior, planned)
                 .filter(is_first)
@@ -118,7 +118,7 @@ fn decode_member(block: &Value) -> Result<DecodedMember, Diagnostics> {
         });
     };
     let member: MemberModel = from_value(&block.unknown_as_null()).map_err(|error| unreadable(error.to_string()))?;
-    let layout = plan::layout(block, topology.cluster_name())?;
+    let layout = plan::member_file_layout(block, topology.cluster_name())?;
     let version = Version::parse(&member.version)
         .map_err(|error| Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()))?;
     Ok(DecodedMember {
@@ -136,7 +136,7 @@ impl Resource for MemberResource {
     }
 
     fn schema(&self) -> Schema {
-        model::schema()
+        schema::schema()
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
@@ -156,36 +156,45 @@ impl Resource for MemberResource {
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        model::validate(config)
+        schema::validate(config)
     }
 
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let of_adoption = Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
-        let (mut planned, mut diagnostics) = plan::plan_attributes(&request.prior, request.planned);
+        let (mut planned, mut diagnostics) = plan::plan_computed_attributes(&request.prior, request.planned);
         // A planned member means that its cluster stays.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
-            self.connections.session(token).plans.record_cluster_stays();
+            self.connections
+                .cluster_session(token)
+                .shared_plan_info
+                .record_plan_keeps_cluster();
         }
         if !diagnostics.has_errors() {
             diagnostics.append(self.check_minor_version_change(&request.prior, &planned).await);
             diagnostics.append(
-                Box::pin(cluster_change_checks::check_plan(
+                Box::pin(cluster_change_checks::check_plan_against_cluster_change(
                     &self.connections,
                     &request.prior,
                     &planned,
                 ))
                 .await,
             );
-            let download = Box::pin(download::check_download_tools(
+            let download = Box::pin(download_checks::check_download_tools(
                 &self.connections,
                 &request.prior,
                 &planned,
             ));
             diagnostics.extend(download.await);
-            let timer = side_services::check_leader_timer(&self.connections, &request.prior, &planned);
+            let timer =
+                auxiliary_services::check_server_has_leader_timer_tools(&self.connections, &request.prior, &planned);
             diagnostics.extend(Box::pin(timer).await);
-            diagnostics.append(self.check_data_fits(&request.prior, &planned, &request.config).await);
-            diagnostics.append(Box::pin(self.plan_join(&request.prior, &planned, &request.config)).await);
+            diagnostics.append(
+                self.check_quota_and_version_fit_data(&request.prior, &planned, &request.config)
+                    .await,
+            );
+            diagnostics.append(
+                Box::pin(self.check_join_or_record_existing_member(&request.prior, &planned, &request.config)).await,
+            );
         }
         diagnostics.extend(v2_api::v2_keys_lost_warning(
             &self.connections,
@@ -193,19 +202,20 @@ impl Resource for MemberResource {
             &planned,
         ));
         diagnostics.append(of_adoption);
-        diagnostics.extend(ciphers::check_cipher_suites(&planned));
+        diagnostics.extend(cipher_suites::check_cipher_suites(&planned));
         diagnostics.append(plan::check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
-        diagnostics.extend(snapshots::encryption_warning(&request.prior, &planned));
-        if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateNotVerified) {
+        diagnostics.extend(snapshots::unencrypted_bucket_warning(&request.prior, &planned));
+        if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateStoppedBeforeVerification) {
             // The last apply was stopped before it had verified the member, so this apply verifies it.
             planned.set(MEMBER.service(), Value::Unknown);
         }
         diagnostics.append(self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config));
         let mut private = PrivateState::decode(&request.private);
-        restarts::plan_last_change(&request.prior, &mut planned, &request.config, &mut private);
+        restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::restart_warning(&request.prior, &planned));
-        let (private, twice) = RESOURCE_TYPE.plan_create_or_keep(&self.connections, &request.prior, private.encode());
+        let (private, twice) =
+            RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, &request.prior, private.encode());
         diagnostics.append(twice);
         let moves = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
@@ -217,15 +227,20 @@ impl Resource for MemberResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, twice) = RESOURCE_TYPE.plan_delete(&self.connections, prior, &private).await;
+        let (private, twice) = RESOURCE_TYPE
+            .check_ownership_for_delete(&self.connections, prior, &private)
+            .await;
         let token = prior.known(MEMBER.cluster().token());
         let server = prior.known(MEMBER.server());
-        let lost = token
-            .zip(server)
-            .is_some_and(|(token, server)| self.connections.session(token).plans.is_server_lost(server));
+        let lost = token.zip(server).is_some_and(|(token, server)| {
+            self.connections
+                .cluster_session(token)
+                .shared_plan_info
+                .is_server_declared_lost(server)
+        });
         (
             private
-                .with_flag_set_to(lost, PrivateFlag::ServerLostInRecovery)
+                .with_flag_set_to(lost, PrivateFlag::PlannedRecoveryDropsServer)
                 .encode(),
             twice,
         )
@@ -233,13 +248,13 @@ impl Resource for MemberResource {
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
         if let Some(token) = request.state.known(MEMBER.cluster().token()) {
-            let session = self.connections.session(token);
-            session.plans.record_member_refresh();
+            let session = self.connections.cluster_session(token);
+            session.shared_plan_info.record_member_refresh();
             state::store_majority_round_trips(&mut request.state, &session);
         }
-        let mut private = PrivateState::decode(&request.private).with_flag(PrivateFlag::ServerNotObserved);
+        let mut private = PrivateState::decode(&request.private).with_flag(PrivateFlag::RefreshCouldNotObserveServer);
         let (state, diagnostics) = self.refresh(request.state, &mut private).await;
-        self.record_existing_member(&state);
+        self.record_member_in_state(&state);
         ReadResponse {
             state,
             private: private.encode(),
@@ -248,22 +263,25 @@ impl Resource for MemberResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::get_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
-        let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan();
-        let replaced = private.has_flag(PrivateFlag::PlannedCreate);
+        let timeout =
+            timeouts::valid_timeout_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
+        let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
+        let replaced = private.has_flag(PrivateFlag::PlanCreatesResource);
         let (cluster, allowed) = (
             request.prior.get(MEMBER.cluster()),
-            private.has_flag(PrivateFlag::AllowsUnreachable),
+            private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable),
         );
         let unreachable = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
         let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
@@ -273,14 +291,14 @@ impl Resource for MemberResource {
                 let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
                 Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption { server, old_service }).into()
             }
-            Ok(decoded) if private.has_flag(PrivateFlag::ServerLostInRecovery) => {
-                self.forget_lost_member(&decoded).await
+            Ok(decoded) if private.has_flag(PrivateFlag::PlannedRecoveryDropsServer) => {
+                self.remove_lost_member_from_state_only(&decoded).await
             }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
                 let leave = Box::pin(self.leave_cluster(decoded, (&private, plan), timeout));
                 crate::fleet::members::removal_outcome::with_delete_timeout(
-                    crate::config::distribution::Distribution::Etcd,
+                    crate::config::distribution_wording::Distribution::Etcd,
                     &server,
                     timeout,
                     leave,
@@ -291,19 +309,19 @@ impl Resource for MemberResource {
         };
         // The marker of a replacement belongs to the plan, and must not be stored.
         let mut private = if replaced {
-            PrivateState::for_object(private.object_id)
+            PrivateState::with_only_object_id(private.terraform_object_id)
         } else {
             private
         };
         if replaced
-            && private.object_id.is_none()
+            && private.terraform_object_id.is_none()
             && diagnostics.has_errors()
             && let Ok(decoded) = decode_member(&request.prior)
         {
             // The plan of a tainted resource does not get its private state.
-            let owner = tokio::time::timeout(READ_TIMEOUT, self.recorded_owner(&decoded)).await;
-            private = PrivateState::for_object(owner.ok().flatten());
+            let owner = tokio::time::timeout(REFRESH_TIMEOUT, self.read_owner_recorded_on_server(&decoded)).await;
+            private = PrivateState::with_only_object_id(owner.ok().flatten());
         }
-        ApplyResponse::deleted(request.prior, private.encode(), diagnostics)
+        ApplyResponse::for_delete(request.prior, private.encode(), diagnostics)
     }
 }

@@ -2,56 +2,62 @@
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
-use super::{DecodedMember, MemberResource, READ_TIMEOUT};
-use crate::backend::etcd::member::member_resource_key;
-use crate::blocks::ownership::objects::MemberResourceType;
+use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT};
+use crate::backend::etcd::member::member_key_in_process;
+use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::object_id::TerraformObjectId;
-use crate::fleet::members::ownership_claim::{ClaimOnServer, Owner};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_member",
-    cluster_id_field: CLUSTER.token(),
-    resource_key: member_resource_key,
+    cluster_token_or_id_attribute: CLUSTER.token(),
+    make_key_in_process: member_key_in_process,
 };
 
 impl DecodedMember {
-    fn claim_on_server(&self) -> Option<ClaimOnServer<'_>> {
+    fn ownership_claim_on_server(&self) -> Option<OwnershipClaimOnServer<'_>> {
         let (member, token) = (&self.member, self.member.cluster.token());
-        Some(ClaimOnServer {
-            resource_key: member_resource_key(token, &member.server),
-            server: member.server()?,
+        Some(OwnershipClaimOnServer {
+            key_in_process: member_key_in_process(token, &member.server),
+            server: member.server_model()?,
             config_dir: self.layout.etc_dir().as_str(),
-            cluster_marker: ("token", token),
+            cluster_id_file_name_and_contents: ("token", token),
         })
     }
 }
 
 impl MemberResource {
-    pub(super) async fn check_ownership(&self, decoded: &DecodedMember, private: &PrivateState) -> Owner {
-        match decoded.claim_on_server() {
-            Some(on_server) => on_server.owner(&self.connections, private).await,
-            None => Owner::ThisObject,
+    pub(super) async fn determine_owner(&self, decoded: &DecodedMember, private: &PrivateState) -> MemberOwner {
+        match decoded.ownership_claim_on_server() {
+            Some(on_server) => on_server.determine_owner(&self.connections, private).await,
+            None => MemberOwner::ThisTerraformObject,
         }
     }
 
-    pub(super) async fn recorded_owner(&self, decoded: &DecodedMember) -> Option<TerraformObjectId> {
-        decoded.claim_on_server()?.recorded_owner(&self.connections).await
+    pub(super) async fn read_owner_recorded_on_server(&self, decoded: &DecodedMember) -> Option<TerraformObjectId> {
+        decoded
+            .ownership_claim_on_server()?
+            .read_recorded_owner(&self.connections)
+            .await
     }
 
     /// Deletes a member whose server a recovery lists as lost, by only removing it from the state. There is no quorum
     /// to remove it from the old cluster, and the recovered cluster does not have it. Refuses if the server still
     /// responds.
-    pub(super) async fn forget_lost_member(&self, DecodedMember { member, .. }: &DecodedMember) -> Diagnostics {
-        let Some(server) = member.server() else {
+    pub(super) async fn remove_lost_member_from_state_only(
+        &self,
+        DecodedMember { member, .. }: &DecodedMember,
+    ) -> Diagnostics {
+        let Some(server) = member.server_model() else {
             return Diagnostics::new();
         };
         let name = &member.server;
-        match self.connections.connect(server, READ_TIMEOUT, false).await {
-            Ok(_) => Diagnostic::from(MemberBlockRefusal::LostServerResponds { server: name }).into(),
+        match self.connections.connect(server, REFRESH_TIMEOUT, false).await {
+            Ok(_) => Diagnostic::from(MemberBlockRefusal::ServerDeclaredLostResponds { server: name }).into(),
             Err(_) => Diagnostic::from(Warning::MemberOnlyRemovedFromState { server: name }).into(),
         }
     }

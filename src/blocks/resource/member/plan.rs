@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::model::{self, MemberModel};
 use super::refusals::{MemberBlockRefusal, version_change_error};
+use super::schema::{self, MemberModel};
 use super::warnings::Warning;
 use super::{drift, etcd_3_4, metrics};
 use crate::backend::etcd::member::DecodedMember;
-use crate::backend::etcd::member::model::default_data_dir;
+use crate::backend::etcd::member::derived_settings::default_data_dir;
 use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuers;
 use crate::backend::etcd::member::parts::configuration::render_configs;
 use crate::config::field::Field;
-use crate::config::model::service_state::ServiceState;
-use crate::config::model::{ca_checks, cluster, cluster_reference, server, server_change};
-use crate::config::schema::cluster::{AUTHORITIES, CLUSTER};
+use crate::config::model::service_attribute::ServiceState;
+use crate::config::model::{ca_checks, cluster, member_move_refusal, server, write_only_cluster_argument};
+use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
@@ -24,7 +24,7 @@ use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);
     if let (Some(cluster), Some(server)) = (&cluster_name, planned.known(MEMBER.server())) {
@@ -44,7 +44,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
     if is_same_version(prior.get(MEMBER.version()), planned.get(MEMBER.version())) {
         planned.set(MEMBER.version(), prior.get(MEMBER.version()).clone());
     }
-    ServiceState::Running.write_to(&mut planned);
+    ServiceState::Running.set_as_service_attribute_of(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
     // The cluster reports problems with the servers, so they appear only once.
     let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut Diagnostics::new());
@@ -69,8 +69,8 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
         if adopts
             || elsewhere
             || drift::needs_new_certificates(prior)
-            || certificates_change(prior, &planned)
-            || renewal_window_grows(prior, &planned)
+            || plan_changes_certificates(prior, &planned)
+            || cert_renewal_window_may_grow(prior, &planned)
         {
             let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
                 Value::Null
@@ -80,7 +80,7 @@ pub(super) fn plan_attributes(prior: &Value, mut planned: Value) -> (Value, Diag
             planned.set(MEMBER.certificate_expiry(), certificates.clone());
             planned.set(MEMBER.certificate_serials(), certificates);
         }
-        if elsewhere || drift::needs_rejoin(prior) {
+        if elsewhere || drift::repair_may_need_rejoin(prior) {
             planned.set(MEMBER.member_id(), Value::Unknown);
         }
         if elsewhere || adopts || drift::needs_binary_reinstall(prior) || version || binary {
@@ -128,11 +128,14 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
         diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(MEMBER.server()));
         return;
     };
-    planned.set(MEMBER.peer_url(), topology.peer_url(&name).ok());
-    planned.set(MEMBER.client_url(), topology.client_url(&name).ok());
+    planned.set(MEMBER.peer_url(), topology.stable_peer_url(&name).ok());
+    planned.set(MEMBER.client_url(), topology.stable_client_url(&name).ok());
     planned.set(
         MEMBER.initial_cluster(),
-        topology.peer_address_view(&name).ok().map(|view| view.initial_cluster),
+        topology
+            .peer_addresses_used_by(&name)
+            .ok()
+            .map(|view| view.initial_cluster_with_addresses),
     );
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
     let measured = [
@@ -165,7 +168,7 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
         planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
-    let layout = layout(planned, topology.cluster_name());
+    let layout = member_file_layout(planned, topology.cluster_name());
     let layout = match layout {
         Ok(layout) => layout,
         Err(diagnostic) => {
@@ -182,7 +185,7 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
         return;
     }
     let mut known = planned.unknown_as_null();
-    remove_cas(&mut known);
+    set_cas_to_null(&mut known);
     let (Ok(member), Some(Ok(version))) = (
         from_value::<MemberModel>(&known),
         planned.known(MEMBER.version()).map(Version::parse),
@@ -196,7 +199,7 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
         layout,
         version,
     }) {
-        Ok(texts) => planned.set(MEMBER.configuration(), texts.normal),
+        Ok(texts) => planned.set(MEMBER.configuration(), texts.for_normal_start),
         Err(error) => diagnostics
             .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
     }
@@ -215,14 +218,14 @@ pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Ar
     if !comes || !fetched || built_in_checksum(&version, arch).is_some() {
         return None;
     }
-    Some(Warning::ChecksumNotPinned { version, arch }.into())
+    Some(Warning::ReleaseChecksumNotPinned { version, arch }.into())
 }
 
 /// An error for each CA private key in the member's arguments that does not belong to the cluster's CA.
 pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
     let given = [
-        (AUTHORITIES.peer(), MEMBER.peer_ca_private_key_wo()),
-        (AUTHORITIES.client(), MEMBER.client_ca_private_key_wo()),
+        (CLUSTER_CAS.peer(), MEMBER.peer_ca_private_key_wo()),
+        (CLUSTER_CAS.client(), MEMBER.client_ca_private_key_wo()),
     ];
     let wrong = given.iter().filter_map(|(kind, attribute)| {
         let keys = config.known(attribute);
@@ -242,7 +245,7 @@ fn is_same_version(one: &Value, other: &Value) -> bool {
 /// # Errors
 ///
 /// If `data_dir` is not a valid data directory.
-pub(super) fn layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
+pub(super) fn member_file_layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
     let chosen = block.known(MEMBER.data_dir());
     Layout::new(cluster, chosen)
         .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(MEMBER.data_dir()))
@@ -270,33 +273,33 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
         let (before, after) = (prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
         let attributes = after.as_map().into_iter().flatten();
         let may_wait = [
-            CLUSTER.servers().as_str(),
-            CLUSTER.leader_networks().as_str(),
-            CLUSTER.close_silent_connections().as_str(),
+            CLUSTER.servers().attribute_name(),
+            CLUSTER.leader_networks().attribute_name(),
+            CLUSTER.close_silent_connections().attribute_name(),
         ];
         let mut others = attributes.filter(|(attribute, _)| !may_wait.contains(&attribute.as_str()));
         others.all(|(attribute, value)| before.entry(attribute) == value)
             && before.get(CLUSTER.servers()).entry(name) == after.get(CLUSTER.servers()).entry(name)
     };
     let may_differ = [
-        MEMBER.initial_cluster().as_str(),
-        MEMBER.certificate_expiry().as_str(),
-        MEMBER.certificate_serials().as_str(),
-        MEMBER.certificates_issued().as_str(),
-        MEMBER.last_change().as_str(),
-        MEMBER.timeouts().as_str(),
+        MEMBER.initial_cluster().attribute_name(),
+        MEMBER.certificate_expiry().attribute_name(),
+        MEMBER.certificate_serials().attribute_name(),
+        MEMBER.certificates_issued().attribute_name(),
+        MEMBER.last_change().attribute_name(),
+        MEMBER.timeouts().attribute_name(),
     ];
     let configuration = |block: &Value| block.known(MEMBER.configuration()).unwrap_or_default().to_owned();
     let unchanged = |attribute: &str, value: &Value| match attribute {
-        _ if attribute == MEMBER.cluster().as_str() => same_cluster(),
+        _ if attribute == MEMBER.cluster().attribute_name() => same_cluster(),
         // These attributes only repeat what is compared for `cluster` above.
-        _ if cluster_reference::is_cluster_reference_attribute(attribute) => true,
-        _ if attribute == MEMBER.configuration().as_str() => {
+        _ if write_only_cluster_argument::is_companion_of_cluster_argument(attribute) => true,
+        _ if attribute == MEMBER.configuration().attribute_name() => {
             value.is_unknown() || !needs_restart::is_restart_needed(&configuration(prior), &configuration(planned))
         }
         // These attributes, such as `timeouts`, do not prevent a postponement.
         _ if may_differ.contains(&attribute) => true,
-        _ if attribute == MEMBER.drift().as_str() => drift::can_be_postponed(prior),
+        _ if attribute == MEMBER.drift().attribute_name() => drift::repair_can_wait_for_server(prior),
         _ => prior.entry(attribute) == value,
     };
     let mut attributes = planned.as_map().into_iter().flatten();
@@ -305,7 +308,7 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
 
 /// Sets the cluster's `certificate_authorities` to null, so that the block can be decoded. Nothing in a plan depends on
 /// the CAs, and their keys may not be known yet.
-fn remove_cas(block: &mut Value) {
+fn set_cas_to_null(block: &mut Value) {
     block.set(MEMBER.cluster().certificate_authorities(), Value::Null);
 }
 
@@ -324,7 +327,7 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
         version(prior, MEMBER.running_version()),
         version(planned, MEMBER.version()),
         drift::is_adoption_pending(prior),
-    ) && before.minor() != planned_version.minor()
+    ) && before.nearest_known_minor() != planned_version.nearest_known_minor()
     {
         diagnostics.push(
             MemberBlockRefusal::AdoptionWithUpgrade {
@@ -334,7 +337,7 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
             .into(),
         );
     }
-    diagnostics.append(server_change::refuse_move_to_other_server(
+    diagnostics.append(member_move_refusal::refuse_move_to_other_server(
         "etcd_member",
         prior,
         planned,
@@ -354,7 +357,7 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
 
 /// Whether the plan changes the contents of the member's certificates, such as their names and addresses, or the CA
 /// that issues them.
-fn certificates_change(prior: &Value, planned: &Value) -> bool {
+fn plan_changes_certificates(prior: &Value, planned: &Value) -> bool {
     let issued = |block: &Value| {
         let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
@@ -376,8 +379,8 @@ fn certificates_change(prior: &Value, planned: &Value) -> bool {
 
 /// Whether `renew_before` grows or is unknown, so that more certificates may be due than the refresh found. A plan
 /// reads no clock for that, since Terraform repeats it at the apply, perhaps hours later.
-fn renewal_window_grows(prior: &Value, planned: &Value) -> bool {
-    model::renew_before(planned).is_none_or(|window| model::renew_before(prior).is_some_and(|before| before < window))
+fn cert_renewal_window_may_grow(prior: &Value, planned: &Value) -> bool {
+    schema::renew_before(planned).is_none_or(|window| schema::renew_before(prior).is_some_and(|before| before < window))
 }
 
 #[cfg(test)]
@@ -388,7 +391,7 @@ mod tests {
     fn a_leading_v_does_not_change_the_version() {
         let member = |version: &str| Value::object([("version", version.into()), ("running_version", "3.6.16".into())]);
         let planned = |before: &str, after: &str| {
-            let (planned, _) = plan_attributes(&member(before), member(after));
+            let (planned, _) = plan_computed_attributes(&member(before), member(after));
             planned.get("version").as_str().map(str::to_owned)
         };
         assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));
@@ -430,25 +433,25 @@ mod tests {
             ])
         };
         let before = member("203.0.113.1", "203.0.113.2", 100, "one");
-        assert!(!certificates_change(
+        assert!(!plan_changes_certificates(
             &before,
             &member("203.0.113.1", "203.0.113.2", 150, "one")
         ));
-        assert!(!certificates_change(
+        assert!(!plan_changes_certificates(
             &before,
             &member("203.0.113.1", "203.0.113.9", 100, "one")
         ));
-        assert!(certificates_change(
+        assert!(plan_changes_certificates(
             &before,
             &member("203.0.113.9", "203.0.113.2", 100, "one")
         ));
-        assert!(certificates_change(
+        assert!(plan_changes_certificates(
             &before,
             &member("203.0.113.1", "203.0.113.2", 100, "two")
         ));
         let mut older = before.clone();
         older.set("version", "3.4.23");
-        assert!(certificates_change(&older, &before));
+        assert!(plan_changes_certificates(&older, &before));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::health_checks::MemberHealthChecks;
 use super::refusals::MemberBlockRefusal;
-use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, READ_TIMEOUT, decode_member};
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
 use crate::blocks::snapshot::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
@@ -26,10 +26,15 @@ pub(super) fn quota_bytes(block: &Value) -> Option<u64> {
 
 impl MemberResource {
     /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
-    pub(super) async fn check_data_fits(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
+    pub(super) async fn check_quota_and_version_fit_data(
+        &self,
+        prior: &Value,
+        planned: &Value,
+        config: &Value,
+    ) -> Diagnostics {
         let refusals =
             match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
-                true => self.snapshot_refusals(planned),
+                true => self.refusals_for_planned_restore(planned),
                 false => self
                     .lowered_quota_refusal(prior, planned, config)
                     .await
@@ -39,13 +44,13 @@ impl MemberResource {
         refusals.into_iter().map(Diagnostic::from).collect()
     }
 
-    fn snapshot_refusals(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
+    fn refusals_for_planned_restore(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
         let Some(snapshot) = planned_restore::planned_restore(&self.connections, block.get(MEMBER.cluster())) else {
             return Vec::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
-            .zip(snapshot.min_minor_version)
+            .zip(snapshot.min_etcd_minor_version)
             .filter(|(version, needs)| version.major_minor().1 < *needs)
             .map(
                 |(version, required_minor_version)| MemberBlockRefusal::VersionOlderThanSnapshot {
@@ -58,7 +63,7 @@ impl MemberResource {
             .map(|quota_bytes| MemberBlockRefusal::QuotaBelowDataSize {
                 quota_bytes,
                 size_bytes: snapshot.size_bytes,
-                is_snapshot_size: true,
+                size_is_of_snapshot_to_restore: true,
             });
         too_old.into_iter().chain(too_small).collect()
     }
@@ -73,29 +78,33 @@ impl MemberResource {
         let DecodedMember { member, topology, .. } = &decode_member(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
         let cas = member.cluster.certificate_authorities.as_ref();
-        let etcd_client = match cas.and_then(|all| self.ca_keys(config, member).issue_provider_certificate(all).ok()) {
-            Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
-            None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, READ_TIMEOUT)
-                .await
-                .ok()?,
-        };
+        let etcd_client =
+            match cas.and_then(|all| self.ca_keys(config, member).issue_provider_client_certificate(all).ok()) {
+                Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
+                None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, REFRESH_TIMEOUT)
+                    .await
+                    .ok()?,
+            };
         let size_bytes = match etcd_client.query_status(&member.server, ETCD_QUERY_TIMEOUT).await {
             Ok((_, status)) => status.db_size?,
-            Err(_) => member.survey(&etcd_client, topology).await?.largest_database_size()?,
+            Err(_) => member
+                .survey_cluster_members(&etcd_client, topology)
+                .await?
+                .largest_database_size()?,
         };
-        let is_snapshot_size = false;
+        let size_is_of_snapshot_to_restore = false;
         (quota <= size_bytes).then_some(MemberBlockRefusal::QuotaBelowDataSize {
             quota_bytes: quota,
             size_bytes,
-            is_snapshot_size,
+            size_is_of_snapshot_to_restore,
         })
     }
 
     /// The warnings about the alarms that are raised at the end of a change. Disarms `NOSPACE` alarms of members that
     /// are no longer listed. `status` is the member's last status, if the change queried it.
-    pub(super) async fn alarm_warnings(
+    pub(super) async fn disarm_stale_alarms_and_warn(
         &self,
-        decoded: &DecodedMember,
+        decoded_member: &DecodedMember,
         etcd_client: &EtcdClient<'_>,
         status: Option<&Status>,
     ) -> Diagnostics {
@@ -103,7 +112,7 @@ impl MemberResource {
             return Diagnostics::new();
         }
         let response = etcd_client
-            .query_status(&decoded.member.server, ETCD_QUERY_TIMEOUT)
+            .query_status(&decoded_member.member.server, ETCD_QUERY_TIMEOUT)
             .await
             .ok();
         let Some((api, status)) = response.filter(|(_, status)| status.has_leader() && !status.errors.is_empty())
@@ -124,9 +133,9 @@ impl MemberResource {
         }
         let complaints = MemberHealthChecks {
             connections: &self.connections,
-            decoded,
+            decoded_member,
             etcd_client,
         };
-        complaints.warnings_for_status(&api, &status).await
+        complaints.warnings_from_member_status(&api, &status).await
     }
 }

@@ -23,22 +23,25 @@ pub(crate) enum MemberBlockRefusal<'a> {
         reason: String,
     },
     #[strum(serialize = "adoption-folder-unfit")]
-    AdoptionEtcDirUnusable {
+    AdoptionEtcDirHasWrongPermissions {
         server: &'a str,
         repair_commands: Vec<String>,
     },
-    /// The old service has options, and the member has no `config`. `config_lines` has them as lines for `config`, each
-    /// after a line break.
-    AdoptionOptionsLost {
+    /// The old service has options, and the member has no `config`. `suggested_config_lines` has them as lines for
+    /// `config`, each after a line break.
+    #[strum(serialize = "adoption-options-lost")]
+    AdoptionWouldDropOptions {
         server: &'a str,
-        config_lines: String,
+        suggested_config_lines: String,
     },
-    AdoptionOpensPeerPort {
+    #[strum(serialize = "adoption-opens-peer-port")]
+    AdoptionWouldExposePeerPort {
         server: &'a str,
         listener: SocketAddr,
         public_address: String,
     },
-    AdoptionRevocationsLost {
+    #[strum(serialize = "adoption-revocations-lost")]
+    AdoptionWouldDropRevocationLists {
         server: &'a str,
         revocation_list_files: &'a [String],
     },
@@ -56,14 +59,15 @@ pub(crate) enum MemberBlockRefusal<'a> {
     QuotaBelowDataSize {
         quota_bytes: u64,
         size_bytes: u64,
-        is_snapshot_size: bool,
+        size_is_of_snapshot_to_restore: bool,
     },
-    VersionRejectsSourceAddress {
+    #[strum(serialize = "version-rejects-source-address")]
+    Etcd34WouldRejectSourceAddress {
         server: &'a str,
         source_addresses: Vec<&'a str>,
     },
     #[strum(serialize = "version-unsupported-server")]
-    ServerNeedsNewerVersion {
+    ServerSetupNeedsEtcd35OrLater {
         server: &'a str,
         reason: &'a str,
     },
@@ -73,7 +77,7 @@ pub(crate) enum MemberBlockRefusal<'a> {
         old_service: &'a str,
     },
     #[strum(serialize = "leaving-not-lost")]
-    LostServerResponds {
+    ServerDeclaredLostResponds {
         server: &'a str,
     },
 }
@@ -99,7 +103,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 let detail = format!(
                     "The member runs etcd {running_version} and has not been adopted yet. Adopt it with `version` set to a release of {}, and change to \
                      {planned_version} in a later apply. This step changed nothing.",
-                    running_version.minor()
+                    running_version.nearest_known_minor()
                 );
                 Diagnostic::error("Cannot adopt and upgrade in the same apply", detail).at(MEMBER.version())
             }
@@ -107,7 +111,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 let detail = format!("On server {server}, {reason}. This step changed nothing.");
                 Diagnostic::error("The data of the member can't be adopted", detail).at(MEMBER.data_dir())
             }
-            MemberBlockRefusal::AdoptionEtcDirUnusable {
+            MemberBlockRefusal::AdoptionEtcDirHasWrongPermissions {
                 server,
                 repair_commands,
             } => {
@@ -119,14 +123,17 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("/etc/etcd belongs to the old installation", detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::AdoptionOptionsLost { server, config_lines } => {
+            MemberBlockRefusal::AdoptionWouldDropOptions {
+                server,
+                suggested_config_lines,
+            } => {
                 let detail = format!(
                     "The etcd on server {server} runs with options, and the etcd_member has no `config`. After the adoption the member would run \
-                     without them. This step changed nothing. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{config_lines}\n  }}"
+                     without them. This step changed nothing. Add this to the etcd_member, or set `config = {{}}` to drop them:\n\n  config = {{{suggested_config_lines}\n  }}"
                 );
                 Diagnostic::error("The adoption would lose options of the member", detail).at(MEMBER.config())
             }
-            MemberBlockRefusal::AdoptionOpensPeerPort {
+            MemberBlockRefusal::AdoptionWouldExposePeerPort {
                 server,
                 listener,
                 public_address,
@@ -138,7 +145,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error("The adoption would open the peer port", detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::AdoptionRevocationsLost {
+            MemberBlockRefusal::AdoptionWouldDropRevocationLists {
                 server,
                 revocation_list_files,
             } => {
@@ -170,9 +177,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
             MemberBlockRefusal::QuotaBelowDataSize {
                 quota_bytes,
                 size_bytes,
-                is_snapshot_size,
+                size_is_of_snapshot_to_restore,
             } => {
-                let (what, other_way) = match is_snapshot_size {
+                let (what, other_way) = match size_is_of_snapshot_to_restore {
                     true => ("snapshot to restore", ""),
                     false => (
                         "member's database",
@@ -192,7 +199,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("Certificates can't be revoked with this version of etcd", detail)
                     .at(MEMBER.version())
             }
-            MemberBlockRefusal::VersionRejectsSourceAddress {
+            MemberBlockRefusal::Etcd34WouldRejectSourceAddress {
                 server,
                 source_addresses,
             } => {
@@ -205,7 +212,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The member's outgoing address is not in its certificate", detail)
                     .at(MEMBER.version())
             }
-            MemberBlockRefusal::ServerNeedsNewerVersion { server, reason } => {
+            MemberBlockRefusal::ServerSetupNeedsEtcd35OrLater { server, reason } => {
                 let detail = format!(
                     "The server {server} of the cluster {reason}, which needs etcd 3.5 or later on all servers. But `version` of this member is a \
                         release of 3.4. Set `version` of every etcd_member to 3.5 or later. If the cluster already runs 3.4, upgrade it in an apply of \
@@ -222,7 +229,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("Member {server} was not adopted yet"), detail).at(MEMBER.server())
             }
-            MemberBlockRefusal::LostServerResponds { server } => {
+            MemberBlockRefusal::ServerDeclaredLostResponds { server } => {
                 let detail = format!(
                     "Server {server} responds, but the cluster's `recovery` lists it as lost. This step changed nothing. If the lost servers are back, \
                      remove `recovery`, put them back into the configuration, and apply. If only this server's data is gone, remove the server from \

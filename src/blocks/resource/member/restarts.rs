@@ -5,41 +5,42 @@ use std::collections::BTreeSet;
 
 use super::warnings::Warning;
 use super::{decode_member, drift, plan};
-use crate::backend::etcd::member::parts::planned_restart_reasons;
-use crate::config::model::cluster_reference::REFERENCE;
+use crate::backend::etcd::member::parts::restart_reasons_of_changes_and_drift;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::service_state::ServiceState;
+use crate::config::model::service_attribute::ServiceState;
+use crate::config::model::write_only_cluster_argument::REFERENCE;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// What an update does to the member's etcd process.
-enum UpdateEffect {
-    Rejoins,
+enum UpdateEffectOnProcess {
+    RejoinsCluster,
     StartsStoppedMember,
     /// The member is running, and restarts for the reasons in these two sets. If both are empty, it keeps running.
     AlreadyRunning {
-        reasons_from_changes: BTreeSet<RestartReason>,
-        reasons_from_drift: BTreeSet<RestartReason>,
+        restart_reasons_from_changes: BTreeSet<RestartReason>,
+        restart_reasons_from_drift: BTreeSet<RestartReason>,
     },
 }
 
-impl UpdateEffect {
+impl UpdateEffectOnProcess {
     fn from_plan(prior: &Value, planned: &Value) -> Self {
-        if drift::needs_rejoin(prior) {
-            return Self::Rejoins;
+        if drift::repair_may_need_rejoin(prior) {
+            return Self::RejoinsCluster;
         }
-        if ServiceState::Stopped.is_recorded_in(prior) || ServiceState::Failed.is_recorded_in(prior) {
+        if ServiceState::Stopped.is_service_attribute_of(prior) || ServiceState::Failed.is_service_attribute_of(prior) {
             return Self::StartsStoppedMember;
         }
-        let [reasons_from_changes, reasons_from_drift] = match (decode_member(prior), decode_member(planned)) {
-            (Ok(before), Ok(after)) => planned_restart_reasons(&before, &after),
-            _ => [[RestartReason::Configuration].into(), BTreeSet::new()],
-        };
+        let [restart_reasons_from_changes, restart_reasons_from_drift] =
+            match (decode_member(prior), decode_member(planned)) {
+                (Ok(before), Ok(after)) => restart_reasons_of_changes_and_drift(&before, &after),
+                _ => [[RestartReason::ConfigurationChanged].into(), BTreeSet::new()],
+            };
         Self::AlreadyRunning {
-            reasons_from_changes,
-            reasons_from_drift,
+            restart_reasons_from_changes,
+            restart_reasons_from_drift,
         }
     }
 
@@ -48,26 +49,26 @@ impl UpdateEffect {
     fn restart_reasons(&self) -> Option<BTreeSet<RestartReason>> {
         match self {
             Self::AlreadyRunning {
-                reasons_from_changes,
-                reasons_from_drift,
-            } => Some(reasons_from_changes | reasons_from_drift),
-            Self::Rejoins | Self::StartsStoppedMember => None,
+                restart_reasons_from_changes,
+                restart_reasons_from_drift,
+            } => Some(restart_reasons_from_changes | restart_reasons_from_drift),
+            Self::RejoinsCluster | Self::StartsStoppedMember => None,
         }
     }
 
     /// The labels of the reasons that are certain to restart the member, for messages. All reasons from drift share the
     /// label "drift".
-    fn certain_reason_labels(&self) -> Vec<&'static str> {
+    fn definite_restart_reason_labels(&self) -> Vec<&'static str> {
         let Self::AlreadyRunning {
-            reasons_from_changes,
-            reasons_from_drift: of_drift,
+            restart_reasons_from_changes,
+            restart_reasons_from_drift: of_drift,
         } = self
         else {
             return Vec::new();
         };
         let is_certain = |reason: &&RestartReason| **reason != RestartReason::BinaryReinstalled;
         let of_drift = of_drift.iter().find(is_certain).map(|_| "drift");
-        let mut labels: Vec<&str> = reasons_from_changes
+        let mut labels: Vec<&str> = restart_reasons_from_changes
             .iter()
             .filter(is_certain)
             .map(|reason| reason.label())
@@ -79,9 +80,9 @@ impl UpdateEffect {
 
     /// Describes the effect for the attribute `last_change`, such as "no restart". `doubt` is the text for a plan
     /// that sees no reason for a restart, and can't rule one out.
-    fn last_change_text(&self, doubt: Option<&str>) -> String {
-        match (self, self.certain_reason_labels().as_slice()) {
-            (Self::Rejoins, _) => "joins again".to_owned(),
+    fn last_change_attribute_text(&self, doubt: Option<&str>) -> String {
+        match (self, self.definite_restart_reason_labels().as_slice()) {
+            (Self::RejoinsCluster, _) => "joins again".to_owned(),
             (Self::StartsStoppedMember, _) => "starts".to_owned(),
             (_, []) if self.restart_reasons().is_some_and(|reasons| !reasons.is_empty()) => {
                 "restarts if the binary differs".to_owned()
@@ -99,7 +100,12 @@ pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
 
 /// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records
 /// the reasons for a restart in `private`, if the refresh has inspected the machine that the apply will change.
-pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Value, private: &mut PrivateState) {
+pub(super) fn plan_last_change_and_restart_reasons(
+    prior: &Value,
+    planned: &mut Value,
+    config: &Value,
+    private: &mut PrivateState,
+) {
     private.planned_restart_reasons = None;
     let before = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), before.clone());
@@ -116,7 +122,7 @@ pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Valu
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
     }
-    let effect = UpdateEffect::from_plan(prior, planned);
+    let effect = UpdateEffectOnProcess::from_plan(prior, planned);
     let doubt = if planned.get(MEMBER.member_id()).is_unknown() {
         Some("no restart, unless the machine is new")
     } else if lacks_cluster {
@@ -126,7 +132,7 @@ pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Valu
     };
     let reasons = effect
         .restart_reasons()
-        .filter(|_| doubt.is_none() && !private.has_flag(PrivateFlag::ServerNotObserved));
+        .filter(|_| doubt.is_none() && !private.has_flag(PrivateFlag::RefreshCouldNotObserveServer));
     private.planned_restart_reasons = reasons.map(|reasons| {
         reasons
             .into_iter()
@@ -136,7 +142,7 @@ pub(super) fn plan_last_change(prior: &Value, planned: &mut Value, config: &Valu
     let number = number.unwrap_or(0).saturating_add(1);
     planned.set(
         MEMBER.last_change(),
-        format!("#{number} {}", effect.last_change_text(doubt)),
+        format!("#{number} {}", effect.last_change_attribute_text(doubt)),
     );
 }
 
@@ -152,7 +158,7 @@ fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
 /// A warning that the member restarts, if `last_change` is still unknown, but the known part of the plan already needs
 /// a restart.
 pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let is_running = ServiceState::Running.is_recorded_in(prior) && !drift::needs_rejoin(prior);
+    let is_running = ServiceState::Running.is_service_attribute_of(prior) && !drift::repair_may_need_rejoin(prior);
     if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
         return None;
     }
@@ -161,9 +167,10 @@ pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnost
     let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
     servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
     assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
-    let reasons = UpdateEffect::from_plan(prior, &plan::plan_attributes(prior, assumed).0).certain_reason_labels();
+    let reasons = UpdateEffectOnProcess::from_plan(prior, &plan::plan_computed_attributes(prior, assumed).0)
+        .definite_restart_reason_labels();
     let server = planned.known(MEMBER.server())?;
-    (!reasons.is_empty()).then(|| Warning::MemberRestarts { server, reasons }.into())
+    (!reasons.is_empty()).then(|| Warning::MemberWillRestart { server, reasons }.into())
 }
 
 fn fill_unknowns_from_prior(prior: &Value, planned: &Value) -> Value {
@@ -186,7 +193,7 @@ mod tests {
     use crate::plugin::schema::Presence;
 
     /// The attributes of a member that by themselves change nothing on the server.
-    const ATTRIBUTES_WITHOUT_EFFECT: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
+    const ATTRIBUTES_WITHOUT_EFFECT_ON_SERVER: [&str; 3] = ["allow_downgrade", "on_destroy", "timeouts"];
 
     #[test]
     fn each_attribute_belongs_to_a_part_or_changes_nothing_on_the_server() {
@@ -195,10 +202,10 @@ mod tests {
             .into_iter()
             .filter(|one| one.presence != Presence::Computed);
         let arguments: BTreeSet<&str> = arguments.map(|one| one.name).collect();
-        let of_none = &arguments - &parts::all_source_attributes();
+        let of_none = &arguments - &parts::all_terraform_attributes_used();
         assert_eq!(
             of_none,
-            ATTRIBUTES_WITHOUT_EFFECT.into(),
+            ATTRIBUTES_WITHOUT_EFFECT_ON_SERVER.into(),
             "name a new attribute in `attributes` of its part"
         );
     }

@@ -1,6 +1,6 @@
 //! The attribute `snapshots`: validation and plan.
 
-use crate::blocks::snapshot::encryption;
+use crate::blocks::snapshot::encryption_warning;
 use crate::config::field::Field;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
@@ -47,7 +47,7 @@ pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
 
 /// A warning if the member's scheduled snapshots are copied to a bucket unencrypted, or if unencrypted copies remain
 /// there.
-pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(crate) fn unencrypted_bucket_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let s3 = MEMBER.snapshots().s3();
     let name = planned.get(s3.bucket());
     let place = name
@@ -59,7 +59,7 @@ pub(crate) fn encryption_warning(prior: &Value, planned: &Value) -> Option<Diagn
         &Value::Null
     };
     let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
-    Some(encryption::bucket_encryption_warning(&place, prior, planned)?.at(s3))
+    Some(encryption_warning::bucket_encryption_warning(&place, prior, planned)?.at(s3))
 }
 
 /// Copies the bucket's write-only secret key, which only the configuration has, into the member's model.

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::backend::etcd::member::outcome::MemberOutcome;
+use crate::backend::etcd::member::outcome::MemberApplyOutcome;
 use crate::backend::etcd::member::parts::revocations;
 use crate::config::declare::object;
 use crate::config::field::Field;
-use crate::config::model::service_state::ServiceState;
+use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
-use crate::core::reconcile::session::Session;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::certificates::parse;
 use crate::plugin::value::Value;
 
-pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcome) -> Value {
+pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberApplyOutcome) -> Value {
     let mut state = planned;
     for (name, id) in [
         (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
@@ -27,8 +27,8 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcom
             state.set(name, id);
         }
     }
-    state.set(MEMBER.configuration(), up.configuration.as_str());
-    ServiceState::Running.write_to(&mut state);
+    state.set(MEMBER.configuration(), up.rendered_etcd_config.as_str());
+    ServiceState::Running.set_as_service_attribute_of(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
         state.set(
@@ -37,20 +37,20 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcom
         );
     }
     if state.get(MEMBER.certificate_serials()).is_unknown() {
-        let none = up.certificates.is_empty();
+        let none = up.certificate_pems_by_name.is_empty();
         state.set(
             MEMBER.certificate_serials(),
             if none {
                 Value::Null
             } else {
-                certificate_serials_value(&up.certificates)
+                certificate_serials_value(&up.certificate_pems_by_name)
             },
         );
     }
     if state.get(MEMBER.certificates_issued()).is_unknown() {
         state.set(
             MEMBER.certificates_issued(),
-            super::certificate_lifetime::updated_certificates_issued(prior, &up.certificates),
+            super::certificate_lifetime::updated_certificates_issued(prior, &up.certificate_pems_by_name),
         );
     }
     state.unknown_as_null()
@@ -58,9 +58,9 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberOutcom
 
 /// Copies the servers' round trips to a majority from the session into the member's state. New measurements cause no
 /// update of a member, and a leader's delete has only its own state to choose a successor by.
-pub(super) fn store_majority_round_trips(state: &mut Value, session: &Session) {
-    if let Some(preference) = session.measurements.leader_preference() {
-        let each = preference.majority_round_trips_ms.into_iter();
+pub(super) fn store_majority_round_trips(state: &mut Value, session: &ClusterSession) {
+    if let Some(preference) = session.round_trip_measurements.leader_preference() {
+        let each = preference.round_trip_to_majority_ms.into_iter();
         let majority_round_trip_ms = Value::Map(each.map(|(server, ms)| (server, i64::from(ms).into())).collect());
         state.set(
             MEMBER.cluster().measured(),
@@ -73,7 +73,12 @@ fn certificate_expiry_value(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Va
     if ends.is_empty() {
         return Value::Null;
     }
-    let end = |kind: Field<String>| (kind, ends.get(kind.as_str()).map(|end| format_rfc3339(*end)).into());
+    let end = |kind: Field<String>| {
+        (
+            kind,
+            ends.get(kind.attribute_name()).map(|end| format_rfc3339(*end)).into(),
+        )
+    };
     Value::from_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
 }
 

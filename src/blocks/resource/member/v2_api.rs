@@ -15,5 +15,10 @@ pub(super) fn v2_keys_lost_warning(connections: &Connections, prior: &Value, pla
         .any(|line| line == "enable-v2: true");
     let token = prior.known(MEMBER.cluster().token()).filter(|_| is_on)?;
     let starts_over = planned.known(MEMBER.cluster().token()) != Some(token);
-    (starts_over || connections.session(token).observations.has_no_quorum()).then(|| Warning::V2KeysLost.into())
+    (starts_over
+        || connections
+            .cluster_session(token)
+            .cluster_observations
+            .refresh_found_no_quorum())
+    .then(|| Warning::V2ApiKeysWouldBeLost.into())
 }

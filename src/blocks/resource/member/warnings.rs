@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::parts::leader_timer::MissingTimerTools;
+use crate::backend::etcd::member::parts::leadership_return_timer::MissingTimerTools;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::HealthWarning;
 use crate::etcd::release::Arch;
@@ -18,25 +18,25 @@ pub(crate) enum Warning<'a> {
         reason: String,
     },
     #[strum(serialize = "v2-keys-lost")]
-    V2KeysLost,
+    V2ApiKeysWouldBeLost,
     #[strum(serialize = "folder-reset-at-boot")]
     DirPermissionsResetAtBoot {
         server: &'a str,
-        tmpfiles_rule: crate::host::tmpfiles::LockoutRule,
+        tmpfiles_rule: crate::host::tmpfiles_lockout::DirLockoutRule,
     },
     /// Another member is much nearer to a majority than the leader. Both are given by server name and round trip to a
-    /// majority in ms. `suggested_networks` is `None` if the cluster has `leader_networks` already.
+    /// majority in ms. `suggested_leader_networks` is `None` if the cluster has `leader_networks` already.
     #[strum(serialize = "leader-far")]
     LeaderFarFromMajority {
         cluster: &'a str,
-        leader_and_round_trip: (&'a str, u32),
-        nearer_and_round_trip: (&'a str, u32),
+        leader_name_and_round_trip_ms: (&'a str, u32),
+        nearer_member_name_and_round_trip_ms: (&'a str, u32),
         nearer_member_id: u64,
-        suggested_networks: Option<BTreeSet<&'a str>>,
+        suggested_leader_networks: Option<BTreeSet<&'a str>>,
     },
     LeaderTimerToolsMissing {
         server: &'a str,
-        missing: MissingTimerTools,
+        missing_tools: MissingTimerTools,
     },
     CipherSuitesOnlyRsa {
         suggested_config_line: String,
@@ -57,7 +57,7 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
     },
     #[strum(serialize = "checksum-not-pinned")]
-    ChecksumNotPinned {
+    ReleaseChecksumNotPinned {
         version: Version,
         arch: Arch,
     },
@@ -69,11 +69,12 @@ pub(crate) enum Warning<'a> {
     CertificateLifetimeExtended {
         cluster: &'a str,
     },
-    /// The member is gone from its server, but its certificates are still valid. `revocation_lines` has the lines for
-    /// the cluster's `tls` that revoke them.
-    CertificatesLeftBehind {
+    /// The member is gone from its server, but its certificates are still valid. `suggested_tls_config_lines` has the
+    /// lines for the cluster's `tls` that revoke them.
+    #[strum(serialize = "certificates-left-behind")]
+    GoneMembersCertificatesStillValid {
         server: &'a str,
-        revocation_lines: String,
+        suggested_tls_config_lines: String,
     },
     /// The member's database file has more than 80% of the size of its quota.
     DatabaseNearlyFull {
@@ -83,7 +84,8 @@ pub(crate) enum Warning<'a> {
         in_use_bytes: u64,
         quota_bytes: u64,
     },
-    UpgradeFromOldPatch {
+    #[strum(serialize = "upgrade-from-old-patch")]
+    UpgradeFromOldPatchRelease {
         running_version: Version,
     },
     UpgradeRestartsTwice {
@@ -93,7 +95,7 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
     },
     #[strum(serialize = "cluster-downgrade")]
-    Downgrade {
+    DowngradePlanned {
         cluster: &'a str,
         target_version: Version,
     },
@@ -108,7 +110,8 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         snapshot_file: &'a str,
     },
-    MemberRestarts {
+    #[strum(serialize = "member-restarts")]
+    MemberWillRestart {
         server: &'a str,
         reasons: Vec<&'static str>,
     },
@@ -127,15 +130,17 @@ pub(crate) enum Warning<'a> {
         received_bytes: u64,
     },
     #[strum(serialize = "member-data-invalid")]
-    MemberHasWrongData {
+    MemberDataIsDamagedOrCopied {
         server: &'a str,
-        advice: String,
+        repair_advice: String,
     },
-    MemberDataUnconfirmed {
+    #[strum(serialize = "member-data-unconfirmed")]
+    AcceptedDataMayBeStale {
         server: &'a str,
         revision: Option<i64>,
     },
-    MemberNotVerified {
+    #[strum(serialize = "member-not-verified")]
+    MemberStartedButNotVerified {
         server: &'a str,
         error: String,
     },
@@ -152,7 +157,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "peers-not-connected")]
     MovedPeersNotDialed {
         server: &'a str,
-        peer_messages: &'a [String],
+        undialed_peer_descriptions: &'a [String],
     },
     #[strum(serialize = "member-forgotten")]
     MemberOnlyRemovedFromState {
@@ -162,7 +167,7 @@ pub(crate) enum Warning<'a> {
     FilesLeftOnServer {
         server: &'a str,
         was_last_member: bool,
-        revocation_lines: Option<String>,
+        suggested_tls_config_lines: Option<String>,
         cleanup_command: String,
         data_dir: String,
         error: String,
@@ -185,7 +190,7 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
             }
-            Warning::V2KeysLost => {
+            Warning::V2ApiKeysWouldBeLost => {
                 let detail = "`enable-v2` is on. A recovery or a restore keeps only the keys of the v3 API. If clients use the v2 API, first save \
                     `/v2/keys/?recursive=true` of a running member, which needs no quorum. Write those keys again afterwards.";
                 Diagnostic::warning(code, "A recovery or a restore loses the keys of the v2 API", detail)
@@ -195,14 +200,14 @@ impl From<Warning<'_>> for Diagnostic {
                 format!("A reboot may lock the member on {server} out of its directories"),
                 format!("On server {server}, {tmpfiles_rule}"),
             ),
-            Warning::LeaderTimerToolsMissing { server, missing } => {
+            Warning::LeaderTimerToolsMissing { server, missing_tools } => {
                 let steps = [
                     (
-                        missing.lacks_ss,
+                        missing_tools.lacks_ss_command,
                         "It lacks `ss`: install the package iproute2 or iproute. ",
                     ),
                     (
-                        missing.lacks_etcdctl,
+                        missing_tools.lacks_etcdctl,
                         "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
                     ),
                 ];
@@ -270,7 +275,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::ChecksumNotPinned { version, arch } => {
+            Warning::ReleaseChecksumNotPinned { version, arch } => {
                 let summary = "The checksum of this release has the same source as the release";
                 let detail = format!(
                     "This provider contains no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that \
@@ -280,14 +285,14 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::IrreversibleUpgrade { cluster, new_version } => {
-                let twice = if new_version.minor() == MinorVersion::V3_7 {
+                let twice = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
                 } else {
                     ""
                 };
                 let (from, to) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
-                let back = match new_version.minor() {
+                let back = match new_version.nearest_known_minor() {
                     MinorVersion::V3_4 | MinorVersion::V3_5 => "After that, a downgrade is not possible",
                     _ => {
                         "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
@@ -310,13 +315,13 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::CertificatesLeftBehind {
+            Warning::GoneMembersCertificatesStillValid {
                 server,
-                revocation_lines,
+                suggested_tls_config_lines,
             } => {
                 let detail = format!(
                     "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
-                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{revocation_lines}The guide \"A server \
+                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{suggested_tls_config_lines}The guide \"A server \
                      that was stolen\" has the steps."
                 );
                 Diagnostic::warning(
@@ -352,7 +357,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.config())
             }
-            Warning::UpgradeFromOldPatch { running_version } => {
+            Warning::UpgradeFromOldPatchRelease { running_version } => {
                 let detail = format!(
                     "The members run {running_version}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
                      first, and apply. Then upgrade to 3.6 in a second apply."
@@ -377,23 +382,23 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.version())
             }
-            Warning::Downgrade {
+            Warning::DowngradePlanned {
                 cluster,
                 target_version,
             } => {
                 let detail = format!(
                     "All members convert their data for etcd {}, and then restart one at a time with {target_version}. Take a snapshot of the cluster before \
                      you apply, and set the same `version` on all members.",
-                    target_version.minor()
+                    target_version.nearest_known_minor()
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be downgraded"), detail).at(MEMBER.version())
             }
             Warning::LeaderFarFromMajority {
                 cluster,
-                leader_and_round_trip: (leader, far),
-                nearer_and_round_trip: (nearer, near),
+                leader_name_and_round_trip_ms: (leader, far),
+                nearer_member_name_and_round_trip_ms: (nearer, near),
                 nearer_member_id,
-                suggested_networks: networks,
+                suggested_leader_networks: networks,
             } => {
                 let lasting = match networks {
                     Some(networks) => format!(
@@ -438,7 +443,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())
             }
-            Warning::MemberRestarts { server, reasons } => {
+            Warning::MemberWillRestart { server, reasons } => {
                 let detail = format!(
                     "Reason: {}. The members restart one at a time. No action is needed.",
                     reasons.join(", ")
@@ -475,11 +480,11 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The member on server {server} is still receiving the leader's database");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
             }
-            Warning::MemberHasWrongData { server, advice } => {
+            Warning::MemberDataIsDamagedOrCopied { server, repair_advice } => {
                 let summary = format!("The member on server {server} has damaged or wrong data");
-                Diagnostic::warning(code, summary, advice).at(MEMBER.server())
+                Diagnostic::warning(code, summary, repair_advice).at(MEMBER.server())
             }
-            Warning::MemberDataUnconfirmed { server, revision } => {
+            Warning::AcceptedDataMayBeStale { server, revision } => {
                 let at = match revision {
                     Some(revision) => format!("The data is at revision {revision}."),
                     None => "The revision of the data could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the \
@@ -495,7 +500,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("The member on server {server} continues with data that no quorum has confirmed");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
             }
-            Warning::MemberNotVerified { server, error } => {
+            Warning::MemberStartedButNotVerified { server, error } => {
                 Diagnostic::warning(code, format!("Member {server} is not verified"), error)
             }
             Warning::UpdatePostponed { server, error } => {
@@ -521,9 +526,12 @@ impl From<Warning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            Warning::MovedPeersNotDialed { server, peer_messages } => {
+            Warning::MovedPeersNotDialed {
+                server,
+                undialed_peer_descriptions,
+            } => {
                 let summary = format!("Member {server} is not connected to all peers at their new addresses");
-                let detail = format!("Addresses have changed, and {}.", peer_messages.join("; "));
+                let detail = format!("Addresses have changed, and {}.", undialed_peer_descriptions.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
             Warning::MemberOnlyRemovedFromState { server } => {
@@ -534,7 +542,7 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::FilesLeftOnServer {
                 server,
                 was_last_member,
-                revocation_lines,
+                suggested_tls_config_lines,
                 cleanup_command,
                 data_dir,
                 error,
@@ -545,7 +553,7 @@ impl From<Warning<'_>> for Diagnostic {
                     "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
                      removal itself needs no further action."
                 };
-                let revoke = match revocation_lines {
+                let revoke = match suggested_tls_config_lines {
                     Some(listed) => format!(
                         " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then rotate the \
                          CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
@@ -576,13 +584,13 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-pub(super) fn version_warning(warning: &VersionWarning) -> Diagnostic {
+pub(super) fn version_warning_to_diagnostic(warning: &VersionWarning) -> Diagnostic {
     let (code, detail) = (warning.into(), warning.to_string());
     let diagnostic = match warning {
         VersionWarning::NewerThanKnown { .. } => {
             Diagnostic::warning(code, "This version of etcd is newer than the provider", detail)
         }
-        VersionWarning::BelowSecurePatchLevel { .. } => {
+        VersionWarning::LacksPeerSecurityFix { .. } => {
             Diagnostic::warning(code, "This version of etcd has a known vulnerability", detail)
         }
     };

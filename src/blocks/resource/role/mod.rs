@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::claims::{AccessEntity, EntityClaim};
-use crate::blocks::access::updating::{self, ApplyReason};
-use crate::blocks::access::warnings::AccessWarning;
-use crate::blocks::access::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
-    perform_calls, plan_destroy, plan_resource, refresh_response,
+use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
+    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::cluster_reference::with_remembered_cluster;
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::ROLE;
 use crate::core::access::{self, Permissions};
 use crate::etcd::api::MemberApi;
@@ -42,7 +42,7 @@ impl RoleResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, entity) = (role_name(state), AccessEntity::from_block(ENTITY_KIND, state));
+        let (name, entity) = (role_name(state), KeyOrAuthEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::join!(
             observe_permissions(&api, &name),
             entity.refreshed_private_state(&api, &request.private)
@@ -61,7 +61,7 @@ impl RoleResource {
     async fn reconcile_role(
         api: &MemberApi,
         request: &ApplyRequest,
-        claim: &mut EntityClaim<'_>,
+        claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take_ownership(api, true).await?;
@@ -73,23 +73,23 @@ impl RoleResource {
         let desired = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
         let ours = !prior.is_null() || claim.was_left_by_previous_owner();
         let mut calls = access::calls_to_reconcile_role(name, &desired, observed.as_ref(), ours)?;
-        let is_all_shown = !permissions::has_withheld_range(prior.get(ROLE.permissions()));
-        if !prior.is_null() && is_all_shown && !updating::cluster_data_was_replaced(prior, planned) {
+        let is_all_shown = !permissions::has_unrepresentable_key_range(prior.get(ROLE.permissions()));
+        if !prior.is_null() && is_all_shown && !create_or_update::cluster_data_was_replaced(prior, planned) {
             // A permission that was granted after the plan is not revoked, since the plan did not show it.
             let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
             calls.retain(
-                |call| !matches!(call, access::AuthCall::RevokePermission(_, range) if !shown.contains_key(range)),
+                |call| !matches!(call, access::AuthApiRequest::RevokePermission(_, range) if !shown.contains_key(range)),
             );
         }
-        perform_calls(api, calls, None).await
+        send_auth_calls(api, calls, None).await
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The role {}", role_name(&request.planned));
-        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
+        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             Self::reconcile_role(api, &request, claim).await
         };
-        updating::create_or_update(
+        create_or_update::create_or_update(
             &self.connections,
             (ENTITY_KIND, &what, ROLE.permissions().to_path()),
             &request,
@@ -103,16 +103,16 @@ impl RoleResource {
             .connect_for_delete()
             .await?;
         let name = &role_name(prior);
-        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
+        if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
             return Ok(());
         }
         // A replacement keeps the role, since etcd also revokes a deleted role from its users.
         if entity.is_being_replaced(private) {
-            return Ok(entity.leave_to_successor(api).await?);
+            return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
         let there = observe_permissions(api, name).await?.is_some();
-        perform_calls(
+        send_auth_calls(
             api,
             access::calls_to_delete_role(name, there, is_auth_enabled(api).await?)?,
             None,
@@ -141,7 +141,7 @@ impl Resource for RoleResource {
             version: 0,
             description: "An etcd role: key ranges, and the access that the role's users have to them. It applies while authentication (RBAC) is \
                 enabled with `etcd_auth`.",
-            attributes: with_remembered_cluster(ROLE.attributes()),
+            attributes: with_cluster_kept_in_private_state(ROLE.attributes()),
         }
     }
 
@@ -164,7 +164,7 @@ impl Resource for RoleResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        plan_resource(&self.connections, ENTITY_KIND, request)
+        plan_id_and_replacement(&self.connections, ENTITY_KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
@@ -175,7 +175,7 @@ impl Resource for RoleResource {
         let found = self.refresh(&request).await;
         let what = format!("The role {}", role_name(&request.state));
         let mut response = refresh_response(&self.connections, &what, request, found).await;
-        if permissions::has_withheld_range(response.state.get(ROLE.permissions())) {
+        if permissions::has_unrepresentable_key_range(response.state.get(ROLE.permissions())) {
             let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
             let role = &role_name(&response.state);
             response

@@ -6,7 +6,7 @@ use crate::config::schema::access::{PERMISSION, ROLE};
 use crate::core::access::{AccessLevel, KeyRange, Permissions};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_safe_text;
+use crate::plugin::verbatim_user_data::as_safe_text;
 
 /// Parses the known entries of the attribute `permissions`.
 pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
@@ -75,7 +75,9 @@ pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Valu
         }
     }
     all.extend(left.iter().map(|(range, access)| {
-        let parts = range.to_attributes().map(|part| part.map(as_safe_text).transpose());
+        let parts = range
+            .to_key_prefix_and_range_end()
+            .map(|part| part.map(as_safe_text).transpose());
         // If only one end of a range were withheld, the rest would describe a different range.
         let is_text = parts.iter().all(Result::is_ok);
         let [key, prefix, range_end] = parts.map(|part| part.ok().flatten().filter(|_| is_text));
@@ -90,7 +92,7 @@ pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Valu
 }
 
 /// Whether the attribute `permissions` has an entry whose key range a refresh withheld, because it is not safe text.
-pub(super) fn has_withheld_range(permissions: &Value) -> bool {
+pub(super) fn has_unrepresentable_key_range(permissions: &Value) -> bool {
     let has_no_range = |one: &Value| one.get(PERMISSION.key()).is_null() && one.get(PERMISSION.prefix()).is_null();
     permissions.as_list().unwrap_or_default().iter().any(has_no_range)
 }
@@ -135,7 +137,7 @@ mod tests {
         };
         let exact = found("a\u{a0}\r\n".as_bytes(), b"");
         assert_eq!(exact, Value::List(vec![permission("read", "key", "a\u{a0}\r\n")]));
-        assert!(!has_withheld_range(&exact) && has_withheld_range(&found(b"a", b"\xff")));
+        assert!(!has_unrepresentable_key_range(&exact) && has_unrepresentable_key_range(&found(b"a", b"\xff")));
     }
 
     #[test]

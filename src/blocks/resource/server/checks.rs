@@ -6,8 +6,8 @@ use super::refusals::ServerRefusal;
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::refusals;
 use crate::config::schema::server::SERVER;
-use crate::fleet::links::ssh_access;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::ssh_links::lockout_protection;
 use crate::host::HostFacts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -21,7 +21,7 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
     if private.is_some_and(|address| !facts.addresses.contains(&address)) {
         let (address, actual_addresses) = (&server.private_address, &facts.addresses);
         diagnostics.push(
-            ServerRefusal::PrivateAddressMissing {
+            ServerRefusal::PrivateAddressNotOnMachine {
                 server: name,
                 address,
                 actual_addresses,
@@ -29,10 +29,10 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
             .into(),
         );
     }
-    if !facts.supports_tunnels {
+    if !facts.supports_tcp_tunnels {
         diagnostics.push(refusals::SharedRefusal::SshForwardingDisabled { server: name }.into());
     }
-    if let Some((summary, detail)) = facts.init_system.unsupported_error(name) {
+    if let Some((summary, detail)) = facts.init_system.summary_and_detail_if_unsupported(name) {
         diagnostics.push(ServerRefusal::InitSystemUnsupported { summary, detail }.into());
     }
     diagnostics
@@ -40,14 +40,20 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
 
 /// An error if the plan removes the SSH link through which Terraform reaches the server. No later apply could bring the
 /// link back.
-pub(super) fn lockout_error(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+pub(super) fn would_close_terraforms_ssh_link_error(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
     let near_end = |block| {
-        model::to_topology(block, &Path::root(), &mut Diagnostics::new()).map(|server| server.ssh_port_on_relay())
+        model::to_topology_server(block, &Path::root(), &mut Diagnostics::new())
+            .map(|server| server.forwarded_sshd_port_on_relay())
     };
-    let link_port = near_end(prior)??;
+    let ssh_link_port = near_end(prior)??;
     let mut reached = planned.clone();
-    ssh_access::resolve_ssh_route(connections, &mut reached);
-    let uses_it = reached.known(SERVER.ssh().port()) == Some(link_port.into())
+    lockout_protection::resolve_ssh_route(connections, &mut reached);
+    let uses_it = reached.known(SERVER.ssh().port()) == Some(ssh_link_port.into())
         && matches!(reached.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    (uses_it && near_end(planned)? != Some(link_port)).then(|| ServerRefusal::TerraformLockedOut { link_port }.into())
+    (uses_it && near_end(planned)? != Some(ssh_link_port))
+        .then(|| ServerRefusal::WouldCloseTerraformsSshLink { ssh_link_port }.into())
 }

@@ -10,18 +10,21 @@ use crate::plugin::value::{Value, from_value};
 
 pub(super) fn identity_attributes() -> Vec<Attribute> {
     vec![
-        SERVER.name().as_described_input("The name of the server.").required(),
+        SERVER
+            .name()
+            .described_input_schema("The name of the server.")
+            .required(),
         SERVER
             .network()
-            .as_described_input("The name of the server's network.")
+            .described_input_schema("The name of the server's network.")
             .required(),
         SERVER
             .private_address()
-            .as_described_input("The server's address within its network.")
+            .described_input_schema("The server's address within its network.")
             .required(),
         SERVER
             .public_address()
-            .as_described_input("The server's address for servers of other networks."),
+            .described_input_schema("The server's address for servers of other networks."),
     ]
 }
 
@@ -37,7 +40,10 @@ impl ServerResource {
     async fn read_state_from_machine(&self, mut given: Value) -> Result<Value, Diagnostics> {
         let server = from_value(&given).map_err(|error| import_error("etcd_server", &error.to_string()))?;
         let observed = self.observe(&server, None).await?;
-        given.set(SERVER.machine_revision(), observed.facts.machine_identity.as_str());
+        given.set(
+            SERVER.machine_revision(),
+            observed.facts.machine_identity_digest.as_str(),
+        );
         Ok(observed.into_state(given, &server))
     }
 }

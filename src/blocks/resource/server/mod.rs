@@ -2,7 +2,7 @@
 
 mod checks;
 mod import;
-mod machine;
+mod machine_identity;
 mod plan;
 pub(crate) mod refusals;
 pub(crate) mod warnings;
@@ -18,11 +18,11 @@ use crate::config::declare::attributes;
 use crate::config::model::server as model;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::{RefusalCode, SharedRefusal};
-use crate::config::schema::server::{SERVER, arguments};
+use crate::config::schema::server::{SERVER, configurable_attributes};
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::config::ssh_settings::PresentedHostKeys;
+use crate::fleet::servers::connection_record::SshAccessDenial;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::fleet::servers::contact::AccessDenial;
 use crate::fleet::servers::unreachable::UnobservedServer;
 use crate::host::{CloudInitStatus, ConnectError, Host, HostFacts};
 use crate::plugin::block::{
@@ -33,21 +33,21 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
-use checks::{check_host_facts, lockout_error};
-use machine::MachineRecord;
+use checks::{check_host_facts, would_close_terraforms_ssh_link_error};
+use machine_identity::StoredMachineIdentity;
 use refusals::ServerRefusal;
 use warnings::Warning;
 
 /// How long a new machine may take to become reachable, if `timeouts.create` is not set.
 const DEFAULT_CREATE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long an update waits for a machine whose addresses have not changed, since it may be rebooting.
-const KNOWN_MACHINE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPDATE_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a refresh waits for a machine that does not respond.
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
 
 attributes! {
     /// The attributes that `etcd_server` has in addition to the arguments that all server objects share.
-    struct ServerResourceAttributes as FACTS {
+    struct ServerResourceAttributes as SERVER_RESOURCE {
         /// The name of the server.
         id: String [computed, use_state_for_unknown],
         /// The SSH host key that the server presented, pinned at the first connection.
@@ -71,7 +71,7 @@ attributes! {
         /// The IP addresses on the server's interfaces. Addresses on the loopback interface are left out, except
         /// `private_address`.
         addresses: Vec<String> [computed, use_state_for_unknown],
-        timeouts: Timeouts [with_schema_of(timeouts::attribute(&[
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long to wait for a machine that is new. Default: `5m`."),
         ]))],
     }
@@ -79,28 +79,34 @@ attributes! {
 
 pub struct ServerResource {
     connections: Arc<Connections>,
-    /// The servers that this process has refreshed and not planned yet, each by its [`server_key`].
-    refreshed_servers: Mutex<BTreeSet<String>>,
+    /// The servers that this process has refreshed and not planned yet, each by its [`unique_server_key`].
+    refreshed_but_unplanned_servers: Mutex<BTreeSet<String>>,
 }
 
 impl ServerResource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self {
             connections,
-            refreshed_servers: Mutex::default(),
+            refreshed_but_unplanned_servers: Mutex::default(),
         }
     }
 
     fn record_refreshed(&self, state: &Value) {
-        let mut refreshed = self.refreshed_servers.lock().unwrap_or_else(PoisonError::into_inner);
-        refreshed.insert(server_key(state));
+        let mut refreshed = self
+            .refreshed_but_unplanned_servers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        refreshed.insert(unique_server_key(state));
     }
 
     /// Whether this process refreshed the server before this plan, and clears that record. No refresh comes before the
     /// plan that Terraform makes during an apply.
-    fn take_refreshed_flag(&self, state: &Value) -> bool {
-        let mut refreshed = self.refreshed_servers.lock().unwrap_or_else(PoisonError::into_inner);
-        refreshed.remove(&server_key(state))
+    fn take_was_refreshed_flag(&self, state: &Value) -> bool {
+        let mut refreshed = self
+            .refreshed_but_unplanned_servers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        refreshed.remove(&unique_server_key(state))
     }
 
     /// Connects to the server and reads its facts. With `wait_for_boot`, it waits that long for a machine that is still
@@ -110,13 +116,13 @@ impl ServerResource {
         server: &ServerModel,
         wait_for_boot: Option<Duration>,
     ) -> Result<ObservedMachine, Diagnostic> {
-        let timeout = wait_for_boot.unwrap_or(READ_TIMEOUT);
+        let timeout = wait_for_boot.unwrap_or(REFRESH_TIMEOUT);
         let deadline = Instant::now() + timeout;
         let host = self
             .connections
             .connect(server, timeout, wait_for_boot.is_some())
             .await
-            .map_err(|error| connection_error(server, &error))?;
+            .map_err(|error| connection_error_diagnostic(server, &error))?;
         let facts = loop {
             let facts = match wait_for_boot {
                 Some(_) => host.facts().await,
@@ -140,14 +146,14 @@ impl ServerResource {
             self.connections
                 .sleep_unless_stopped(Duration::from_secs(2))
                 .await
-                .map_err(|error| connection_error(server, &error))?;
+                .map_err(|error| connection_error_diagnostic(server, &error))?;
         };
         Ok(ObservedMachine { host, facts })
     }
 
     /// Returns `server` with the previously pinned host key `before`, if its machine still presents that key: then it
     /// is the same machine, even at another address. Any other key is looked up in known_hosts, as for a new server.
-    async fn pin_prior_key_if_same_machine(
+    async fn pin_prior_host_key_if_still_presented(
         &self,
         mut server: ServerModel,
         before: Option<&str>,
@@ -159,8 +165,8 @@ impl ServerResource {
         server.host_key = Some(before.to_owned());
         match self.connections.connect(&server, timeout, true).await {
             Ok(_) => {}
-            Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
-            Err(error) => return Err(connection_error(&server, &error)),
+            Err(ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
+            Err(error) => return Err(connection_error_diagnostic(&server, &error)),
         }
         Ok(server)
     }
@@ -168,12 +174,12 @@ impl ServerResource {
     /// Observes the server without waiting for it to boot. Returns the refresh's diagnostics if that fails. A server
     /// that is down must not stop the others from being managed.
     async fn observe_for_refresh(&self, server: &ServerModel) -> Result<ObservedMachine, Diagnostics> {
-        if let Err(error) = self.connections.connect(server, READ_TIMEOUT, false).await {
+        if let Err(error) = self.connections.connect(server, REFRESH_TIMEOUT, false).await {
             let unseen = UnobservedServer {
                 connections: &self.connections,
                 name: &server.name,
                 server: Some(server),
-                consequence: "Keeping the last known state.".to_owned(),
+                missing_information_sentence: "Keeping the last known state.".to_owned(),
             };
             return Err(unseen.report_connection_error(&error));
         }
@@ -183,7 +189,7 @@ impl ServerResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut diagnostics = Diagnostics::new();
-        let (state, private) = match self.observe_and_build_state(&request, &mut diagnostics).await {
+        let (state, private) = match self.check_server_and_build_state(&request, &mut diagnostics).await {
             Ok(Some((state, machine))) => (state, machine.encode()),
             outcome => {
                 diagnostics.extend(outcome.err());
@@ -199,54 +205,62 @@ impl ServerResource {
 
     /// Observes and checks the server, and returns its new state and the identity of its machine. `None` if a check
     /// failed. Nothing on the machine is changed, so the prior state then stays valid.
-    async fn observe_and_build_state(
+    async fn check_server_and_build_state(
         &self,
         request: &ApplyRequest,
         diagnostics: &mut Diagnostics,
-    ) -> Result<Option<(Value, MachineRecord)>, Diagnostic> {
+    ) -> Result<Option<(Value, StoredMachineIdentity)>, Diagnostic> {
         let ApplyRequest { prior, planned, .. } = request;
         let mut server = from_value::<ServerModel>(&planned.unknown_as_null())
             .map_err(|error| Diagnostic::error("The plan of the server can't be read", error.to_string()))?;
         // The pinned key depends only on the bastion, so it may stay even if the server is another machine.
         if server.bastion_host_key.is_none() {
-            server.bastion_host_key = prior.known(FACTS.bastion_host_key()).map(str::to_owned);
+            server.bastion_host_key = prior.known(SERVER_RESOURCE.bastion_host_key()).map(str::to_owned);
         }
-        let may_be_new = planned.get(FACTS.machine_revision()).is_unknown();
-        let max_wait = timeouts::get_or_default(planned, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
+        let may_be_new = planned.get(SERVER_RESOURCE.machine_revision()).is_unknown();
+        let max_wait =
+            timeouts::valid_timeout_or_default(planned, SERVER_RESOURCE.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
         // A known machine is not being created, so the wait is shorter.
         let max_wait = if may_be_new {
             max_wait
         } else {
-            max_wait.min(KNOWN_MACHINE_TIMEOUT)
+            max_wait.min(UPDATE_CONNECT_TIMEOUT)
         };
         // The key that an earlier apply pinned is planned again, unless it may be another machine.
-        let pinned = self.pin_prior_key_if_same_machine(server.clone(), prior.known(FACTS.host_key()), max_wait);
+        let pinned = self.pin_prior_host_key_if_still_presented(
+            server.clone(),
+            prior.known(SERVER_RESOURCE.host_key()),
+            max_wait,
+        );
         let observed = self.observe(&pinned.await?, Some(max_wait)).await?;
         diagnostics.append(check_host_facts(&server, &observed.facts));
         if diagnostics.has_errors() {
             return Ok(None);
         }
         diagnostics.append(observed.unusable_known_hosts_warning(&server));
-        let machine = MachineRecord::from_facts(&observed.facts);
-        let before = MachineRecord::decode(&request.private).filter(|_| !prior.is_null());
+        let machine = StoredMachineIdentity::from_facts(&observed.facts);
+        let before = StoredMachineIdentity::decode(&request.private).filter(|_| !prior.is_null());
         let is_new = before.as_ref() != Some(&machine) || model::has_another_instance_id(prior, planned);
         if is_new {
-            diagnostics.extend(observed.weaker_sandbox_warning(&server));
+            diagnostics.extend(observed.weaker_systemd_sandbox_warning(&server));
         }
         if is_new && before.is_some() && !may_be_new {
             diagnostics.push(Warning::MachineReplaced { server: &server.name }.into());
         }
-        let revision = observed.facts.machine_identity.clone();
+        let revision = observed.facts.machine_identity_digest.clone();
         let mut state = observed.into_state(planned.clone(), &server);
         match is_new {
-            true => state.set(FACTS.machine_revision(), revision),
-            false => state.set(FACTS.machine_revision(), prior.get(FACTS.machine_revision()).clone()),
+            true => state.set(SERVER_RESOURCE.machine_revision(), revision),
+            false => state.set(
+                SERVER_RESOURCE.machine_revision(),
+                prior.get(SERVER_RESOURCE.machine_revision()).clone(),
+            ),
         }
         // If these values have changed since the plan, the next refresh records that.
         for name in [
-            FACTS.bastion_host_key().untyped(),
-            FACTS.sandbox_omits().untyped(),
-            FACTS.machine_revision().untyped(),
+            SERVER_RESOURCE.bastion_host_key().untyped(),
+            SERVER_RESOURCE.sandbox_omits().untyped(),
+            SERVER_RESOURCE.machine_revision().untyped(),
         ] {
             if !planned.get(name).is_unknown() {
                 state.set(name, planned.get(name).clone());
@@ -257,7 +271,7 @@ impl ServerResource {
 }
 
 /// A key that distinguishes a server from the others in a configuration: its name, network and private address.
-fn server_key(state: &Value) -> String {
+fn unique_server_key(state: &Value) -> String {
     let parts = [SERVER.name(), SERVER.network(), SERVER.private_address()];
     parts.map(|part| state.known(part).unwrap_or_default()).join(" ")
 }
@@ -282,7 +296,7 @@ impl ObservedMachine {
         .into()
     }
 
-    fn weaker_sandbox_warning(&self, server: &ServerModel) -> Option<Diagnostic> {
+    fn weaker_systemd_sandbox_warning(&self, server: &ServerModel) -> Option<Diagnostic> {
         let omits = self
             .facts
             .unsupported_sandbox_settings
@@ -290,63 +304,68 @@ impl ObservedMachine {
             .filter(|omits| !omits.is_empty())?;
         let cause = self.facts.init_system.explain_missing_sandbox(omits);
         let name = &server.name;
-        Some(Warning::WeakerSandbox { server: name, cause }.into())
+        Some(Warning::WeakerSystemdSandbox { server: name, cause }.into())
     }
 
     fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
-        state.set(FACTS.id(), server.name.as_str());
+        state.set(SERVER_RESOURCE.id(), server.name.as_str());
         PresentedHostKeys::from_host(&self.host).pin_in_state(&mut state);
-        state.set(FACTS.os(), facts.os_name.as_str());
-        state.set(FACTS.arch(), facts.arch.as_str());
-        state.set(FACTS.init_system(), facts.init_system.name());
+        state.set(SERVER_RESOURCE.os(), facts.os_name.as_str());
+        state.set(SERVER_RESOURCE.arch(), facts.arch.as_str());
+        state.set(SERVER_RESOURCE.init_system(), facts.init_system.name());
         match facts.unsupported_sandbox_settings {
             Some(omits) if !omits.is_empty() => state.set(
-                FACTS.sandbox_omits(),
+                SERVER_RESOURCE.sandbox_omits(),
                 Value::List(omits.into_iter().map(Value::from).collect()),
             ),
-            None if !state.get(FACTS.sandbox_omits()).is_unknown() => {}
-            _ => state.set(FACTS.sandbox_omits(), Value::Null),
+            None if !state.get(SERVER_RESOURCE.sandbox_omits()).is_unknown() => {}
+            _ => state.set(SERVER_RESOURCE.sandbox_omits(), Value::Null),
         }
         // Transient addresses are left out, since they would show as drift on an unchanged server.
         let own: Option<IpAddr> = server.private_address.parse().ok();
-        let is_its = |address: &IpAddr| Some(*address) == own || !facts.transient_addresses.contains(address);
+        let is_its =
+            |address: &IpAddr| Some(*address) == own || !facts.loopback_and_temporary_addresses.contains(address);
         let all = facts.addresses.iter().copied();
-        let mut addresses: Vec<IpAddr> = all.filter(is_usable_by_others).filter(is_its).collect();
+        let mut addresses: Vec<IpAddr> = all.filter(is_not_loopback_or_link_local).filter(is_its).collect();
         // Sorted, so that interfaces that come up in a different order cause no change.
         addresses.sort_unstable();
         addresses.dedup();
         let addresses: Vec<Value> = addresses.iter().map(|address| address.to_string().into()).collect();
-        state.set(FACTS.addresses(), addresses);
+        state.set(SERVER_RESOURCE.addresses(), addresses);
         state
     }
 }
 
 /// Whether other machines can use `address` for this machine: it is neither loopback nor link-local.
-fn is_usable_by_others(address: &IpAddr) -> bool {
+fn is_not_loopback_or_link_local(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
     }
 }
 
-fn connection_error(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
+fn connection_error_diagnostic(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
     let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
     let (path, code) = match error {
-        ConnectionError::Connect(ConnectError::HostKeyChanged { .. }) => (key, Some(RefusalCode::HostKeyChanged)),
-        ConnectionError::Connect(ConnectError::HostKeyUnknown { .. }) => (key, Some(RefusalCode::HostKeyUnknown)),
-        ConnectionError::Connect(_) => (ssh, Some(RefusalCode::ServerUnreachable)),
+        ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. }) => {
+            (key, Some(RefusalCode::HostKeyChanged))
+        }
+        ConnectionError::SshConnectFailed(ConnectError::HostKeyUnknown { .. }) => {
+            (key, Some(RefusalCode::HostKeyUnknown))
+        }
+        ConnectionError::SshConnectFailed(_) => (ssh, Some(RefusalCode::ServerUnreachable)),
         _ => (ssh, None),
     };
     let name = &server.name;
     let summary = match error {
-        ConnectionError::Connect(
+        ConnectionError::SshConnectFailed(
             ConnectError::HostKeyChanged { .. }
             | ConnectError::HostKeyUnknown { .. }
             | ConnectError::HostKeyRevoked { .. }
             | ConnectError::HostKeyNotCertified { .. },
         ) => format!("The SSH host key of server {name} is not trusted"),
-        ConnectionError::Connect(error)
+        ConnectionError::SshConnectFailed(error)
             if matches!(
                 error.root_cause(),
                 ConnectError::Authentication { .. } | ConnectError::NoUsableCredentials { .. }
@@ -382,11 +401,11 @@ impl Resource for ServerResource {
     }
 
     fn schema(&self) -> Schema {
-        let mut attributes = arguments();
+        let mut attributes = configurable_attributes();
         for attribute in &mut attributes {
-            attribute.requires_replace = attribute.name == SERVER.name().as_str();
+            attribute.requires_replace = attribute.name == SERVER.name().attribute_name();
         }
-        attributes.extend(FACTS.attributes());
+        attributes.extend(SERVER_RESOURCE.attributes());
         Schema {
             version: 0,
             description: "A machine that the provider reaches over SSH, and that can run an etcd member. Creating it connects, checks the machine, \
@@ -405,18 +424,22 @@ impl Resource for ServerResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        model::to_topology(config, &Path::root(), &mut diagnostics);
+        model::to_topology_server(config, &Path::root(), &mut diagnostics);
         let is_reachable = matches!(config.get(SERVER.outbound_only()), Value::Null | Value::Bool(false));
         if is_reachable && config.known(SERVER.ssh_link()) == Some(true) {
-            diagnostics.push(Warning::SshLinkIgnored.into());
+            diagnostics.push(Warning::SshLinkIgnoredWithoutOutboundOnly.into());
         }
         diagnostics
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut diagnostics = Diagnostics::new();
-        let planned = self.plan_attributes(&request, &mut diagnostics).await;
-        diagnostics.extend(lockout_error(&self.connections, &request.prior, &planned));
+        let planned = self.plan_computed_attributes(&request, &mut diagnostics).await;
+        diagnostics.extend(would_close_terraforms_ssh_link_error(
+            &self.connections,
+            &request.prior,
+            &planned,
+        ));
         PlanResponse {
             diagnostics,
             planned,
@@ -433,15 +456,15 @@ impl Resource for ServerResource {
                 Ok(observed) => {
                     // The cluster's plan fails if the server forwards no connections. An error here would also stop the
                     // plan that removes this server.
-                    if !observed.facts.supports_tunnels {
+                    if !observed.facts.supports_tcp_tunnels {
                         self.connections
-                            .record_access_denial(&server, AccessDenial::TcpForwarding);
+                            .record_ssh_access_denial(&server, SshAccessDenial::TcpForwardingDisabled);
                         if self.connections.allows_unreachable() {
                             let error = Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: &server.name });
                             diagnostics.push(Warning::SshForwardingDisabled(error).into());
                         }
                     }
-                    private = MachineRecord::from_facts(&observed.facts).encode();
+                    private = StoredMachineIdentity::from_facts(&observed.facts).encode();
                     observed.into_state(request.state, &server)
                 }
                 Err(found) => {

@@ -1,12 +1,12 @@
 //! Plans a server: which of its facts stay, and which the apply reads again.
 
-use super::machine::MachineRecord;
+use super::machine_identity::StoredMachineIdentity;
 use super::warnings::Warning;
-use super::{DEFAULT_CREATE_TIMEOUT, FACTS, KNOWN_MACHINE_TIMEOUT, READ_TIMEOUT, ServerResource};
+use super::{DEFAULT_CREATE_TIMEOUT, REFRESH_TIMEOUT, SERVER_RESOURCE, ServerResource, UPDATE_CONNECT_TIMEOUT};
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
-use crate::fleet::run_notes::{self, NoteSubject, PlanEvent};
+use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::terraform_command;
 use crate::host::ConnectError;
@@ -15,41 +15,51 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
 /// How long a plan waits for a new server's SSH port.
-const PORT_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+const SSH_PORT_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 impl ServerResource {
-    pub(super) async fn plan_attributes(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
+    pub(super) async fn plan_computed_attributes(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
         let (prior, mut planned) = (&request.prior, request.planned.clone());
         if prior.is_null() {
             diagnostics.extend(self.closed_ssh_port_warning(&request.config).await);
             return planned;
         }
-        let refreshed = self.take_refreshed_flag(prior);
+        let refreshed = self.take_was_refreshed_flag(prior);
         let unchanged = planned == *prior;
-        for kept in [FACTS.machine_revision().untyped(), FACTS.sandbox_omits().untyped()] {
+        for kept in [
+            SERVER_RESOURCE.machine_revision().untyped(),
+            SERVER_RESOURCE.sandbox_omits().untyped(),
+        ] {
             planned.set(kept, prior.get(kept).clone());
         }
-        planned.set(FACTS.bastion_host_key(), model::planned_bastion_key(prior, &planned));
+        planned.set(
+            SERVER_RESOURCE.bastion_host_key(),
+            model::planned_bastion_host_key(prior, &planned),
+        );
         let elsewhere = model::may_be_another_machine(prior, &planned);
         if elsewhere {
             // The server may be another machine, with another host key. known_hosts decides whether that key is
             // trusted, as for a new server.
-            planned.set(FACTS.host_key(), Value::Unknown);
-            planned.set(FACTS.bastion_host_key(), Value::Unknown);
+            planned.set(SERVER_RESOURCE.host_key(), Value::Unknown);
+            planned.set(SERVER_RESOURCE.bastion_host_key(), Value::Unknown);
         }
         // The plan during the apply may leave unknown only the values that the plan before it left unknown.
         let may_be_new = elsewhere
             || !request.config.is_wholly_known()
             || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
-            || (unchanged && !refreshed && self.is_new_machine(prior, &request.private, diagnostics).await);
+            || (unchanged
+                && !refreshed
+                && self
+                    .detect_machine_was_replaced(prior, &request.private, diagnostics)
+                    .await);
         if may_be_new {
             for fact in [
-                FACTS.machine_revision().untyped(),
-                FACTS.os().untyped(),
-                FACTS.arch().untyped(),
-                FACTS.init_system().untyped(),
-                FACTS.sandbox_omits().untyped(),
-                FACTS.addresses().untyped(),
+                SERVER_RESOURCE.machine_revision().untyped(),
+                SERVER_RESOURCE.os().untyped(),
+                SERVER_RESOURCE.arch().untyped(),
+                SERVER_RESOURCE.init_system().untyped(),
+                SERVER_RESOURCE.sandbox_omits().untyped(),
+                SERVER_RESOURCE.addresses().untyped(),
             ] {
                 planned.set(fact, Value::Unknown);
             }
@@ -61,9 +71,9 @@ impl ServerResource {
     /// probe the port, since the apply itself waits for it.
     async fn closed_ssh_port_warning(&self, config: &Value) -> Option<Diagnostic> {
         let server = config.known(SERVER.name())?;
-        let subject = NoteSubject::NewServer(server.to_owned());
+        let subject = RunNoteSubject::NewServer(server.to_owned());
         let is_again = run_notes::is_noted_by_other_process(&subject);
-        run_notes::note(&subject, PlanEvent::Comes);
+        run_notes::append_note(&subject, RunNoteEvent::Comes);
         let way = [
             SERVER.public_address().untyped(),
             SERVER.private_address().untyped(),
@@ -78,9 +88,10 @@ impl ServerResource {
         }
         let address = self
             .connections
-            .find_closed_ssh_port(&from_value(&known).ok()?, PORT_PROBE_TIMEOUT)
+            .first_hop_address_if_port_closed(&from_value(&known).ok()?, SSH_PORT_PROBE_TIMEOUT)
             .await?;
-        let create_timeout = timeouts::get_or_default(config, FACTS.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
+        let create_timeout =
+            timeouts::valid_timeout_or_default(config, SERVER_RESOURCE.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
         Some(
             Warning::SshPortClosed {
                 server,
@@ -94,29 +105,36 @@ impl ServerResource {
     /// Connects to the server, and returns whether it is a different machine than its private state records. A machine
     /// that does not respond may be a new one that is still booting, so this waits for it. If it stays unreachable, the
     /// result is false, with a warning.
-    async fn is_new_machine(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
-        let (Some(before), Ok(server)) = (MachineRecord::decode(private), from_value::<ServerModel>(prior)) else {
+    async fn detect_machine_was_replaced(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
+        let (Some(before), Ok(server)) = (StoredMachineIdentity::decode(private), from_value::<ServerModel>(prior))
+        else {
             return false;
         };
-        let wait = |default| Some(timeouts::get_or_default(prior, FACTS.timeouts().create(), default));
+        let wait = |default| {
+            Some(timeouts::valid_timeout_or_default(
+                prior,
+                SERVER_RESOURCE.timeouts().create(),
+                default,
+            ))
+        };
         // The protocol does not show whether this plan is part of an apply. One with `-refresh=false` must not wait for
         // a dead server.
         let max_wait = match terraform_command::has_refresh_false_option() {
             Some(true) => None,
-            None if run_notes::no_process_has_refreshed() => wait(KNOWN_MACHINE_TIMEOUT),
+            None if run_notes::no_process_has_refreshed() => wait(UPDATE_CONNECT_TIMEOUT),
             _ => wait(DEFAULT_CREATE_TIMEOUT),
         };
         let connected = self
             .connections
-            .connect(&server, max_wait.unwrap_or(READ_TIMEOUT), max_wait.is_some());
+            .connect(&server, max_wait.unwrap_or(REFRESH_TIMEOUT), max_wait.is_some());
         let error = match connected.await {
             Ok(host) => match host.facts().await {
-                Ok(facts) => return MachineRecord::from_facts(&facts) != before,
+                Ok(facts) => return StoredMachineIdentity::from_facts(&facts) != before,
                 Err(error) => error.to_string(),
             },
             // The update reports which command to run.
-            Err(ConnectionError::Connect(ConnectError::HostKeyChanged { .. })) => return true,
-            Err(ConnectionError::Connect(error)) => error.to_string(),
+            Err(ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. })) => return true,
+            Err(ConnectionError::SshConnectFailed(error)) => error.to_string(),
             Err(_) => return false,
         };
         let name = &server.name;

@@ -10,7 +10,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case", prefix = "server-")]
 pub(crate) enum ServerRefusal<'a> {
     #[strum(serialize = "address-missing")]
-    PrivateAddressMissing {
+    PrivateAddressNotOnMachine {
         server: &'a str,
         address: &'a str,
         actual_addresses: &'a [IpAddr],
@@ -25,8 +25,8 @@ pub(crate) enum ServerRefusal<'a> {
         timeout: Duration,
     },
     #[strum(serialize = "lockout")]
-    TerraformLockedOut {
-        link_port: u16,
+    WouldCloseTerraformsSshLink {
+        ssh_link_port: u16,
     },
 }
 
@@ -34,7 +34,7 @@ impl From<ServerRefusal<'_>> for Diagnostic {
     fn from(refusal: ServerRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
-            ServerRefusal::PrivateAddressMissing {
+            ServerRefusal::PrivateAddressNotOnMachine {
                 server,
                 address,
                 actual_addresses: found,
@@ -57,9 +57,9 @@ impl From<ServerRefusal<'_>> for Diagnostic {
                 );
                 Diagnostic::error(format!("cloud-init has not finished on server {server}"), detail)
             }
-            ServerRefusal::TerraformLockedOut { link_port } => {
+            ServerRefusal::WouldCloseTerraformsSshLink { ssh_link_port } => {
                 let detail = format!(
-                    "Terraform reaches the server through the server's SSH link, at port {link_port}, and this change closes that port. This step \
+                    "Terraform reaches the server through the server's SSH link, at port {ssh_link_port}, and this change closes that port. This step \
                      changed nothing. Set `ssh_link`, `outbound_only` and `peer_port` back to their previous values. To change them, first configure a \
                      different route to the server in `ssh`."
                 );

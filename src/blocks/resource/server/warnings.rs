@@ -13,7 +13,8 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         unusable_known_hosts_lines: Vec<&'a str>,
     },
-    WeakerSandbox {
+    #[strum(serialize = "weaker-sandbox")]
+    WeakerSystemdSandbox {
         server: &'a str,
         cause: String,
     },
@@ -25,7 +26,8 @@ pub(crate) enum Warning<'a> {
     MachineReplaced {
         server: &'a str,
     },
-    SshLinkIgnored,
+    #[strum(serialize = "ssh-link-ignored")]
+    SshLinkIgnoredWithoutOutboundOnly,
     #[strum(serialize = "server-port-closed")]
     SshPortClosed {
         server: &'a str,
@@ -76,12 +78,12 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Server {server} does not answer on its SSH port"), detail)
             }
-            Warning::SshLinkIgnored => {
+            Warning::SshLinkIgnoredWithoutOutboundOnly => {
                 let detail = "Only an `outbound_only` server has SSH links, and this server is not `outbound_only`. Set `outbound_only = true`, or \
                     remove `ssh_link`.";
                 Diagnostic::warning(code, "ssh_link has no effect", detail).at(SERVER.ssh_link())
             }
-            Warning::WeakerSandbox { server, cause } => {
+            Warning::WeakerSystemdSandbox { server, cause } => {
                 let detail = format!(
                     "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this. No action \
                      is needed."

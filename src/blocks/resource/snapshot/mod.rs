@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use time::format_description::well_known::Rfc3339;
 
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
-use crate::blocks::snapshot::model;
-use crate::blocks::snapshot::model::{PER_SNAPSHOT_ATTRIBUTES, SnapshotModel};
+use crate::blocks::snapshot::schema;
+use crate::blocks::snapshot::schema::{ATTRIBUTES_COMPUTED_PER_SNAPSHOT, SnapshotModel};
 use crate::blocks::snapshot::take::{SnapshotJob, TakenSnapshot};
 use crate::config::model::cluster;
 use crate::config::model::private_state::PrivateState;
@@ -40,44 +40,44 @@ impl SnapshotResource {
     /// Records a snapshot that was just written as the newest one at its path, and returns the resource's private
     /// state.
     fn record_written_snapshot(&self, taken: &TakenSnapshot) -> Vec<u8> {
-        if let Some(newest) = self.connections.newest_objects() {
-            newest.record_owner(&taken.file, taken.write_id.clone());
+        if let Some(newest) = self.connections.newest_terraform_objects() {
+            newest.record_owner(&taken.file, taken.unique_write_id.clone());
         }
-        PrivateState::for_object(taken.write_id.clone()).encode()
+        PrivateState::with_only_object_id(taken.unique_write_id.clone()).encode()
     }
 
     /// Deletes the snapshot's `file`, unless a newer snapshot has overwritten it. In that case it returns a warning,
     /// except if this run took the newer snapshot.
-    async fn delete_file(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
+    async fn delete_file_unless_overwritten(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
         let (store, own) = (
-            self.connections.snapshot_stores().for_path(file),
-            PrivateState::decode(&request.private).object_id,
+            self.connections.snapshot_stores().store_for_path(file),
+            PrivateState::decode(&request.private).terraform_object_id,
         );
-        let newest = self.connections.newest_objects();
-        if newest.and_then(|newest| newest.is_superseded(file, own.as_ref())) == Some(true) {
+        let newest = self.connections.newest_terraform_objects();
+        if newest.and_then(|newest| newest.has_newer_owner(file, own.as_ref())) == Some(true) {
             tracing::info!("{file} is a newer snapshot: it stays");
             return Ok(Diagnostics::new());
         }
         let is_another = store.metadata(file).await?.is_some_and(|stored| match own {
             Some(_) => stored.write_id != own,
-            None => !has_checksum(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
+            None => !file_matches_sha256(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_another {
             return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
         }
-        self.set_protected(&request.prior, false).await?;
+        self.set_protected_from_pruning(&request.prior, false).await?;
         store.delete(file).await.map(|()| Diagnostics::new())
     }
 
     /// Sets whether the snapshot file of `state` is protected from the retention of other snapshots. Only snapshots
     /// with `directory` need that.
-    async fn set_protected(&self, state: &Value, protected: bool) -> std::io::Result<()> {
+    async fn set_protected_from_pruning(&self, state: &Value, protected: bool) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => {
                 self.connections
                     .snapshot_stores()
-                    .for_path(file)
-                    .set_protected(file, protected)
+                    .store_for_path(file)
+                    .set_protected_from_pruning(file, protected)
                     .await
             }
             _ => Ok(()),
@@ -110,7 +110,7 @@ impl SnapshotResource {
             connections: &self.connections,
             cluster: &model.cluster,
             topology: &topology,
-            requested_member: request.config.known(SNAPSHOT.member()),
+            requested_source_server: request.config.known(SNAPSHOT.member()),
             destination: &place,
             age_recipients: model.age_recipients.clone(),
             stop_token: &context.stop,
@@ -119,16 +119,16 @@ impl SnapshotResource {
         match tokio::time::timeout(timeout, taking.run()).await {
             Ok(Ok(taken)) => {
                 let state = state_with_snapshot(request.planned, &taken);
-                let released = self.set_protected(&request.prior, false).await;
-                if let Err(error) = self.set_protected(&state, true).await {
+                let released = self.set_protected_from_pruning(&request.prior, false).await;
+                if let Err(error) = self.set_protected_from_pruning(&state, true).await {
                     let file = &taken.file;
-                    diagnostics.push(Warning::FileNotProtected { file, error }.into());
+                    diagnostics.push(Warning::FileNotProtectedFromPruning { file, error }.into());
                 }
-                let store = self.connections.snapshot_stores().for_path(&taken.file);
+                let store = self.connections.snapshot_stores().store_for_path(&taken.file);
                 let pruned = store
                     .prune(
                         &place,
-                        model.cluster.snapshot_name_and_cutoff(),
+                        model.cluster.name_and_empty_bootstrap_time(),
                         model.retention(),
                         &taken.file,
                     )
@@ -154,7 +154,7 @@ impl SnapshotResource {
 
 /// Whether the local `file` has the SHA-256 `sha256`. A state of an older provider version identifies its snapshot only
 /// by that checksum.
-fn has_checksum(file: &std::path::Path, sha256: &Value) -> bool {
+fn file_matches_sha256(file: &std::path::Path, sha256: &Value) -> bool {
     use sha2::{Digest as _, Sha256};
     let mut hash = Sha256::new();
     let read = std::fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut hash));
@@ -189,11 +189,11 @@ impl Resource for SnapshotResource {
     }
 
     fn schema(&self) -> Schema {
-        model::schema()
+        schema::schema()
     }
 
     async fn validate(&self, config: &Value) -> Diagnostics {
-        model::validate(config)
+        schema::validate(config)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
@@ -206,10 +206,19 @@ impl Resource for SnapshotResource {
             true => Some(found) == size,
             false => Some(found) > size,
         };
-        let (there, diagnostics) = match self.connections.snapshot_stores().for_path(file).metadata(file).await {
+        let (there, diagnostics) = match self
+            .connections
+            .snapshot_stores()
+            .store_for_path(file)
+            .metadata(file)
+            .await
+        {
             Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
             // An outage of the store must not block the repair of a cluster.
-            Err(error) => (true, Diagnostic::from(Warning::FileNotChecked { file, error }).into()),
+            Err(error) => (
+                true,
+                Diagnostic::from(Warning::FileUnreadableDuringRefresh { file, error }).into(),
+            ),
         };
         ReadResponse {
             // A snapshot that is missing or incomplete is taken again.
@@ -221,8 +230,8 @@ impl Resource for SnapshotResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut planned = request.planned;
-        if !request.prior.is_null() && model::needs_new_snapshot(&request.prior, &planned, &request.config) {
-            PER_SNAPSHOT_ATTRIBUTES
+        if !request.prior.is_null() && schema::needs_new_snapshot(&request.prior, &planned, &request.config) {
+            ATTRIBUTES_COMPUTED_PER_SNAPSHOT
                 .iter()
                 .for_each(|name| planned.set(name, Value::Unknown));
             if request.config.get(SNAPSHOT.member()).is_null() {
@@ -235,7 +244,8 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.file(), path.as_str());
             planned.set(SNAPSHOT.id(), path);
         }
-        let warning = crate::blocks::snapshot::encryption::snapshot_encryption_warning(&request.prior, &planned);
+        let warning =
+            crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning(&request.prior, &planned);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -245,15 +255,21 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().create(), DEFAULT_SNAPSHOT_TIMEOUT);
+        let timeout = timeouts::valid_timeout_or_default(
+            &request.planned,
+            SNAPSHOT.timeouts().create(),
+            DEFAULT_SNAPSHOT_TIMEOUT,
+        );
         self.take_snapshot(context, request, timeout).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
         if request.planned.get(SNAPSHOT.revision()).is_unknown() {
-            let timeout =
-                timeouts::get_or_default(&request.planned, SNAPSHOT.timeouts().update(), DEFAULT_SNAPSHOT_TIMEOUT);
+            let timeout = timeouts::valid_timeout_or_default(
+                &request.planned,
+                SNAPSHOT.timeouts().update(),
+                DEFAULT_SNAPSHOT_TIMEOUT,
+            );
             return self.take_snapshot(context, request, timeout).await;
         }
         // Of the remaining changes, only the retention affects existing files.
@@ -261,13 +277,18 @@ impl Resource for SnapshotResource {
             .iter()
             .any(|name| request.prior.get(name) != request.planned.get(name));
         let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
-        let store = self.connections.snapshot_stores().for_path(own);
+        let store = self.connections.snapshot_stores().store_for_path(own);
         let mut diagnostics = Diagnostics::new();
         if changed
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
             && let Some(place) = model.destination()
             && let Err(error) = store
-                .prune(&place, model.cluster.snapshot_name_and_cutoff(), model.retention(), own)
+                .prune(
+                    &place,
+                    model.cluster.name_and_empty_bootstrap_time(),
+                    model.retention(),
+                    own,
+                )
                 .await
         {
             let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
@@ -287,17 +308,19 @@ impl Resource for SnapshotResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let file = request.prior.known(SNAPSHOT.file()).unwrap_or_default();
         let diagnostics = if request.prior.known(SNAPSHOT.on_destroy()) == Some("delete") {
-            self.delete_file(file, &request).await.unwrap_or_else(|error| {
-                let text = format!("{file} could not be deleted: {error}");
-                Diagnostic::error("The snapshot could not be deleted", text)
-                    .at(SNAPSHOT.file())
-                    .into()
-            })
+            self.delete_file_unless_overwritten(file, &request)
+                .await
+                .unwrap_or_else(|error| {
+                    let text = format!("{file} could not be deleted: {error}");
+                    Diagnostic::error("The snapshot could not be deleted", text)
+                        .at(SNAPSHOT.file())
+                        .into()
+                })
         } else {
             // If this fails, the snapshot only stays longer.
-            self.set_protected(&request.prior, false).await.ok();
+            self.set_protected_from_pruning(&request.prior, false).await.ok();
             Diagnostics::new()
         };
-        ApplyResponse::deleted(request.prior, request.private, diagnostics)
+        ApplyResponse::for_delete(request.prior, request.private, diagnostics)
     }
 }

@@ -8,9 +8,9 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "file-not-deleted")]
     OverwrittenFileNotDeleted { file: &'a str },
     #[strum(serialize = "not-protected")]
-    FileNotProtected { file: &'a str, error: std::io::Error },
+    FileNotProtectedFromPruning { file: &'a str, error: std::io::Error },
     #[strum(serialize = "not-checked")]
-    FileNotChecked { file: &'a str, error: std::io::Error },
+    FileUnreadableDuringRefresh { file: &'a str, error: std::io::Error },
 }
 
 impl From<Warning<'_>> for Diagnostic {
@@ -23,14 +23,14 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "The snapshot's file was not deleted", detail)
             }
-            Warning::FileNotProtected { file, error } => {
+            Warning::FileNotProtectedFromPruning { file, error } => {
                 let detail = format!(
                     "{file} is stored, but could not be marked as protected: {error}. `keep` or `max_age` of other blocks may delete it. If you need \
                      this snapshot, copy it to a different place."
                 );
                 Diagnostic::warning(code, "The snapshot is not protected", detail)
             }
-            Warning::FileNotChecked { file, error } => {
+            Warning::FileUnreadableDuringRefresh { file, error } => {
                 let detail = format!(
                     "{file} can't be read: {error}. Keeping the last known state. Correct that error, and run `terraform plan` again."
                 );

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::access::claims::{AccessEntity, EntityClaim};
-use crate::blocks::access::updating::{self, ApplyReason, cluster_data_was_replaced};
-use crate::blocks::access::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, is_owned_by_newer_object,
-    perform_calls, plan_destroy, plan_resource, refresh_response,
+use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason, cluster_data_was_replaced};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
+    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::cluster_reference::with_remembered_cluster;
 use crate::config::model::private_state::PrivateState;
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::USER;
 use crate::core::access::{self, DesiredUser};
 use crate::etcd::api::MemberApi;
@@ -25,7 +25,7 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
-use crate::plugin::verbatim::as_safe_text;
+use crate::plugin::verbatim_user_data::as_safe_text;
 
 const ENTITY_KIND: &str = "user";
 
@@ -43,7 +43,7 @@ impl UserResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, entity) = (user_name(state), AccessEntity::from_block(ENTITY_KIND, state));
+        let (name, entity) = (user_name(state), KeyOrAuthEntity::from_block(ENTITY_KIND, state));
         let (observed, private) = tokio::try_join!(
             api.user_roles(&name, REFRESH_TIMEOUT),
             entity.refreshed_private_state(&api, &request.private)
@@ -61,7 +61,7 @@ impl UserResource {
         cluster: &TargetCluster<'_>,
         api: &MemberApi,
         request: &ApplyRequest,
-        claim: &mut EntityClaim<'_>,
+        claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
         claim.take_ownership(api, true).await?;
@@ -77,38 +77,38 @@ impl UserResource {
             roles: role_names(planned),
             has_password: password.is_some(),
             password_changed: version(prior) != version(planned),
-            password_may_be_stale: if updates {
+            password_may_differ_after_restore: if updates {
                 cluster_data_was_replaced(prior, planned)
             } else {
-                claim.is_from_snapshot()
+                claim.was_restored_from_snapshot()
             },
         };
         let ours = updates || claim.was_left_by_previous_owner();
         // Users of earlier releases have no ownership claim in etcd. A replacement or a restore may meet such a user.
-        let may_lack_note = PrivateState::decode(&request.private).object_id.is_some()
+        let may_lack_note = PrivateState::decode(&request.private).terraform_object_id.is_some()
             || !planned.get(USER.cluster().restored()).is_null();
         match observed {
-            None => claim.keep_record_on_failure(),
-            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_user_takeover(desired)?,
+            None => claim.keep_first_owner_record_on_failure(),
+            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_takeover_keeps_password(desired)?,
             Some(_) => {}
         }
         let mut calls = access::calls_to_reconcile_user(desired, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
-        if updates && !desired.password_may_be_stale {
+        if updates && !desired.password_may_differ_after_restore {
             // A role that was granted after the plan is not revoked, since the plan did not show it.
             calls.retain(
-                |call| !matches!(call, access::AuthCall::RevokeRole(_, role) if !state_lists_role(prior, role)),
+                |call| !matches!(call, access::AuthApiRequest::RevokeRole(_, role) if !state_lists_role(prior, role)),
             );
         }
         cluster.refuse_password_if_mixed_versions(api, &calls).await?;
-        perform_calls(api, calls, password.as_ref()).await
+        send_auth_calls(api, calls, password.as_ref()).await
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The user {}", user_name(&request.planned));
-        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityClaim<'_>| {
+        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             Self::reconcile_user(cluster, api, &request, claim).await
         };
-        updating::create_or_update(
+        create_or_update::create_or_update(
             &self.connections,
             (ENTITY_KIND, &what, USER.name().to_path()),
             &request,
@@ -122,15 +122,15 @@ impl UserResource {
             .connect_for_delete()
             .await?;
         let name = &user_name(prior);
-        let entity = AccessEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_object(&self.connections, &entity, api, private).await? {
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
+        if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
             return Ok(());
         }
         if entity.is_being_replaced(private) {
-            return Ok(entity.leave_to_successor(api).await?);
+            return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
         let there = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
-        perform_calls(
+        send_auth_calls(
             api,
             access::calls_to_delete_user(name, there, is_auth_enabled(api).await?)?,
             None,
@@ -170,7 +170,7 @@ impl Resource for UserResource {
             version: 0,
             description: "An etcd user, who logs in with a client certificate that has the user's name as common name, or with a password. The \
                 user's roles apply while authentication (RBAC) is enabled with `etcd_auth`.",
-            attributes: with_remembered_cluster(USER.attributes()),
+            attributes: with_cluster_kept_in_private_state(USER.attributes()),
         }
     }
 
@@ -205,7 +205,7 @@ impl Resource for UserResource {
         let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
         // etcd can't add a password to a user that was created without one, or remove a user's password.
         let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
-        let mut response = plan_resource(&self.connections, ENTITY_KIND, request);
+        let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
         if other {
             response.requires_replace.push(USER.password_wo_version().to_path());
         }

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use crate::membership::k3s::K3sRefusal;
+use crate::membership::k3s::K3sStartRefusal;
 use crate::membership::{quorum, unmounted_disk};
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]
 pub enum BootstrapRefusal {
-    K3s(K3sRefusal),
+    K3s(K3sStartRefusal),
     #[strum(serialize = "unreached")]
     Unreachable(String),
     /// The server already holds data of this cluster in this directory, although this run has not bootstrapped
@@ -22,7 +22,8 @@ pub enum BootstrapRefusal {
     #[strum(serialize = "disk-not-mounted")]
     DataDiskUnmounted(String),
     /// The server belongs to a cluster of the same name with this other token.
-    OtherCluster(String),
+    #[strum(serialize = "other-cluster")]
+    BelongsToOtherCluster(String),
     /// One of the member's ports is in use by the named process.
     #[strum(serialize = "port-taken")]
     PortInUse(u16, String),
@@ -36,7 +37,8 @@ pub enum BootstrapRefusal {
     },
     /// The server's bootstrap permit is gone and it has no data, and too few other members have data or a permit to
     /// reach a quorum.
-    PermitLost,
+    #[strum(serialize = "permit-lost")]
+    BootstrapPermitLost,
 }
 
 /// The message for a port that is in use, either by a process or by the preflight listener of a cluster.
@@ -71,8 +73,8 @@ impl fmt::Display for BootstrapRefusal {
                  {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"Disaster recovery\". If you don't need it, apply again"
             ),
-            BootstrapRefusal::DataDiskUnmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::advice(point)),
-            BootstrapRefusal::OtherCluster(token) => write!(
+            BootstrapRefusal::DataDiskUnmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::unmounted_disk_advice(point)),
+            BootstrapRefusal::BelongsToOtherCluster(token) => write!(
                 f,
                 "belongs to a cluster of the same name with the token {token:?}. That cluster may be in production. First check that Terraform \
                  uses the right backend and workspace. If it does, and no state has that cluster, import it. For a second cluster, choose a different \
@@ -86,7 +88,7 @@ impl fmt::Display for BootstrapRefusal {
                  they were, and apply. Make the change after that apply",
                 quorum(*initial_member_count)
             ),
-            BootstrapRefusal::PermitLost => f.write_str(
+            BootstrapRefusal::BootstrapPermitLost => f.write_str(
                 "has lost its one-time bootstrap permit, and its member never got any data. The other members have data, but are too few for a quorum. \
                  Recover the cluster from one of those members: see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
             ),

@@ -25,7 +25,7 @@ impl fmt::Display for HealthWarning {
                     tenths % 10
                 )
             }
-            Self::PeerTooFar(peer, ms, election) => write!(
+            Self::RoundTripToPeerTooLong(peer, ms, election) => write!(
                 f,
                 "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {election} ms: one late packet starts an \
                  election. Set election_timeout of the cluster to ten times the round trip, and heartbeat_interval to one round trip"
@@ -37,27 +37,27 @@ impl fmt::Display for HealthWarning {
 impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::DataDiffers(finding) => write!(f, "{finding}; `terraform plan` says how to repair that"),
+            Self::MemberDataDiffers(finding) => write!(f, "{finding}; `terraform plan` says how to repair that"),
             Self::NoQuorum {
                 healthy,
-                quorum,
+                quorum_size,
                 voters,
             } => write!(
                 f,
-                "no quorum: {healthy} of {voters} voting members healthy, {quorum} needed; nothing can be written"
+                "no quorum: {healthy} of {voters} voting members healthy, {quorum_size} needed; nothing can be written"
             ),
             Self::QuorumUnknown {
                 healthy,
                 unreachable,
-                quorum,
+                quorum_size,
                 voters,
             } => write!(
                 f,
-                "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum} are needed. The \
+                "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum_size} are needed. The \
                  servers of {unreachable} members could not be reached. Restore SSH access to those servers, and check again"
             ),
             Self::WritesStalled(stall) => write!(f, "{stall}"),
-            Self::DifferentLeaders => write!(
+            Self::MembersDisagreeOnLeader => write!(
                 f,
                 "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \
                  still differ, check the connections between the members in `links`"
@@ -92,12 +92,12 @@ impl fmt::Display for HealthProblem {
                 pair.from, pair.to
             ),
             Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
-            Self::NotListed(name) => write!(
+            Self::NotInMemberList(name) => write!(
                 f,
                 "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
                 \"Split brain\" in the guide \"Troubleshooting\""
             ),
-            Self::MemberWithoutServer(name) => write!(
+            Self::MemberOutsideConfiguration(name) => write!(
                 f,
                 "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
                  member with `etcdctl member remove` if it is permanently lost"
@@ -107,7 +107,7 @@ impl fmt::Display for HealthProblem {
                 "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
                 and for CORRUPT"
             ),
-            Self::AlarmOfMemberWithoutServer(who, alarm) => write!(
+            Self::AlarmOfMemberOutsideConfiguration(who, alarm) => write!(
                 f,
                 "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
@@ -133,7 +133,7 @@ impl fmt::Display for HealthProblem {
                 apart / 1000,
                 apart % 1000 / 100
             ),
-            Self::WrongPeerAddress(pair) => write!(
+            Self::WrongPeerAddressInHostsFile(pair) => write!(
                 f,
                 "{} has {} at {} in its /etc/hosts, and should have {}; `terraform apply` corrects the entry",
                 pair.from,
@@ -141,7 +141,7 @@ impl fmt::Display for HealthProblem {
                 pair.hosts_file_address.as_deref().unwrap_or_default(),
                 pair.expected_address.as_deref().unwrap_or_default()
             ),
-            Self::Disconnected(pair) => {
+            Self::PeersDisconnected(pair) => {
                 let address = pair
                     .hosts_file_address
                     .as_deref()
@@ -152,7 +152,7 @@ impl fmt::Display for HealthProblem {
                     "{} does not reach {}, which it dials at {address} port {}",
                     pair.from, pair.to, pair.port
                 )?;
-                match (&pair.rejected_connections, &pair.dial_error) {
+                match (&pair.rejections_with_source_and_reason, &pair.dial_error) {
                     (Some((count, from, why)), _) => write!(
                         f,
                         "; {} rejected {count} connections from {from} in the last few minutes: {why}",

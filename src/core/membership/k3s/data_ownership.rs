@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DatastoreState, ServerContents};
+use super::{DatastoreState, K3sStateOnServer};
 
 /// The contents of a reachable server, and the CA of the etcd in its data.
-pub type ServerWithEtcdCa<'a> = (&'a ServerContents, Option<&'a str>);
+pub type ServerWithEtcdCa<'a> = (&'a K3sStateOnServer, Option<&'a str>);
 
 /// The servers that lack a cluster ID, but whose data belongs to the existing cluster with the ID `id`. `servers` is
 /// the number of all its servers, reachable or not.
-pub fn servers_with_recognized_data<'a>(
+pub fn servers_identified_by_etcd_ca<'a>(
     id: &str,
     servers: usize,
     reached: &BTreeMap<&'a str, ServerWithEtcdCa<'_>>,
@@ -19,12 +19,12 @@ pub fn servers_with_recognized_data<'a>(
     let with_data = || {
         reached.iter().filter(|(_, (contents, _))| {
             matches!(
-                contents.data,
+                contents.datastore_state,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
         })
     };
-    let is_marked = |contents: &ServerContents| {
+    let is_marked = |contents: &K3sStateOnServer| {
         contents
             .cluster_id
             .as_deref()
@@ -48,15 +48,15 @@ mod tests {
     /// The recognized servers in a cluster of three. Each reachable server is given as its cluster ID, if any, and the
     /// CA in its data.
     fn recognized_among(reached: &[(Option<&str>, &str)]) -> Vec<&'static str> {
-        let contents = |id: Option<&str>| ServerContents {
+        let contents = |id: Option<&str>| K3sStateOnServer {
             cluster_id: id.map(str::to_owned),
-            data: DatastoreState::EtcdData,
-            ..ServerContents::default()
+            datastore_state: DatastoreState::EtcdData,
+            ..K3sStateOnServer::default()
         };
         let all_contents: Vec<_> = reached.iter().map(|(id, ca)| (contents(*id), Some(*ca))).collect();
         let named = ["a", "b", "c"].into_iter().zip(&all_contents);
         let named = named.map(|(name, (contents, ca))| (name, (contents, *ca))).collect();
-        servers_with_recognized_data("own", 3, &named).into_iter().collect()
+        servers_identified_by_etcd_ca("own", 3, &named).into_iter().collect()
     }
 
     #[test]

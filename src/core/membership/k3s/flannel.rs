@@ -1,6 +1,6 @@
 //! Chooses the network interfaces that flannel uses for the traffic of pods.
 
-use super::shared_options::SharedOptions;
+use super::cluster_wide_options::ClusterWideOptions;
 
 /// The network interfaces of each flannel backend. flannel never deletes those of another backend, and their routes win
 /// over the new ones.
@@ -17,7 +17,7 @@ pub struct NetworkInterfaces {
     /// The interface of the default route, which flannel takes unless `flannel-iface` names another one.
     pub default_route_interface: Option<String>,
     /// The value of `flannel-iface` that the provider has written.
-    pub written_flannel_iface: Option<String>,
+    pub flannel_iface_set_by_provider: Option<String>,
     /// Whether one of the user's own k3s configuration files sets `flannel-iface`.
     pub user_sets_flannel_iface: bool,
 }
@@ -26,7 +26,7 @@ pub struct NetworkInterfaces {
 /// needed. `is_chosen`: the user's `config` sets the option.
 #[must_use]
 pub fn desired_flannel_iface<'a>(
-    options: &SharedOptions,
+    options: &ClusterWideOptions,
     is_chosen: bool,
     observation: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
@@ -36,10 +36,11 @@ pub fn desired_flannel_iface<'a>(
     }
     match (&observation.private_interface, &observation.default_route_interface) {
         // An interface that is down for a moment is no reason for a restart.
-        (None, _) => observation.written_flannel_iface.as_deref(),
-        (private, default) if private == default => {
-            observation.written_flannel_iface.as_deref().and(private.as_deref())
-        }
+        (None, _) => observation.flannel_iface_set_by_provider.as_deref(),
+        (private, default) if private == default => observation
+            .flannel_iface_set_by_provider
+            .as_deref()
+            .and(private.as_deref()),
         (Some(private), _) => Some(private.as_str()).filter(|name| *name != "lo"),
     }
 }
@@ -47,8 +48,11 @@ pub fn desired_flannel_iface<'a>(
 /// The network interfaces of a previous flannel backend, which are deleted while k3s is stopped. Those of a backend
 /// that the provider has never configured may be another program's, and are kept.
 #[must_use]
-pub fn outdated_interfaces(desired: &SharedOptions, before: Option<&SharedOptions>) -> Vec<&'static str> {
-    let uses = |options: &SharedOptions, backend: &str| options.has_value("flannel-backend", backend);
+pub fn interfaces_of_previous_backend(
+    desired: &ClusterWideOptions,
+    before: Option<&ClusterWideOptions>,
+) -> Vec<&'static str> {
+    let uses = |options: &ClusterWideOptions, backend: &str| options.has_value("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
     let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
     INTERFACES_BY_BACKEND
@@ -62,8 +66,8 @@ pub fn outdated_interfaces(desired: &SharedOptions, before: Option<&SharedOption
 mod tests {
     use super::*;
 
-    fn single_option(name: &str, value: &str) -> SharedOptions {
-        SharedOptions::from_config(&[(name.to_owned(), vec![value.to_owned()])].into())
+    fn single_option(name: &str, value: &str) -> ClusterWideOptions {
+        ClusterWideOptions::from_config(&[(name.to_owned(), vec![value.to_owned()])].into())
     }
 
     #[test]
@@ -73,7 +77,7 @@ mod tests {
             NetworkInterfaces {
                 private_interface: name(private),
                 default_route_interface: name(default),
-                written_flannel_iface: name(written),
+                flannel_iface_set_by_provider: name(written),
                 user_sets_flannel_iface: false,
             }
         };
@@ -111,7 +115,7 @@ mod tests {
     fn only_interfaces_of_a_replaced_backend_are_deleted() {
         let outdated = |before: &str, desired: &str| {
             let [before, desired] = [before, desired].map(|backend| single_option("flannel-backend", backend));
-            outdated_interfaces(&desired, Some(&before)).first().copied()
+            interfaces_of_previous_backend(&desired, Some(&before)).first().copied()
         };
         assert_eq!(outdated("vxlan", "wireguard-native"), Some("flannel.1"));
         assert_eq!(outdated("wireguard-native", "wireguard-native"), Some("flannel.1"));

@@ -4,16 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use super::shared_options::JoinOptionsCheck;
-use super::{K3sChangeRefusal, K3sRefusal, ObservedServer, OtherServerState, decide_start, start_completes_quorum};
+use super::cluster_wide_options::JoinOptionsCheck;
+use super::{
+    K3sChangeRefusal, K3sStartRefusal, ObservedServer, OtherServerState, decide_start, start_completes_quorum,
+};
 use crate::membership::member::{
-    self, DesiredMember, MemberListStatus, MemberRefusal, MemberServiceState, ObservedCluster, ObservedMember,
-    ReportedRole, RunMemory, StartMode, next_join_step, step_before_restart,
+    self, DesiredMember, MemberListStatus, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster,
+    ObservedMember, ReportedRole, StartMode, next_join_step, step_before_restart,
 };
 
 /// How often to observe the servers again if none has the bootstrap permit. Another process may have just taken it, and
 /// be starting k3s with it.
-const MAX_PERMIT_RETRIES: u8 = 5;
+const MAX_BOOTSTRAP_PERMIT_RETRIES: u8 = 5;
 
 pub(crate) type Step = member::Step<Operation>;
 
@@ -21,23 +23,23 @@ pub(crate) type Step = member::Step<Operation>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Take the cluster's turn in this process. Then observe the server, and survey the members.
-    TakeClusterTurn,
+    TakeTurnAndSurveyMembers,
     /// Observe the data and permits of all servers.
     ObserveAllServers,
     /// Observe whether the other servers run k3s with valid certificates.
     CheckOthersAreRunning,
     /// Take the cluster's lock, and survey the members once more.
-    TakeClusterLock,
+    TakeClusterLockAndSurveyMembers,
     /// Take the bootstrap permit from the named server, and start k3s with it. Only one process can take it.
-    Bootstrap(String),
+    BootstrapWithPermitFrom(String),
     /// Install the files and start k3s in this mode. The second field is the progress after the start.
     InstallAndStart(StartMode, StartProgress),
     /// Wait until k3s reports that it is ready.
     AwaitReady,
     /// Record on the server that k3s was started with its current files.
-    RecordStart,
+    RecordStartedWithCurrentFiles,
     /// Give the cluster's turn to other servers for a moment. The field is the refusal to report if the wait times out.
-    YieldTurn(K3sChangeRefusal),
+    YieldTurnToOtherServers(K3sChangeRefusal),
 }
 
 /// How far a run has come with starting k3s on a server.
@@ -53,14 +55,14 @@ pub enum StartProgress {
     /// k3s was started without a quorum, and gets ready once enough other servers run.
     StartedWithoutQuorum,
     /// k3s is left running before it is ready. A server that is started later waits for the quorum.
-    LeftRunning,
+    LeftRunningBeforeReady,
     /// k3s reported that it is ready.
     Ready,
 }
 
 /// The reason why a confirmed member list lacks a server that has data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UnlistedReason {
+pub enum NotInMemberListReason {
     #[default]
     Removed,
     /// A member has the server's name at another address.
@@ -76,8 +78,8 @@ pub(crate) struct K3sServerFacts {
     /// The number of servers with an embedded etcd; 0 with a `datastore`.
     pub etcd_server_count: usize,
     /// How far the run has come with starting this server.
-    pub progress: StartProgress,
-    /// All servers of the cluster; `None` unless they were observed since the last survey of the members.
+    pub start_progress: StartProgress,
+    /// All servers of the cluster, by name; `None` unless they were observed since the last survey of the members.
     pub observed_servers: Option<BTreeMap<String, ObservedServer>>,
     /// The states of the other k3s servers; `None` unless they were observed since the last survey of the members.
     pub other_server_states: Option<Vec<OtherServerState>>,
@@ -85,44 +87,49 @@ pub(crate) struct K3sServerFacts {
     /// survey of the members.
     pub join_options_check: Option<JoinOptionsCheck>,
     /// Why the member list lacks the server. The value has no meaning if the server is listed.
-    pub unlisted_reason: UnlistedReason,
+    pub not_in_member_list_reason: NotInMemberListReason,
     /// Whether the member list was read under the cluster's lock, and after the servers were observed.
-    pub surveyed_under_lock: bool,
+    pub member_list_was_read_under_lock: bool,
     /// Whether another member is a learner, even one at an address that no server has.
     pub has_other_learner: bool,
     /// Whether there is a quorum, and no member list that most members confirm.
     pub member_list_is_unconfirmed: bool,
     /// How often the run gave its turn to others.
-    pub yield_count: u8,
+    pub times_yielded_to_other_servers: u8,
 }
 
 pub(crate) fn next_step(
     observed: &ObservedMember,
-    memory: &RunMemory,
+    memory: &MemberRunMemory,
     desired: &DesiredMember,
     facts: &K3sServerFacts,
 ) -> Step {
-    match (facts.progress, &facts.other_server_states) {
+    match (facts.start_progress, &facts.other_server_states) {
         (StartProgress::NotStarted, _) => {
-            match (next_step_before_start(observed, memory, desired, facts), memory.cluster) {
+            match (
+                next_step_before_start(observed, memory, desired, facts),
+                memory.observed_cluster,
+            ) {
                 (step, Some(ObservedCluster::HasLeader(_)))
-                    if needs_cluster_lock(&step) && !facts.surveyed_under_lock =>
+                    if needs_cluster_lock(&step) && !facts.member_list_was_read_under_lock =>
                 {
-                    Step::Perform(Operation::TakeClusterLock)
+                    Step::PerformOperation(Operation::TakeClusterLockAndSurveyMembers)
                 }
                 (step, _) => step,
             }
         }
-        (StartProgress::Started, _) => Step::Perform(Operation::AwaitReady),
-        (StartProgress::Joining, _) => promote_to_voter_then(memory, Step::Perform(Operation::AwaitReady)),
-        (StartProgress::StartedWithoutQuorum, None) => Step::Perform(Operation::CheckOthersAreRunning),
+        (StartProgress::Started, _) => Step::PerformOperation(Operation::AwaitReady),
+        (StartProgress::Joining, _) => promote_to_voter_then(memory, Step::PerformOperation(Operation::AwaitReady)),
+        (StartProgress::StartedWithoutQuorum, None) => Step::PerformOperation(Operation::CheckOthersAreRunning),
         (StartProgress::StartedWithoutQuorum, Some(others))
             if start_completes_quorum(facts.etcd_server_count, others) =>
         {
-            Step::Perform(Operation::AwaitReady)
+            Step::PerformOperation(Operation::AwaitReady)
         }
-        (StartProgress::StartedWithoutQuorum, Some(_)) => Step::Perform(Operation::RecordStart),
-        (StartProgress::LeftRunning, _) => Step::LeaveRunning,
+        (StartProgress::StartedWithoutQuorum, Some(_)) => {
+            Step::PerformOperation(Operation::RecordStartedWithCurrentFiles)
+        }
+        (StartProgress::LeftRunningBeforeReady, _) => Step::FinishWithoutAwaitingQuorum,
         (StartProgress::Ready, _) if facts.etcd_server_count == 0 => Step::Done,
         (StartProgress::Ready, _) => promote_to_voter_then(memory, Step::VerifyPeerConnections),
     }
@@ -133,15 +140,15 @@ pub(crate) fn next_step(
 fn needs_cluster_lock(step: &Step) -> bool {
     matches!(
         step,
-        Step::MoveDataAside
-            | Step::RemoveOldMember
+        Step::MoveRemovedMemberDataAside
+            | Step::RemoveMemberThatLostData
             | Step::PromoteOtherLearner
             | Step::MoveLeader
-            | Step::Perform(Operation::InstallAndStart(StartMode::Restart | StartMode::Join, _))
+            | Step::PerformOperation(Operation::InstallAndStart(StartMode::Restart | StartMode::Join, _))
     )
 }
 
-fn promote_to_voter_then(memory: &RunMemory, then: Step) -> Step {
+fn promote_to_voter_then(memory: &MemberRunMemory, then: Step) -> Step {
     match memory.reported_role {
         None => Step::AwaitHealth,
         Some(ReportedRole::Learner) => Step::PromoteToVoter,
@@ -149,8 +156,8 @@ fn promote_to_voter_then(memory: &RunMemory, then: Step) -> Step {
     }
 }
 
-fn start_step(start: StartMode, then: StartProgress) -> Step {
-    Step::Perform(Operation::InstallAndStart(start, then))
+fn install_and_start_step(start: StartMode, then: StartProgress) -> Step {
+    Step::PerformOperation(Operation::InstallAndStart(start, then))
 }
 
 fn refusal_step(why: K3sChangeRefusal) -> Step {
@@ -159,55 +166,63 @@ fn refusal_step(why: K3sChangeRefusal) -> Step {
 
 fn next_step_before_start(
     observed: &ObservedMember,
-    memory: &RunMemory,
+    memory: &MemberRunMemory,
     desired: &DesiredMember,
     facts: &K3sServerFacts,
 ) -> Step {
-    let Some(cluster) = memory.cluster else {
-        return Step::Perform(Operation::TakeClusterTurn);
+    let Some(cluster) = memory.observed_cluster else {
+        return Step::PerformOperation(Operation::TakeTurnAndSurveyMembers);
     };
-    if observed.data == member::DataDirState::WalDeleted {
+    if observed.data_dir_state == member::DataDirState::RunningWithDeletedWal {
         return Step::Refuse(MemberRefusal::WalDeleted);
     }
-    let runs = observed.service == MemberServiceState::Running;
+    let runs = observed.service_state == MemberServiceState::Running;
     if facts.etcd_server_count == 0 {
         return match (runs, observed.restart_needed) {
-            (false, _) => start_step(StartMode::Bootstrap, StartProgress::Started),
-            (true, true) => start_step(StartMode::Restart, StartProgress::Started),
-            (true, false) => Step::Perform(Operation::AwaitReady),
+            (false, _) => install_and_start_step(StartMode::Bootstrap, StartProgress::Started),
+            (true, true) => install_and_start_step(StartMode::Restart, StartProgress::Started),
+            (true, false) => Step::PerformOperation(Operation::AwaitReady),
         };
     }
     if facts.member_list_is_unconfirmed {
-        return refusal_step(K3sChangeRefusal::MemberListUnconfirmed);
+        return refusal_step(K3sChangeRefusal::MemberListUnconfirmedByMajority);
     }
-    if runs && observed.restart_needed && observed.data == member::DataDirState::MemberData {
+    if runs && observed.restart_needed && observed.data_dir_state == member::DataDirState::MemberData {
         return step_for_unusable_data(cluster, memory, facts)
             .unwrap_or_else(|| next_restart_step(observed, memory, desired, facts));
     }
     let Some(servers) = &facts.observed_servers else {
-        return Step::Perform(Operation::ObserveAllServers);
+        return Step::PerformOperation(Operation::ObserveAllServers);
     };
     match decide_start(&desired.cluster_token, &facts.server, servers) {
-        super::StartDecision::Refuse(server, why @ K3sRefusal::NoBootstrapPermit)
-            if facts.yield_count < MAX_PERMIT_RETRIES =>
+        super::StartDecision::Refuse(server, why @ K3sStartRefusal::NoBootstrapPermit)
+            if facts.times_yielded_to_other_servers < MAX_BOOTSTRAP_PERMIT_RETRIES =>
         {
-            Step::Perform(Operation::YieldTurn(K3sChangeRefusal::BlockedByServer(server, why)))
+            Step::PerformOperation(Operation::YieldTurnToOtherServers(
+                K3sChangeRefusal::StartRefusedBecauseOfServer(server, why),
+            ))
         }
-        super::StartDecision::Refuse(server, why) => refusal_step(K3sChangeRefusal::BlockedByServer(server, why)),
-        super::StartDecision::WaitForBootstrap(initial_member) => Step::Perform(Operation::YieldTurn(
-            K3sChangeRefusal::BootstrapInProgress(initial_member),
-        )),
-        super::StartDecision::Bootstrap(holder) => Step::Perform(Operation::Bootstrap(holder)),
-        super::StartDecision::MoveDataAside => Step::MoveDataAside,
+        super::StartDecision::Refuse(server, why) => {
+            refusal_step(K3sChangeRefusal::StartRefusedBecauseOfServer(server, why))
+        }
+        super::StartDecision::WaitForBootstrapBy(initial_member) => Step::PerformOperation(
+            Operation::YieldTurnToOtherServers(K3sChangeRefusal::BootstrapInProgress(initial_member)),
+        ),
+        super::StartDecision::BootstrapWithPermitFrom(holder) => {
+            Step::PerformOperation(Operation::BootstrapWithPermitFrom(holder))
+        }
+        super::StartDecision::MoveRemovedMemberDataAside => Step::MoveRemovedMemberDataAside,
         super::StartDecision::JoinThrough(_) => next_step_to_join_k3s(memory, desired, facts),
         super::StartDecision::ResumeWithData => {
             step_for_unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {
                 (true, ObservedCluster::HasLeader(_)) => promote_to_voter_then(memory, Step::VerifyPeerConnections),
                 // It must not keep the turn from the servers that would make the quorum.
-                (true, ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorum),
-                (false, ObservedCluster::HasLeader(_)) => start_step(StartMode::ResumeWithData, StartProgress::Started),
+                (true, ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorumForRestart),
+                (false, ObservedCluster::HasLeader(_)) => {
+                    install_and_start_step(StartMode::ResumeWithData, StartProgress::Started)
+                }
                 (false, ObservedCluster::NoQuorum) => {
-                    start_step(StartMode::ResumeWithData, StartProgress::StartedWithoutQuorum)
+                    install_and_start_step(StartMode::ResumeWithData, StartProgress::StartedWithoutQuorum)
                 }
             })
         }
@@ -216,19 +231,19 @@ fn next_step_before_start(
 
 /// The step for a server that can't continue with its data. Without a quorum, nothing proves that its member was
 /// removed.
-fn step_for_unusable_data(cluster: ObservedCluster, memory: &RunMemory, facts: &K3sServerFacts) -> Option<Step> {
+fn step_for_unusable_data(cluster: ObservedCluster, memory: &MemberRunMemory, facts: &K3sServerFacts) -> Option<Step> {
     // Two processes would have one ID, and vote twice.
     if memory.copied_data_damage.is_some() {
-        return Some(Step::Refuse(MemberRefusal::CopiedData));
+        return Some(Step::Refuse(MemberRefusal::DataCopiedBetweenServers));
     }
-    if !matches!(cluster, ObservedCluster::HasLeader(live_cluster) if live_cluster.own_status == MemberListStatus::NotListed)
+    if !matches!(cluster, ObservedCluster::HasLeader(live_cluster) if live_cluster.own_member_list_status == MemberListStatus::NotListed)
     {
         return None;
     }
-    match facts.unlisted_reason {
-        UnlistedReason::ListedAtOtherAddress => None,
-        UnlistedReason::SplitBrain => Some(refusal_step(K3sChangeRefusal::SplitBrain)),
-        UnlistedReason::Removed => Some(Step::MoveDataAside),
+    match facts.not_in_member_list_reason {
+        NotInMemberListReason::ListedAtOtherAddress => None,
+        NotInMemberListReason::SplitBrain => Some(refusal_step(K3sChangeRefusal::SplitBrain)),
+        NotInMemberListReason::Removed => Some(Step::MoveRemovedMemberDataAside),
     }
 }
 
@@ -236,45 +251,49 @@ fn step_for_unusable_data(cluster: ObservedCluster, memory: &RunMemory, facts: &
 /// quorum if they have expired on several servers.
 fn next_restart_step(
     observed: &ObservedMember,
-    memory: &RunMemory,
+    memory: &MemberRunMemory,
     desired: &DesiredMember,
     facts: &K3sServerFacts,
 ) -> Step {
-    let renew = start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
+    let renew = install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
     match step_before_restart(memory, desired) {
-        None => start_step(StartMode::Restart, StartProgress::Started),
-        Some(Step::Refuse(MemberRefusal::NoQuorum)) if observed.certificate_has_expired => renew,
+        None => install_and_start_step(StartMode::Restart, StartProgress::Started),
+        Some(Step::Refuse(MemberRefusal::NoQuorumForRestart)) if observed.certificate_has_expired => renew,
         Some(refusal @ Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. }))
             if observed.certificate_has_expired =>
         {
             match &facts.other_server_states {
-                None => Step::Perform(Operation::CheckOthersAreRunning),
+                None => Step::PerformOperation(Operation::CheckOthersAreRunning),
                 Some(others) if others.contains(&OtherServerState::CertificatesExpired) => renew,
                 Some(_) => refusal,
             }
         }
-        Some(Step::Refuse(MemberRefusal::RunningButNotListed)) => refusal_step(K3sChangeRefusal::ListedAtOtherAddress),
+        Some(Step::Refuse(MemberRefusal::RunningButNotInMemberList)) => {
+            refusal_step(K3sChangeRefusal::ListedAtOtherAddress)
+        }
         Some(step) => step,
     }
 }
 
-fn next_step_to_join_k3s(memory: &RunMemory, desired: &DesiredMember, facts: &K3sServerFacts) -> Step {
+fn next_step_to_join_k3s(memory: &MemberRunMemory, desired: &DesiredMember, facts: &K3sServerFacts) -> Step {
     let starts = Step::InstallAndStart(StartMode::Join);
     match (
         next_join_step(memory, desired, starts.clone()),
         facts.join_options_check.clone(),
     ) {
         // k3s promotes learners by itself, so one that does not respond may vote by now.
-        (Step::RemoveLeftoverMember, _) => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
+        (Step::RemoveAbandonedVoterOrLearner, _) => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
         (step, _) if step != starts => step,
         _ if facts.has_other_learner => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
-        (_, Some(JoinOptionsCheck::WaitForRestart(other, options))) => Step::Perform(Operation::YieldTurn(
-            K3sChangeRefusal::SharedOptionsDiffer(other, options),
-        )),
+        (_, Some(JoinOptionsCheck::WaitForOthersToRestart(other, options))) => Step::PerformOperation(
+            Operation::YieldTurnToOtherServers(K3sChangeRefusal::ClusterWideOptionsDiffer(other, options)),
+        ),
         (_, Some(JoinOptionsCheck::OptionsDiffer(other, options))) => {
-            refusal_step(K3sChangeRefusal::SharedOptionsDiffer(other, options))
+            refusal_step(K3sChangeRefusal::ClusterWideOptionsDiffer(other, options))
         }
-        (_, Some(JoinOptionsCheck::OptionsMatch) | None) => start_step(StartMode::Join, StartProgress::Joining),
+        (_, Some(JoinOptionsCheck::OptionsMatch) | None) => {
+            install_and_start_step(StartMode::Join, StartProgress::Joining)
+        }
     }
 }
 
@@ -284,30 +303,34 @@ mod tests {
     use crate::membership::member::{ClusterWithLeader, ListedPeerUrls};
 
     /// A cluster with two other voters.
-    fn cluster_with_leader(own_status: MemberListStatus, healthy_other_voters: usize) -> ObservedCluster {
+    fn cluster_with_leader(own_member_list_status: MemberListStatus, healthy_other_voters: usize) -> ObservedCluster {
         ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status,
+            own_member_list_status,
             other_voters: 2,
             healthy_other_voters,
             this_member_leads: false,
-            minor_version_range: None,
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: None,
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })
     }
 
     /// The step of a server that is to be restarted.
-    fn restart_step(cluster: ObservedCluster, certificate_has_expired: bool, facts: K3sServerFacts) -> Step {
+    fn next_step_when_restart_needed(
+        cluster: ObservedCluster,
+        certificate_has_expired: bool,
+        facts: K3sServerFacts,
+    ) -> Step {
         let observed = ObservedMember {
             certificate_has_expired,
-            ..ObservedMember::needing_restart("")
+            ..ObservedMember::running_and_needing_restart("")
         };
-        let memory = RunMemory {
-            cluster: Some(cluster),
-            ..RunMemory::default()
+        let memory = MemberRunMemory {
+            observed_cluster: Some(cluster),
+            ..MemberRunMemory::default()
         };
         next_step(
             &observed,
@@ -324,19 +347,19 @@ mod tests {
     fn only_expired_certificates_allow_a_restart_without_a_quorum() {
         let beside = |other| K3sServerFacts {
             other_server_states: Some(vec![OtherServerState::Running, other]),
-            surveyed_under_lock: true,
+            member_list_was_read_under_lock: true,
             ..K3sServerFacts::default()
         };
         let (renews, weak) = (
-            start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum),
+            install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum),
             cluster_with_leader(MemberListStatus::Voter, 1),
         );
         assert_eq!(
-            restart_step(ObservedCluster::NoQuorum, true, K3sServerFacts::default()),
+            next_step_when_restart_needed(ObservedCluster::NoQuorum, true, K3sServerFacts::default()),
             renews
         );
         assert_eq!(
-            restart_step(weak, true, beside(OtherServerState::CertificatesExpired)),
+            next_step_when_restart_needed(weak, true, beside(OtherServerState::CertificatesExpired)),
             renews
         );
         let doubt = K3sServerFacts {
@@ -344,10 +367,10 @@ mod tests {
             ..K3sServerFacts::default()
         };
         for refused in [
-            restart_step(ObservedCluster::NoQuorum, false, K3sServerFacts::default()),
-            restart_step(ObservedCluster::NoQuorum, true, doubt),
-            restart_step(weak, true, beside(OtherServerState::Stopped)),
-            restart_step(weak, false, beside(OtherServerState::CertificatesExpired)),
+            next_step_when_restart_needed(ObservedCluster::NoQuorum, false, K3sServerFacts::default()),
+            next_step_when_restart_needed(ObservedCluster::NoQuorum, true, doubt),
+            next_step_when_restart_needed(weak, true, beside(OtherServerState::Stopped)),
+            next_step_when_restart_needed(weak, false, beside(OtherServerState::CertificatesExpired)),
         ] {
             assert!(matches!(refused, Step::Refuse(_)), "{refused:?}");
         }
@@ -355,28 +378,31 @@ mod tests {
 
     #[test]
     fn data_is_moved_aside_only_if_a_quorum_confirms_the_removal_twice() {
-        let step = |unlisted_reason, surveyed_under_lock| {
-            restart_step(
+        let step = |not_in_member_list_reason, member_list_was_read_under_lock| {
+            next_step_when_restart_needed(
                 cluster_with_leader(MemberListStatus::NotListed, 2),
                 false,
                 K3sServerFacts {
-                    unlisted_reason,
-                    surveyed_under_lock,
+                    not_in_member_list_reason,
+                    member_list_was_read_under_lock,
                     ..K3sServerFacts::default()
                 },
             )
         };
         assert_eq!(
-            step(UnlistedReason::Removed, false),
-            Step::Perform(Operation::TakeClusterLock)
+            step(NotInMemberListReason::Removed, false),
+            Step::PerformOperation(Operation::TakeClusterLockAndSurveyMembers)
         );
-        assert_eq!(step(UnlistedReason::Removed, true), Step::MoveDataAside);
         assert_eq!(
-            step(UnlistedReason::SplitBrain, true),
+            step(NotInMemberListReason::Removed, true),
+            Step::MoveRemovedMemberDataAside
+        );
+        assert_eq!(
+            step(NotInMemberListReason::SplitBrain, true),
             refusal_step(K3sChangeRefusal::SplitBrain)
         );
         assert_eq!(
-            step(UnlistedReason::ListedAtOtherAddress, true),
+            step(NotInMemberListReason::ListedAtOtherAddress, true),
             refusal_step(K3sChangeRefusal::ListedAtOtherAddress)
         );
     }

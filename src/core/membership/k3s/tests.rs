@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn reachable_server(data: DatastoreState, has_bootstrap_permit: bool, is_running: bool) -> ObservedServer {
-    ObservedServer::Reachable(ServerContents {
+fn reachable_server(datastore_state: DatastoreState, has_bootstrap_permit: bool, is_running: bool) -> ObservedServer {
+    ObservedServer::Reachable(K3sStateOnServer {
         cluster_id: Some("id".to_owned()),
         has_bootstrap_permit,
-        data,
+        datastore_state,
         is_running,
-        ..ServerContents::default()
+        ..K3sStateOnServer::default()
     })
 }
 
@@ -26,15 +26,21 @@ fn the_first_server_gets_the_permit() {
         ("a", reachable_server(DatastoreState::Empty, true, false)),
         ("b", reachable_server(DatastoreState::Empty, false, false)),
     ]);
-    assert_eq!(decide_start("id", "a", &all), StartDecision::Bootstrap("a".to_owned()));
-    assert_eq!(decide_start("id", "b", &all), StartDecision::Bootstrap("a".to_owned()));
+    assert_eq!(
+        decide_start("id", "a", &all),
+        StartDecision::BootstrapWithPermitFrom("a".to_owned())
+    );
+    assert_eq!(
+        decide_start("id", "b", &all),
+        StartDecision::BootstrapWithPermitFrom("a".to_owned())
+    );
     let started = server_map(&[
         ("a", reachable_server(DatastoreState::Empty, false, true)),
         ("b", reachable_server(DatastoreState::Empty, false, false)),
     ]);
     assert_eq!(
         decide_start("id", "b", &started),
-        StartDecision::WaitForBootstrap("a".to_owned())
+        StartDecision::WaitForBootstrapBy("a".to_owned())
     );
     assert!(!bootstrap_permit_is_lost(&started));
     let bootstrapped = server_map(&[
@@ -52,18 +58,23 @@ fn the_first_server_gets_the_permit() {
 
 #[test]
 fn a_foreign_installation_is_refused() {
-    let mut other = ServerContents {
+    let mut other = K3sStateOnServer {
         cluster_id: Some("x".to_owned()),
-        ..ServerContents::default()
+        ..K3sStateOnServer::default()
     };
-    assert!(matches!(refusal_for_server("id", &other), Some(K3sRefusal::OtherCluster { id, .. }) if id == "x"));
+    assert!(
+        matches!(refusal_for_server("id", &other), Some(K3sStartRefusal::BelongsToOtherCluster { id, .. }) if id == "x")
+    );
     other.cluster_id = None;
-    other.data = DatastoreState::EtcdData;
-    assert_eq!(refusal_for_server("id", &other), Some(K3sRefusal::HasUnknownEtcdData));
-    other.data = DatastoreState::OtherDatastore("/x/state.db".to_owned());
+    other.datastore_state = DatastoreState::EtcdData;
     assert_eq!(
         refusal_for_server("id", &other),
-        Some(K3sRefusal::HasOtherDatastore("/x/state.db".to_owned()))
+        Some(K3sStartRefusal::HasUnknownEtcdData)
+    );
+    other.datastore_state = DatastoreState::NonEtcdDatastore("/x/state.db".to_owned());
+    assert_eq!(
+        refusal_for_server("id", &other),
+        Some(K3sStartRefusal::HasNonEtcdDatastore("/x/state.db".to_owned()))
     );
     let refused = choose_bootstrap_server(
         "id",
@@ -86,14 +97,14 @@ fn a_removed_member_rejoins_and_never_bootstraps() {
     let live = reachable_server(DatastoreState::EtcdData, false, true);
     assert_eq!(
         decide_start("id", "a", &with(&[("b", live.clone())])),
-        StartDecision::MoveDataAside
+        StartDecision::MoveRemovedMemberDataAside
     );
     // No server joins through it, and it is no reason to bootstrap.
     let empty = with(&[("b", reachable_server(DatastoreState::Empty, true, false))]);
     for name in ["a", "b"] {
         assert_eq!(
             decide_start("id", name, &empty),
-            StartDecision::Refuse("a".to_owned(), K3sRefusal::MemberRemoved)
+            StartDecision::Refuse("a".to_owned(), K3sStartRefusal::MemberRemovedAndNoOtherData)
         );
     }
     assert!(
@@ -104,7 +115,7 @@ fn a_removed_member_rejoins_and_never_bootstraps() {
     let off = with(&[("b", ObservedServer::Unreachable("off".to_owned()))]);
     assert!(matches!(
         decide_start("id", "a", &off),
-        StartDecision::Refuse(_, K3sRefusal::Unreachable(_))
+        StartDecision::Refuse(_, K3sStartRefusal::Unreachable(_))
     ));
 }
 
@@ -112,16 +123,16 @@ fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
     prop_oneof![
         1 => Just(ObservedServer::Unreachable("off".to_owned())),
         6 => (any::<bool>(), 0u8..4, any::<bool>(), any::<bool>()).prop_map(|(ours, data, permit, is_running)| {
-            ObservedServer::Reachable(ServerContents {
+            ObservedServer::Reachable(K3sStateOnServer {
                 cluster_id: ours.then(|| "id".to_owned()),
                 has_bootstrap_permit: permit && ours,
-                data: match data {
+                datastore_state: match data {
                     0 | 1 => DatastoreState::Empty,
                     2 => DatastoreState::RemovedMemberData,
                     _ => DatastoreState::EtcdData,
                 },
                 is_running,
-                ..ServerContents::default()
+                ..K3sStateOnServer::default()
             })
         }),
     ]
@@ -133,12 +144,12 @@ proptest! {
     fn a_cluster_is_never_bootstrapped_twice(observation in prop::collection::vec(any_observed_server(), 1..5), who in 0usize..5) {
         let all: BTreeMap<String, ObservedServer> =
             observation.iter().enumerate().map(|(number, observation)| (format!("s{number}"), observation.clone())).collect();
-        let empty = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.data == DatastoreState::Empty);
+        let empty = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.datastore_state == DatastoreState::Empty);
         if choose_bootstrap_server("id", &all).is_ok() {
             prop_assert!(observation.iter().all(empty));
         }
         match decide_start("id", &format!("s{who}"), &all) {
-            StartDecision::Bootstrap(_) => {
+            StartDecision::BootstrapWithPermitFrom(_) => {
                 prop_assert!(observation.iter().all(empty));
             }
             StartDecision::JoinThrough(through) => prop_assert!(through.iter().all(|other| !empty(&all[other]))),
@@ -165,10 +176,10 @@ fn the_last_server_that_makes_a_quorum_waits_for_it() {
 fn a_server_that_the_cluster_did_not_reach_does_not_join() {
     let all = server_map(&[
         ("a", reachable_server(DatastoreState::EtcdData, false, true)),
-        ("b", ObservedServer::Reachable(ServerContents::default())),
+        ("b", ObservedServer::Reachable(K3sStateOnServer::default())),
     ]);
     assert_eq!(
         decide_start("id", "b", &all),
-        StartDecision::Refuse("b".to_owned(), K3sRefusal::ServerNotPrepared)
+        StartDecision::Refuse("b".to_owned(), K3sStartRefusal::NotPreparedByClusterResource)
     );
 }

@@ -24,7 +24,7 @@ impl TokenFingerprint {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ServerTokenState {
+pub struct TokensOnServer {
     /// The version of k3s on the server; `None` if k3s does not run.
     pub running_k3s_version: Option<String>,
     /// The token that the provider configured on the server.
@@ -33,9 +33,9 @@ pub struct ServerTokenState {
     pub previous_configured_token: Option<TokenFingerprint>,
     pub token_stored_by_k3s: Option<TokenFingerprint>,
     /// Whether k3s stored its token after the provider configured one.
-    pub stored_after_configured: bool,
+    pub k3s_stored_token_is_newer: bool,
     /// Whether the server has the key file for `secrets-encryption`, which k3s also keeps in its datastore.
-    pub has_encryption_file: bool,
+    pub has_secrets_encryption_key_file: bool,
 }
 
 /// Why the configuration's token is not the cluster's.
@@ -68,14 +68,14 @@ pub enum TokenMismatch {
 }
 
 /// Whether k3s has stored this token on some server.
-pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, ServerTokenState>) -> bool {
+pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
     peers
         .values()
         .any(|peer| peer.token_stored_by_k3s == Some(TokenFingerprint::from_token(token)))
 }
 
 /// Whether the token that is configured on `server` differs from one that k3s has stored on any server.
-pub fn configured_token_differs(server: &str, peers: &BTreeMap<String, ServerTokenState>) -> bool {
+pub fn configured_token_differs_from_stored(server: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
     let given = peers.get(server).and_then(|own| own.configured_token);
     given.is_some()
         && peers
@@ -90,11 +90,11 @@ pub fn configured_token_differs(server: &str, peers: &BTreeMap<String, ServerTok
 pub fn needs_token_update(
     token: Option<&str>,
     server: &str,
-    peers: &BTreeMap<String, ServerTokenState>,
+    peers: &BTreeMap<String, TokensOnServer>,
 ) -> Result<bool, TokenMismatch> {
     let desired = token.map(TokenFingerprint::from_token);
     let mut rotated = peers.iter().filter(|(_, peer)| {
-        peer.stored_after_configured
+        peer.k3s_stored_token_is_newer
             && peer.token_stored_by_k3s != peer.configured_token
             && peer.token_stored_by_k3s != desired
     });
@@ -122,14 +122,14 @@ pub fn needs_token_update(
 mod tests {
     use super::*;
 
-    fn token_states(all: [(&str, &str, bool); 2]) -> BTreeMap<String, ServerTokenState> {
-        let peer = |(given, stored, stored_after_configured)| ServerTokenState {
+    fn token_states(all: [(&str, &str, bool); 2]) -> BTreeMap<String, TokensOnServer> {
+        let peer = |(given, stored, k3s_stored_token_is_newer)| TokensOnServer {
             running_k3s_version: None,
             previous_configured_token: None,
             configured_token: Some(TokenFingerprint::from_token(given)),
             token_stored_by_k3s: Some(TokenFingerprint::from_token(&format!("K10abc::server:{stored}\n"))),
-            stored_after_configured,
-            has_encryption_file: false,
+            k3s_stored_token_is_newer,
+            has_secrets_encryption_key_file: false,
         };
         ["a1", "b1"].map(String::from).into_iter().zip(all.map(peer)).collect()
     }
@@ -143,7 +143,10 @@ mod tests {
             Err(TokenMismatch::UnknownToCluster)
         );
         let rotated = token_states([("old", "new", true), ("old", "old", true)]);
-        assert!(configured_token_differs("b1", &rotated) && !configured_token_differs("b1", &steady));
+        assert!(
+            configured_token_differs_from_stored("b1", &rotated)
+                && !configured_token_differs_from_stored("b1", &steady)
+        );
         assert_eq!(
             needs_token_update(Some("old"), "b1", &rotated),
             Err(TokenMismatch::RotatedOnServer("a1".to_owned()))

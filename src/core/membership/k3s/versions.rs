@@ -18,7 +18,7 @@ pub enum VersionRefusal {
          servers first"
     )]
     #[strum(serialize = "source-too-old")]
-    EmbeddedEtcdTooOld,
+    MustRunEtcd3526First,
     /// The upgrade would skip at least one minor version.
     #[error("k3s must be upgraded one minor version at a time. Install {next_minor} on all servers first")]
     #[strum(serialize = "skips-minor")]
@@ -64,7 +64,7 @@ pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), Version
         .and_then(|patch| patch.parse::<u32>().ok());
     let crosses = has_etcd && (parse_major_minor(from), parse_major_minor(to)) == (Some((1, 33)), Some((1, 34)));
     if crosses && patch.is_some_and(|patch| patch < 8) {
-        Err(VersionRefusal::EmbeddedEtcdTooOld)
+        Err(VersionRefusal::MustRunEtcd3526First)
     } else {
         Ok(())
     }
@@ -72,7 +72,7 @@ pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), Version
 
 /// The first running server whose version keeps another server from starting with version `to`, with that version and
 /// the reason. Only servers of the oldest minor version count, since some are one ahead during an upgrade.
-pub fn first_incompatible_server<'a>(
+pub fn first_server_with_incompatible_version<'a>(
     to: &str,
     others: &[(&'a str, &'a str)],
     has_etcd: bool,
@@ -89,7 +89,7 @@ pub fn first_incompatible_server<'a>(
 
 /// The old and the new minor version, such as `v1.33` and `v1.34`, if this change is an allowed upgrade that can't be
 /// undone.
-pub fn irreversible_upgrade(from: &str, to: &str) -> Option<(String, String)> {
+pub fn minor_versions_if_irreversible_upgrade(from: &str, to: &str) -> Option<(String, String)> {
     let (before, after) = (parse_major_minor(from)?, parse_major_minor(to)?);
     let text = |(major, minor): (u32, u32)| format!("v{major}.{minor}");
     (before < after && check_minor_version_step(from, to).is_ok()).then(|| (text(before), text(after)))
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn servers_are_at_most_one_minor_version_apart() {
         let why = |to, b1, has_etcd| {
-            first_incompatible_server(to, &[("a1", "v1.34.1+k3s1"), ("b1", b1)], has_etcd)
+            first_server_with_incompatible_version(to, &[("a1", "v1.34.1+k3s1"), ("b1", b1)], has_etcd)
                 .map(|(name, _, why)| (name, why))
         };
         for to in ["v1.33.9+k3s1", "v1.34.2+k3s1"] {
@@ -118,7 +118,7 @@ mod tests {
         ));
         assert_eq!(
             why("v1.34.2", "v1.33.7+k3s1", true),
-            Some(("b1", VersionRefusal::EmbeddedEtcdTooOld))
+            Some(("b1", VersionRefusal::MustRunEtcd3526First))
         );
         assert_eq!(why("v1.34.2", "v1.33.7+k3s1", false), None);
     }
@@ -144,9 +144,9 @@ mod tests {
     fn only_an_upgrade_to_the_next_minor_version_is_irreversible() {
         let from = "v1.33.4+k3s1";
         let step = ("v1.33".to_owned(), "v1.34".to_owned());
-        assert_eq!(irreversible_upgrade(from, "1.34.0+k3s2"), Some(step));
+        assert_eq!(minor_versions_if_irreversible_upgrade(from, "1.34.0+k3s2"), Some(step));
         for to in ["v1.33.9+k3s1", "v1.32.9+k3s1", "v1.36.3+k3s1", "unknown"] {
-            assert_eq!(irreversible_upgrade(from, to), None, "{to}");
+            assert_eq!(minor_versions_if_irreversible_upgrade(from, to), None, "{to}");
         }
     }
 }

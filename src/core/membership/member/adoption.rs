@@ -3,7 +3,7 @@
 //! If a run is killed between any two steps, the markers on the server show how far it has come.
 #![doc = include_str!("adoption.md")]
 
-use super::{MemberRefusal, Operation, ReportedRole, RunMemory, Step, step_before_restart};
+use super::{MemberRefusal, MemberRunMemory, Operation, ReportedRole, Step, step_before_restart};
 use crate::membership::member::DesiredMember;
 
 /// How far the adoption of a member has come.
@@ -14,10 +14,10 @@ pub enum AdoptionStage {
     /// The foreign service is stopped, and the adoption has not begun.
     ForeignServiceStopped,
     /// The foreign service runs a member that was not imported into the state.
-    NotImported,
+    ForeignMemberNotImported,
     /// All files are in place and the handover from the foreign service has begun, but the provider's service does not
     /// run the member yet.
-    HandoverBegun,
+    ServiceHandoverBegun,
     /// The member runs under the provider's service. The member list still has its previous peer URLs, or the others
     /// may not dial it by its stable name yet.
     UpdatingPeerUrl,
@@ -26,20 +26,24 @@ pub enum AdoptionStage {
 }
 
 /// The next step of an adoption. Only the handover disturbs the cluster, and no more than a restart does.
-pub(super) fn next_adoption_step(adoption: AdoptionStage, memory: &RunMemory, desired: &DesiredMember) -> Step {
+pub(super) fn next_adoption_step(adoption: AdoptionStage, memory: &MemberRunMemory, desired: &DesiredMember) -> Step {
     match adoption {
         AdoptionStage::ForeignServiceRunning => {
-            step_before_restart(memory, desired).unwrap_or(Step::Perform(Operation::AdoptFromForeignService))
+            step_before_restart(memory, desired).unwrap_or(Step::PerformOperation(Operation::AdoptFromForeignService))
         }
         AdoptionStage::ForeignServiceStopped => Step::Refuse(MemberRefusal::ForeignServiceStopped),
-        AdoptionStage::NotImported => Step::Refuse(MemberRefusal::NotImported),
-        AdoptionStage::RevertingToForeignService => Step::Perform(Operation::RevertAdoption),
-        AdoptionStage::HandoverBegun if memory.adoption_handover_done => Step::Perform(Operation::RevertAdoption),
+        AdoptionStage::ForeignMemberNotImported => Step::Refuse(MemberRefusal::ForeignMemberNotImported),
+        AdoptionStage::RevertingToForeignService => Step::PerformOperation(Operation::RevertAdoption),
+        AdoptionStage::ServiceHandoverBegun if memory.started_for_adoption_with_old_url => {
+            Step::PerformOperation(Operation::RevertAdoption)
+        }
         // The member is already down, so starting it need not wait for the others.
-        AdoptionStage::HandoverBegun => Step::Perform(Operation::AdoptFromForeignService),
+        AdoptionStage::ServiceHandoverBegun => Step::PerformOperation(Operation::AdoptFromForeignService),
         AdoptionStage::UpdatingPeerUrl => match memory.reported_role {
             None => Step::AwaitHealth,
-            Some(ReportedRole::Learner | ReportedRole::Voter) => Step::Perform(Operation::SetStablePeerUrl),
+            Some(ReportedRole::Learner | ReportedRole::Voter) => {
+                Step::PerformOperation(Operation::SetStableNamePeerUrl)
+            }
         },
     }
 }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use crate::membership::consistency::DataDivergence;
+use crate::membership::data_consistency::DataDivergence;
+use crate::membership::data_loss_advice::ETCD_DATA_LOST_ADVICE;
 use crate::membership::k3s::K3sChangeRefusal;
-use crate::membership::lost_cluster::ETCD_DATA_LOST_ADVICE;
 use crate::membership::quorum;
 use crate::membership::remedy::Remedy;
 
@@ -14,7 +14,8 @@ pub enum MemberRefusal {
     #[strum(serialize = "k3s-rule")]
     K3s(K3sChangeRefusal),
     /// The data directory holds files that are not this member's.
-    ForeignData,
+    #[strum(serialize = "foreign-data")]
+    ForeignFilesInDataDir,
     /// The member runs, but its write-ahead log was deleted, so it could not start again.
     WalDeleted,
     /// Nothing is mounted at this mount point, which is for the member's data.
@@ -26,7 +27,7 @@ pub enum MemberRefusal {
     /// The server has data but no cluster token. The IDs in the data are not the expected ones, and no quorum can
     /// confirm whose they are.
     #[strum(serialize = "data-unrecognised")]
-    UnrecognizedData,
+    DataIdsDifferAndNoQuorum,
     /// The server has the member's data, and another machine runs the member.
     #[strum(serialize = "runs-elsewhere")]
     RunsOnOtherMachine,
@@ -38,7 +39,8 @@ pub enum MemberRefusal {
     #[strum(serialize = "data-elsewhere")]
     DataInOtherDirectory(String),
     /// The server belongs to a cluster of this name with another token.
-    OtherCluster(String),
+    #[strum(serialize = "other-cluster")]
+    BelongsToOtherCluster(String),
     /// One of the member's ports is in use by the named process.
     #[strum(serialize = "port-taken")]
     PortInUse(u16, String),
@@ -53,18 +55,16 @@ pub enum MemberRefusal {
     #[strum(serialize = "replacement-unsafe")]
     NoQuorumToRemoveOldMember {
         other_voters: usize,
-        healthy: usize,
+        healthy_other_voters: usize,
     },
     /// Too few voters are healthy for etcd to accept another member.
     #[strum(serialize = "join-unsafe")]
-    TooFewHealthyToAddMember {
-        voters: usize,
-        healthy: usize,
-    },
+    TooFewHealthyToAddMember { voters: usize, healthy_voters: usize },
     /// The member is to join, but no other member is listed at a peer URL that names its server.
     #[strum(serialize = "join-unreachable")]
     NoPeerToJoinThrough,
-    UnstartedVoter(u64),
+    #[strum(serialize = "unstarted-voter")]
+    ManuallyAddedVoterNeverStarted(u64),
     /// The member is to join, but the members of these servers don't listen yet at the addresses that it dials.
     #[strum(serialize = "join-before-restart")]
     PeersMustRestartFirst(Vec<String>),
@@ -74,12 +74,12 @@ pub enum MemberRefusal {
         /// The number of all voters, this one included.
         voters: usize,
         /// How many of the other voters are healthy.
-        healthy: usize,
+        healthy_other_voters: usize,
     },
     /// A restart would interrupt the quorum of a cluster that has one or two voters, and is planned to have more. Those
     /// have to join first.
     #[strum(serialize = "restart-before-join")]
-    OthersMustJoinFirst {
+    NewMembersMustJoinBeforeRestart {
         voters: usize,
         planned_servers: usize,
         /// Whether the missing members can't join with the change that this restart brings.
@@ -87,29 +87,30 @@ pub enum MemberRefusal {
     },
     /// The voters hold different data.
     #[strum(serialize = "data-differs")]
-    DataDiffers(Box<DataDivergence>),
+    VotersDataDiffers(Box<DataDivergence>),
     /// The member must restart, but no member reports a leader.
-    NoQuorum,
+    #[strum(serialize = "no-quorum")]
+    NoQuorumForRestart,
     /// The cluster had a quorum when this run began, and has none since the members dial each other at new addresses.
     #[strum(serialize = "new-addresses-lost-quorum")]
     QuorumLostAtNewAddresses,
     /// No member reports a leader, so this run started the member with its previous settings and did not apply the
     /// change.
     #[strum(serialize = "started-unchanged")]
-    StartedWithOldSettings,
+    StartedUnchangedWithoutQuorum,
     /// The CA that the member trusts has expired, and the apply that rotates it also changes `version` or `peer_port`.
     #[strum(serialize = "authority-expired")]
-    CaExpired,
+    ExpiredCaWithVersionOrPortChange,
     /// The member runs at its desired peer URL, but the member list still has another one, and no responding member
     /// reports a leader.
     #[strum(serialize = "peer-url-change-unfinished")]
     OldPeerUrlStillListed,
     /// The member runs, but is not in the member list.
     #[strum(serialize = "not-listed")]
-    RunningButNotListed,
+    RunningButNotInMemberList,
     /// The server has the data of another server's member, or another server runs as this member.
     #[strum(serialize = "data-copied")]
-    CopiedData,
+    DataCopiedBetweenServers,
     /// The cluster can't begin its downgrade, or its members have not converted their data yet.
     DowngradeNotReady,
     /// The member's data has the format of a minor version that the desired version can't start from.
@@ -118,19 +119,20 @@ pub enum MemberRefusal {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
         /// The minor version of etcd that the member ran last.
-        last_minor: u64,
+        last_run_minor: u64,
     },
     /// The member is to be adopted, but the foreign service that should run it is stopped.
     ForeignServiceStopped,
     /// The service from which the members are adopted also runs a member on this server, which was not imported.
-    NotImported,
+    #[strum(serialize = "not-imported")]
+    ForeignMemberNotImported,
     /// The desired minor version is more than one away from that of another member.
     #[strum(serialize = "version-skew")]
     VersionSkew {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
         /// The minor version of another member.
-        other_minor: u64,
+        other_members_minor: u64,
     },
     /// The member is to join with a minor version that none of the others runs.
     #[strum(serialize = "join-version-mismatch")]
@@ -138,7 +140,7 @@ pub enum MemberRefusal {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
         /// The minor version of another member.
-        other_minor: u64,
+        other_members_minor: u64,
     },
 }
 
@@ -149,13 +151,13 @@ impl MemberRefusal {
         matches!(
             self,
             Self::RestartWouldLoseQuorum { .. }
-                | Self::NoQuorum
-                | Self::DataDiffers(_)
+                | Self::NoQuorumForRestart
+                | Self::VotersDataDiffers(_)
                 | Self::NoClusterToJoin
-                | Self::UnrecognizedData
+                | Self::DataIdsDifferAndNoQuorum
                 | Self::RunsOnOtherMachine
                 | Self::AllDataLost
-                | Self::StartedWithOldSettings
+                | Self::StartedUnchangedWithoutQuorum
                 | Self::OldPeerUrlStillListed
                 | Self::DowngradeNotReady
                 | Self::TooFewHealthyToAddMember { .. }
@@ -163,9 +165,9 @@ impl MemberRefusal {
                 | Self::NoQuorumToRemoveOldMember { .. }
                 | Self::K3s(
                     K3sChangeRefusal::SplitBrain
-                        | K3sChangeRefusal::MemberListUnconfirmed
+                        | K3sChangeRefusal::MemberListUnconfirmedByMajority
                         | K3sChangeRefusal::UnresponsiveLearner
-                        | K3sChangeRefusal::SharedOptionsDiffer(..)
+                        | K3sChangeRefusal::ClusterWideOptionsDiffer(..)
                 )
         )
     }
@@ -173,7 +175,7 @@ impl MemberRefusal {
 
 impl fmt::Display for MemberRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let declare = Remedy::AddMemberResources;
+        let declare = Remedy::AddResourcesForUnmanagedVoters;
         match self {
             MemberRefusal::WalDeleted => f.write_str(
                 "the member runs, but its write-ahead log (WAL) was deleted, so it can't start again. Take a snapshot now, and don't restart or reboot \
@@ -187,20 +189,20 @@ impl fmt::Display for MemberRefusal {
                  Then apply again",
             ),
             MemberRefusal::K3s(why) => why.fmt(f),
-            MemberRefusal::ForeignData => f.write_str(
+            MemberRefusal::ForeignFilesInDataDir => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
             ),
             MemberRefusal::MountPointInsideData(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::nested_mount::advice(point)
+                crate::membership::mount_inside_data_dir::mount_inside_data_advice(point)
             ),
             MemberRefusal::DataDiskUnmounted(point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::unmounted_disk::advice(point)
+                crate::membership::unmounted_disk::unmounted_disk_advice(point)
             ),
-            MemberRefusal::UnrecognizedData => f.write_str(
+            MemberRefusal::DataIdsDifferAndNoQuorum => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \
                  IDs in the Terraform state, and no quorum responds that could confirm whose data it is. This step changed nothing on this server. Check that \
                  the server has the right volume, bring the other members back, and apply again.\n\nIf you know that the data is this member's, write the \
@@ -222,7 +224,7 @@ impl fmt::Display for MemberRefusal {
                 "the member's data is in {path}, but `data_dir` names a different directory. This step changed nothing on this server. Set `data_dir` to \
                  {path:?}, and apply"
             ),
-            MemberRefusal::OtherCluster(token) => write!(
+            MemberRefusal::BelongsToOtherCluster(token) => write!(
                 f,
                 "the server belongs to a different cluster of the same name, with the token {token:?}. If a recovery or a rollback was interrupted, put \
                  its `recovery` back. If that cluster's member is still in use, give \
@@ -240,21 +242,21 @@ impl fmt::Display for MemberRefusal {
                 "no server of the cluster has member data. The provider never automatically bootstraps a cluster again that may have had a quorum, so \
                  etcd was not started. {ETCD_DATA_LOST_ADVICE}"
             ),
-            MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy } => write!(
+            MemberRefusal::NoQuorumToRemoveOldMember { other_voters, healthy_other_voters } => write!(
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
-                 member, {healthy} of {other_voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
+                 member, {healthy_other_voters} of {other_voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
                  again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
                 quorum(*other_voters)
             ),
-            MemberRefusal::TooFewHealthyToAddMember { voters, healthy } => write!(
+            MemberRefusal::TooFewHealthyToAddMember { voters, healthy_voters } => write!(
                 f,
-                "the cluster has {voters} voting members, and {healthy} of them are healthy now. A member can only be added if the healthy members are a \
+                "the cluster has {voters} voting members, and {healthy_voters} of them are healthy now. A member can only be added if the healthy members are a \
                  quorum of the enlarged cluster: {} of {}. Bring the unhealthy members back, or remove them from the configuration. {declare} Then apply again",
                 quorum(voters + 1),
                 voters + 1
             ),
-            MemberRefusal::UnstartedVoter(id) => write!(
+            MemberRefusal::ManuallyAddedVoterNeverStarted(id) => write!(
                 f,
                 "the voting member {id:x} was added by hand and has never started. It counts as a member that is down, and no member can join while it is listed. \
                  Remove it with etcdctl's `member remove {id:x}`, and apply again"
@@ -270,14 +272,14 @@ impl fmt::Display for MemberRefusal {
                  the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
                 servers.join(", ")
             ),
-            MemberRefusal::RestartWouldLoseQuorum { voters, healthy } => write!(
+            MemberRefusal::RestartWouldLoseQuorum { voters, healthy_other_voters } => write!(
                 f,
-                "restarting this member would leave {healthy} of {voters} voting members healthy, and {} are needed for a quorum. This step changed nothing on \
+                "restarting this member would leave {healthy_other_voters} of {voters} voting members healthy, and {} are needed for a quorum. This step changed nothing on \
                  this server. Bring the other members back. If their servers are permanently lost, remove those servers from the configuration. {declare} \
                  Then apply again",
                 quorum(*voters)
             ),
-            MemberRefusal::OthersMustJoinFirst { voters, planned_servers, change_blocks_join } => {
+            MemberRefusal::NewMembersMustJoinBeforeRestart { voters, planned_servers, change_blocks_join } => {
                 write!(
                     f,
                     "the cluster has {voters} voting members for its {planned_servers} servers, so a restart would cause a temporary quorum loss. The missing \
@@ -290,37 +292,37 @@ impl fmt::Display for MemberRefusal {
                 })?;
                 f.write_str(". If a server should have no member, remove it from `servers`")
             }
-            MemberRefusal::DataDiffers(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
+            MemberRefusal::VotersDataDiffers(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
             MemberRefusal::OldPeerUrlStillListed => f.write_str(
                 "the member runs with its new peer port, but the member list still has its previous peer URL. The list can't be updated, because no \
                  member that responds has a leader. Bring a quorum back, and apply again",
             ),
-            MemberRefusal::StartedWithOldSettings => f.write_str(
+            MemberRefusal::StartedUnchangedWithoutQuorum => f.write_str(
                 "the member was started with its previous settings, because no member that responds has a leader. Start the other members, and apply \
                  again. If this member fails with its previous settings, put its `peer_port` and `version` back as they were. Apply, and change these \
                  settings afterwards",
             ),
-            MemberRefusal::NoQuorum => f.write_str(
+            MemberRefusal::NoQuorumForRestart => f.write_str(
                 "this change restarts the member, but the cluster has no quorum: no member that responds has a leader. This step changed nothing on this server. \
                  Bring a quorum back, and apply again.\n\nThe cluster may also be down because of a setting that this apply corrects. In that case, and if \
                  the list below says that this member has no leader, stop its service. Then apply again: a stopped member keeps its data, and starts with \
                  the new settings",
             ),
-            MemberRefusal::CaExpired => f.write_str(
+            MemberRefusal::ExpiredCaWithVersionOrPortChange => f.write_str(
                 "the CA that the member trusts has expired, and this apply rotates it. The apply also changes `version` or `peer_port`, which only works \
                  while the members can connect to each other. With an expired CA they cannot. Put both attributes back as they were, and apply. Change \
                  them after the CA is rotated",
             ),
-            MemberRefusal::RunningButNotListed => f.write_str(
+            MemberRefusal::RunningButNotInMemberList => f.write_str(
                 "the member is running, but is not in the cluster's member list: it was removed, and its process has not exited yet. Stop the member's \
                  service, and apply again. The member then joins again, and gets its data from the other members",
             ),
-            MemberRefusal::CopiedData => f.write_str("this server has the data of a different member, or a different server is running with this member's \
+            MemberRefusal::DataCopiedBetweenServers => f.write_str("this server has the data of a different member, or a different server is running with this member's \
                 data. See \"A member with copied or outdated data\" in the guide \"Troubleshooting\""),
-            MemberRefusal::DataVersionIncompatible { desired_minor, last_minor } if desired_minor < last_minor => write!(
+            MemberRefusal::DataVersionIncompatible { desired_minor, last_run_minor } if desired_minor < last_run_minor => write!(
                 f,
-                "`version` is etcd 3.{desired_minor}, but the cluster has converted its data for 3.{last_minor}, and an older etcd does not start on that data. Set \
-                 `version` to a release of 3.{last_minor} again, and apply. To downgrade by one minor version from 3.6 or later, set `allow_downgrade = true` \
+                "`version` is etcd 3.{desired_minor}, but the cluster has converted its data for 3.{last_run_minor}, and an older etcd does not start on that data. Set \
+                 `version` to a release of 3.{last_run_minor} again, and apply. To downgrade by one minor version from 3.6 or later, set `allow_downgrade = true` \
                  on all members"
             ),
             MemberRefusal::DowngradeNotReady => f.write_str(
@@ -328,11 +330,11 @@ impl fmt::Display for MemberRefusal {
                  This member was not changed. Bring back the members that are down. If a server should have no member, remove it from \
                  `servers`. Then apply again",
             ),
-            MemberRefusal::DataVersionIncompatible { desired_minor, last_minor } => write!(
+            MemberRefusal::DataVersionIncompatible { desired_minor, last_run_minor } => write!(
                 f,
-                "`version` is etcd 3.{desired_minor}, but the member's data was last written by 3.{last_minor}. etcd must be upgraded one minor version at a time. Set \
+                "`version` is etcd 3.{desired_minor}, but the member's data was last written by 3.{last_run_minor}. etcd must be upgraded one minor version at a time. Set \
                  `version` to 3.{}, and apply. Then upgrade to the next minor version",
-                last_minor + 1
+                last_run_minor + 1
             ),
             MemberRefusal::ForeignServiceStopped => f.write_str(
                 "the provider has not adopted this member yet, and the service that runs it is stopped. This step changed nothing on this server. Start that \
@@ -340,30 +342,30 @@ impl fmt::Display for MemberRefusal {
                  cluster (etcdctl member remove). Remove the member from the Terraform state too (terraform state rm). Disable that service, and apply: \
                  then a new member joins",
             ),
-            MemberRefusal::NotImported => f.write_str(
+            MemberRefusal::ForeignMemberNotImported => f.write_str(
                 "this member was not imported. The service from which the other members are adopted also runs on this server, and uses one of the \
                  member's ports. This step changed nothing on this server. Import this member with adopted_from, like the other members",
             ),
-            MemberRefusal::VersionSkew { desired_minor, other_minor } => write!(
+            MemberRefusal::VersionSkew { desired_minor, other_members_minor } => write!(
                 f,
-                "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster still runs 3.{other_minor}. Members may be at most one minor \
+                "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster still runs 3.{other_members_minor}. Members may be at most one minor \
                  version apart. Set `version` of every member to 3.{}, and apply. Then set `version` to 3.{desired_minor}",
-                desired_minor.saturating_sub(1).max(*other_minor)
+                desired_minor.saturating_sub(1).max(*other_members_minor)
             ),
-            MemberRefusal::JoinVersionMismatch { desired_minor, other_minor } => {
+            MemberRefusal::JoinVersionMismatch { desired_minor, other_members_minor } => {
                 write!(
                     f,
-                    "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster runs 3.{other_minor}. A new member must join with the minor \
+                    "`version` of this member is etcd 3.{desired_minor}, but another member of the cluster runs 3.{other_members_minor}. A new member must join with the minor \
                      version that the other members run. "
                 )?;
-                if desired_minor > other_minor {
+                if desired_minor > other_members_minor {
                     write!(
                         f,
-                        "If the other members have restarted with 3.{desired_minor} by now, apply again. If not, set `version` of every member to 3.{other_minor}, \
+                        "If the other members have restarted with 3.{desired_minor} by now, apply again. If not, set `version` of every member to 3.{other_members_minor}, \
                          and apply, so that this member joins. Then upgrade in a second apply"
                     )
                 } else {
-                    write!(f, "Set `version` of this member to 3.{other_minor}, and apply")
+                    write!(f, "Set `version` of this member to 3.{other_members_minor}, and apply")
                 }
             }
         }

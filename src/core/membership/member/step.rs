@@ -12,12 +12,12 @@ pub enum StartMode {
     ResumeWithData,
     /// Start with the existing data and files. The change must wait: the desired version can't read the member's log,
     /// or the others don't know its desired peer URL.
-    WithOldFiles,
+    ResumeWithOldFiles,
     /// Restart the running member with its data, because the change needs that.
     Restart,
     /// Restart the member unchanged, to make it write a raft snapshot. The desired version can't read the older log
     /// entries.
-    RestartForRaftSnapshot,
+    RestartToWriteRaftSnapshot,
     /// Don't start or restart the member: it runs, and the change needs no restart.
     KeepRunning,
 }
@@ -26,7 +26,7 @@ pub enum StartMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<O = Operation> {
     /// Perform an operation that is specific to etcd or to k3s.
-    Perform(O),
+    PerformOperation(O),
     /// Install the files, and start etcd in this mode.
     InstallAndStart(StartMode),
     /// Observe whether the cluster has a leader, and this member's entry in the member list.
@@ -36,20 +36,20 @@ pub enum Step<O = Operation> {
     LetOthersRestartFirst,
     MoveLeader,
     /// Move aside the data of a member that was removed from the cluster, since it can't rejoin with that data.
-    MoveDataAside,
+    MoveRemovedMemberDataAside,
     /// Remove the member that lost its data from the member list.
-    RemoveOldMember,
+    RemoveMemberThatLostData,
     /// Promote another server's learner, which an earlier run left behind, to a voter.
     PromoteOtherLearner,
     /// Remove another member that never voted from the member list: an abandoned initial member, or else another
     /// server's learner, which can join again.
-    RemoveLeftoverMember,
+    RemoveAbandonedVoterOrLearner,
     /// Promote this member from learner to voter, once it has caught up.
     PromoteToVoter,
     /// Wait until the member responds, which it can because enough initial members run.
     AwaitHealth,
     /// Return without waiting: the process runs, and no quorum can be expected until other members are created too.
-    LeaveRunning,
+    FinishWithoutAwaitingQuorum,
     /// All members run: verify that every directed pair is connected.
     VerifyPeerConnections,
     /// The member responds, and nothing is left to do. The call that starts the last member verifies the connections.
@@ -61,7 +61,7 @@ pub enum Step<O = Operation> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Replace the expired certificates with new ones, and change nothing else.
-    RenewCertificates,
+    RenewExpiredCertificates,
     /// Stop the member, so that it is then started with its data. Its CA has expired, so members can't connect to each
     /// other.
     StopForExpiredCa,
@@ -72,14 +72,14 @@ pub enum Operation {
     /// Return the member to its foreign service, with its current data.
     RevertAdoption,
     /// Change an adopted member's peer URL in the member list to the one with its stable name.
-    SetStablePeerUrl,
+    SetStableNamePeerUrl,
     /// Add the desired peer URL to the member's entry in the member list, so that the others reach it before and after
     /// its restart.
     AddPeerUrl,
     /// Remove the member's previous peer URLs from the member list, once the others reach it at the desired one.
     RemoveOldPeerUrls,
     /// Dial the peers that moved at their new addresses.
-    RedialMovedPeers,
+    RedialPeersAtNewAddresses,
     CountStartedInitialMembers,
     /// Have etcd validate and begin the downgrade of the cluster to the desired version.
     BeginDowngrade,

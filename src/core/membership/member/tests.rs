@@ -2,18 +2,18 @@ mod bootstrap;
 mod properties;
 
 use super::*;
-use crate::membership::damage::DataDamage;
+use crate::membership::data_damage::DataDamage;
 
 /// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]
 struct MemberFixture {
-    bootstrap_permit_token: Option<String>,
-    permit_matches_peer_urls: bool,
+    cluster_token_in_bootstrap_permit: Option<String>,
+    bootstrap_permit_matches_peer_urls: bool,
     cluster_token: Option<String>,
     was_never_installed: bool,
-    data: DataDirState,
+    data_dir_state: DataDirState,
     data_is_from_snapshot: bool,
-    service: MemberServiceState,
+    service_state: MemberServiceState,
     files_are_up_to_date: bool,
     restart_needed: bool,
     certificate_has_expired: bool,
@@ -22,56 +22,56 @@ struct MemberFixture {
     port_in_use: Option<(u16, String)>,
     initial_members_started: Option<usize>,
     reported_role: Option<ReportedRole>,
-    cluster: Option<ObservedCluster>,
+    observed_cluster: Option<ObservedCluster>,
     others_await_restart: bool,
-    has_unreadable_log_entries: bool,
-    last_minor_version: Option<u64>,
+    log_is_unreadable_by_desired_version: bool,
+    last_run_minor_version: Option<u64>,
     leader_move_attempts: u8,
     has_copied_data: bool,
-    adoption: Option<AdoptionStage>,
+    adoption_stage: Option<AdoptionStage>,
     files_have_old_peer_url: bool,
 }
 
 impl MemberFixture {
-    fn observed(&self) -> ObservedMember {
+    fn to_observed_member(&self) -> ObservedMember {
         ObservedMember {
-            bootstrap_permit_token: self.bootstrap_permit_token.clone(),
-            permit_matches_peer_urls: self.permit_matches_peer_urls,
+            cluster_token_in_bootstrap_permit: self.cluster_token_in_bootstrap_permit.clone(),
+            bootstrap_permit_matches_peer_urls: self.bootstrap_permit_matches_peer_urls,
             cluster_token: self.cluster_token.clone(),
             was_never_installed: self.was_never_installed,
-            data: self.data,
+            data_dir_state: self.data_dir_state,
             data_is_from_snapshot: self.data_is_from_snapshot,
-            service: self.service,
+            service_state: self.service_state,
             files_are_up_to_date: self.files_are_up_to_date,
             restart_needed: self.restart_needed,
             certificate_has_expired: self.certificate_has_expired,
             ca_has_expired: self.ca_has_expired,
             port_in_use: self.port_in_use.clone(),
-            last_minor_version: self.last_minor_version,
-            adoption: self.adoption,
-            other_data_dir: None,
+            last_run_minor_version: self.last_run_minor_version,
+            adoption_stage: self.adoption_stage,
+            previous_data_dir_with_data: None,
             files_have_old_peer_url: self.files_have_old_peer_url,
-            ..ObservedMember::needing_restart("t")
+            ..ObservedMember::running_and_needing_restart("t")
         }
     }
 
-    fn memory(&self) -> RunMemory {
+    fn to_run_memory(&self) -> MemberRunMemory {
         let copied = DataDamage::CopiedFromOtherServer {
             source_server: "b1".to_owned(),
         };
-        RunMemory {
-            cluster: self.cluster,
+        MemberRunMemory {
+            observed_cluster: self.observed_cluster,
             reported_role: self.reported_role,
             initial_members_started: self.initial_members_started,
             copied_data_damage: self.has_copied_data.then_some(copied),
-            has_unreadable_log_entries: Some(self.has_unreadable_log_entries),
+            log_is_unreadable_by_desired_version: Some(self.log_is_unreadable_by_desired_version),
             others_await_restart: self.others_await_restart,
             leader_move_attempts: self.leader_move_attempts,
-            ..RunMemory::default()
+            ..MemberRunMemory::default()
         }
     }
 
-    fn desired(&self, desired: &DesiredMember) -> DesiredMember {
+    fn to_desired_member(&self, desired: &DesiredMember) -> DesiredMember {
         DesiredMember {
             peer_addresses_changed: self.peer_addresses_changed,
             ..desired.clone()
@@ -80,22 +80,35 @@ impl MemberFixture {
 }
 
 fn next_step(case: &MemberFixture, desired: &DesiredMember) -> Step {
-    super::next_step(&case.observed(), &case.memory(), &case.desired(desired))
+    super::next_step(
+        &case.to_observed_member(),
+        &case.to_run_memory(),
+        &case.to_desired_member(desired),
+    )
 }
 
-fn may_start_without_turn(case: &MemberFixture, desired: &DesiredMember, cluster: ObservedCluster) -> bool {
-    super::may_start_without_turn(&case.observed(), &case.memory(), &case.desired(desired), cluster)
+fn may_start_during_other_members_change(
+    case: &MemberFixture,
+    desired: &DesiredMember,
+    cluster: ObservedCluster,
+) -> bool {
+    super::may_start_during_other_members_change(
+        &case.to_observed_member(),
+        &case.to_run_memory(),
+        &case.to_desired_member(desired),
+        cluster,
+    )
 }
 
-fn with_bootstrap_permit() -> MemberFixture {
+fn fixture_with_bootstrap_permit() -> MemberFixture {
     MemberFixture {
-        bootstrap_permit_token: Some("t".into()),
-        permit_matches_peer_urls: true,
+        cluster_token_in_bootstrap_permit: Some("t".into()),
+        bootstrap_permit_matches_peer_urls: true,
         cluster_token: Some("t".into()),
         was_never_installed: false,
-        data: DataDirState::Empty,
+        data_dir_state: DataDirState::Empty,
         data_is_from_snapshot: false,
-        service: MemberServiceState::Stopped,
+        service_state: MemberServiceState::Stopped,
         files_are_up_to_date: false,
         restart_needed: false,
         certificate_has_expired: false,
@@ -104,13 +117,13 @@ fn with_bootstrap_permit() -> MemberFixture {
         port_in_use: None,
         initial_members_started: None,
         reported_role: None,
-        cluster: None,
+        observed_cluster: None,
         others_await_restart: false,
-        has_unreadable_log_entries: false,
-        last_minor_version: None,
+        log_is_unreadable_by_desired_version: false,
+        last_run_minor_version: None,
         leader_move_attempts: 0,
         has_copied_data: false,
-        adoption: None,
+        adoption_stage: None,
         files_have_old_peer_url: false,
     }
 }
@@ -128,29 +141,29 @@ fn desired_initial_member() -> DesiredMember {
 
 #[test]
 fn a_wiped_member_is_removed_before_it_joins_again() {
-    let live_cluster = |own_status| {
+    let live_cluster = |own_member_list_status| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status,
+            own_member_list_status,
             other_voters: 2,
             healthy_other_voters: 2,
             this_member_leads: false,
-            minor_version_range: Some((6, 6)),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: Some((6, 6)),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
     let wiped = MemberFixture {
-        bootstrap_permit_token: None,
-        ..with_bootstrap_permit()
+        cluster_token_in_bootstrap_permit: None,
+        ..fixture_with_bootstrap_permit()
     };
     assert_eq!(next_step(&wiped, &desired_initial_member()), Step::ObserveCluster);
-    let looked = |cluster| {
+    let looked = |observed_cluster| {
         next_step(
             &MemberFixture {
-                cluster,
+                observed_cluster,
                 ..wiped.clone()
             },
             &desired_initial_member(),
@@ -160,41 +173,44 @@ fn a_wiped_member_is_removed_before_it_joins_again() {
         looked(Some(ObservedCluster::NoQuorum)),
         Step::Refuse(MemberRefusal::NoClusterToJoin)
     );
-    assert_eq!(looked(live_cluster(MemberListStatus::Voter)), Step::RemoveOldMember);
     assert_eq!(
-        looked(live_cluster(MemberListStatus::NotListed)),
-        Step::Perform(Operation::AddLearner)
+        looked(live_cluster(MemberListStatus::Voter)),
+        Step::RemoveMemberThatLostData
     );
     assert_eq!(
-        looked(live_cluster(MemberListStatus::Unstarted)),
+        looked(live_cluster(MemberListStatus::NotListed)),
+        Step::PerformOperation(Operation::AddLearner)
+    );
+    assert_eq!(
+        looked(live_cluster(MemberListStatus::AddedButNeverStarted)),
         Step::InstallAndStart(StartMode::Join)
     );
     // An earlier run has added it with another port, and was cut off.
-    let Some(ObservedCluster::HasLeader(listed)) = live_cluster(MemberListStatus::Unstarted) else {
+    let Some(ObservedCluster::HasLeader(listed)) = live_cluster(MemberListStatus::AddedButNeverStarted) else {
         panic!()
     };
     let elsewhere = ObservedCluster::HasLeader(ClusterWithLeader {
-        listed_peer_urls: ListedPeerUrls::OnlyOld,
+        own_listed_peer_urls: ListedPeerUrls::OnlyOld,
         ..listed
     });
-    assert_eq!(looked(Some(elsewhere)), Step::RemoveOldMember);
+    assert_eq!(looked(Some(elsewhere)), Step::RemoveMemberThatLostData);
     let weak = Some(ObservedCluster::HasLeader(ClusterWithLeader {
-        own_status: MemberListStatus::Voter,
+        own_member_list_status: MemberListStatus::Voter,
         other_voters: 2,
         healthy_other_voters: 1,
         this_member_leads: false,
-        minor_version_range: Some((6, 6)),
-        other_learner: None,
-        has_abandoned_voter: false,
-        no_peer_url_names_a_server: false,
-        unstarted_voter_id: None,
-        listed_peer_urls: ListedPeerUrls::OnlyDesired,
+        other_members_minor_version_range: Some((6, 6)),
+        other_learner_state: None,
+        has_abandoned_initial_voter: false,
+        no_peer_has_stable_name_url: false,
+        manually_added_unstarted_voter_id: None,
+        own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
     }));
     assert_eq!(
         looked(weak),
         Step::Refuse(MemberRefusal::NoQuorumToRemoveOldMember {
             other_voters: 2,
-            healthy: 1
+            healthy_other_voters: 1
         })
     );
 }
@@ -202,20 +218,20 @@ fn a_wiped_member_is_removed_before_it_joins_again() {
 #[test]
 fn members_whose_ca_has_expired_start_without_a_quorum() {
     let runs = MemberFixture {
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        service: MemberServiceState::Running,
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        service_state: MemberServiceState::Running,
         restart_needed: true,
         ca_has_expired: true,
-        ..with_bootstrap_permit()
+        ..fixture_with_bootstrap_permit()
     };
     assert_eq!(
         next_step(&runs, &desired_initial_member()),
-        Step::Perform(Operation::StopForExpiredCa)
+        Step::PerformOperation(Operation::StopForExpiredCa)
     );
     let stopped = MemberFixture {
-        service: MemberServiceState::Stopped,
-        cluster: Some(ObservedCluster::NoQuorum),
+        service_state: MemberServiceState::Stopped,
+        observed_cluster: Some(ObservedCluster::NoQuorum),
         ..runs.clone()
     };
     assert_eq!(
@@ -228,39 +244,39 @@ fn members_whose_ca_has_expired_start_without_a_quorum() {
         ..runs.clone()
     };
     let upgrades = MemberFixture {
-        has_unreadable_log_entries: true,
+        log_is_unreadable_by_desired_version: true,
         ..runs
     };
     for case in [moves, upgrades] {
         assert_eq!(
             next_step(&case, &desired_initial_member()),
-            Step::Refuse(MemberRefusal::CaExpired)
+            Step::Refuse(MemberRefusal::ExpiredCaWithVersionOrPortChange)
         );
     }
 }
 
 #[test]
 fn the_leader_is_restarted_last_and_only_under_a_quorum() {
-    let runs = |cluster| MemberFixture {
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        service: MemberServiceState::Running,
+    let runs = |observed_cluster| MemberFixture {
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        service_state: MemberServiceState::Running,
         restart_needed: true,
-        cluster,
-        ..with_bootstrap_permit()
+        observed_cluster,
+        ..fixture_with_bootstrap_permit()
     };
     let live_cluster = |other_voters, healthy_other_voters, this_member_leads| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status: MemberListStatus::Voter,
+            own_member_list_status: MemberListStatus::Voter,
             other_voters,
             healthy_other_voters,
             this_member_leads,
-            minor_version_range: (other_voters > 0).then_some((6, 6)),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: (other_voters > 0).then_some((6, 6)),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
     let step = |observed: &MemberFixture| next_step(observed, &desired_initial_member());
@@ -269,7 +285,10 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
         step(&runs(live_cluster(4, 3, false))),
         Step::InstallAndStart(StartMode::Restart)
     );
-    let weak = MemberRefusal::RestartWouldLoseQuorum { voters: 5, healthy: 2 };
+    let weak = MemberRefusal::RestartWouldLoseQuorum {
+        voters: 5,
+        healthy_other_voters: 2,
+    };
     assert!(weak.is_transient());
     assert_eq!(step(&runs(live_cluster(4, 2, false))), Step::Refuse(weak));
     let leader = runs(live_cluster(4, 4, true));
@@ -285,10 +304,10 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
     };
     assert_eq!(step(&in_vain), Step::InstallAndStart(StartMode::Restart));
     let old = MemberFixture {
-        has_unreadable_log_entries: true,
+        log_is_unreadable_by_desired_version: true,
         ..in_vain
     };
-    assert_eq!(step(&old), Step::InstallAndStart(StartMode::RestartForRaftSnapshot));
+    assert_eq!(step(&old), Step::InstallAndStart(StartMode::RestartToWriteRaftSnapshot));
     // Alone or two: there is no other way than a pause.
     assert_eq!(
         step(&runs(live_cluster(0, 0, true))),
@@ -303,28 +322,28 @@ fn the_leader_is_restarted_last_and_only_under_a_quorum() {
 
 #[test]
 fn a_stopped_member_starts_only_with_a_compatible_version() {
-    let stopped = |last, has_unreadable_log_entries| MemberFixture {
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        cluster: Some(ObservedCluster::NoQuorum),
-        last_minor_version: Some(last),
-        has_unreadable_log_entries,
-        ..with_bootstrap_permit()
+    let stopped = |last, log_is_unreadable_by_desired_version| MemberFixture {
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        observed_cluster: Some(ObservedCluster::NoQuorum),
+        last_run_minor_version: Some(last),
+        log_is_unreadable_by_desired_version,
+        ..fixture_with_bootstrap_permit()
     };
     let step = |last, old_entries| next_step(&stopped(last, old_entries), &desired_initial_member());
     assert_eq!(step(5, false), Step::InstallAndStart(StartMode::ResumeWithData));
     assert_eq!(step(6, false), Step::InstallAndStart(StartMode::ResumeWithData));
-    assert_eq!(step(6, true), Step::InstallAndStart(StartMode::WithOldFiles));
+    assert_eq!(step(6, true), Step::InstallAndStart(StartMode::ResumeWithOldFiles));
     assert_eq!(
         step(4, false),
         Step::Refuse(MemberRefusal::DataVersionIncompatible {
             desired_minor: 6,
-            last_minor: 4
+            last_run_minor: 4
         })
     );
     let newer = MemberRefusal::DataVersionIncompatible {
         desired_minor: 6,
-        last_minor: 7,
+        last_run_minor: 7,
     };
     assert!(newer.to_string().contains("Set `version` to a release of 3.7 again"));
     assert_eq!(step(7, false), Step::Refuse(newer));
@@ -338,17 +357,21 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
         ..desired_initial_member()
     };
     let stopped = MemberFixture {
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        cluster: Some(ObservedCluster::NoQuorum),
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        observed_cluster: Some(ObservedCluster::NoQuorum),
         files_have_old_peer_url: true,
-        ..with_bootstrap_permit()
+        ..fixture_with_bootstrap_permit()
     };
     assert_eq!(
         next_step(&stopped, &desired),
-        Step::InstallAndStart(StartMode::WithOldFiles)
+        Step::InstallAndStart(StartMode::ResumeWithOldFiles)
     );
-    assert!(may_start_without_turn(&stopped, &desired, ObservedCluster::NoQuorum));
+    assert!(may_start_during_other_members_change(
+        &stopped,
+        &desired,
+        ObservedCluster::NoQuorum
+    ));
     // The list has the desired one too, if the files do.
     let tried = MemberFixture {
         files_have_old_peer_url: false,
@@ -359,47 +382,51 @@ fn a_stopped_member_keeps_its_port_until_a_quorum_runs() {
         Step::InstallAndStart(StartMode::ResumeWithData)
     );
     let runs = MemberFixture {
-        service: MemberServiceState::Running,
+        service_state: MemberServiceState::Running,
         restart_needed: true,
         ..stopped
     };
-    assert_eq!(next_step(&runs, &desired), Step::Refuse(MemberRefusal::NoQuorum));
-    let memory = RunMemory {
+    assert_eq!(
+        next_step(&runs, &desired),
+        Step::Refuse(MemberRefusal::NoQuorumForRestart)
+    );
+    let memory = MemberRunMemory {
         started_with_old_files: true,
-        ..runs.memory()
+        ..runs.to_run_memory()
     };
-    let step = super::next_step(&runs.observed(), &memory, &desired);
-    assert_eq!(step, Step::Refuse(MemberRefusal::StartedWithOldSettings));
-    assert!(MemberRefusal::StartedWithOldSettings.is_transient());
+    let step = super::next_step(&runs.to_observed_member(), &memory, &desired);
+    assert_eq!(step, Step::Refuse(MemberRefusal::StartedUnchangedWithoutQuorum));
+    assert!(MemberRefusal::StartedUnchangedWithoutQuorum.is_transient());
 }
 
 /// This deadlock occurred with one network cut off during the repair of drift: the member whose start would have
 /// completed the quorum waited for the turn, while the member with the turn waited for the quorum.
 #[test]
-fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
-    let observed = |service, restart_needed| MemberFixture {
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        service,
+fn a_stopped_member_starts_during_another_members_change() {
+    let observed = |service_state, restart_needed| MemberFixture {
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        service_state,
         restart_needed,
-        ..with_bootstrap_permit()
+        ..fixture_with_bootstrap_permit()
     };
-    let live_cluster = |own_status| {
+    let live_cluster = |own_member_list_status| {
         ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status,
+            own_member_list_status,
             other_voters: 4,
             healthy_other_voters: 3,
             this_member_leads: false,
-            minor_version_range: Some((6, 6)),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: Some((6, 6)),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         })
     };
-    let goes_on =
-        |observed: &MemberFixture, cluster| may_start_without_turn(observed, &desired_initial_member(), cluster);
+    let goes_on = |observed: &MemberFixture, cluster| {
+        may_start_during_other_members_change(observed, &desired_initial_member(), cluster)
+    };
     let stopped = observed(MemberServiceState::Stopped, false);
     assert!(goes_on(&stopped, live_cluster(MemberListStatus::Voter)));
     assert!(goes_on(
@@ -413,40 +440,40 @@ fn a_stopped_member_does_not_wait_for_the_turn_of_another() {
         live_cluster(MemberListStatus::Voter)
     ));
     let wiped = MemberFixture {
-        data: DataDirState::Empty,
+        data_dir_state: DataDirState::Empty,
         ..stopped
     };
-    assert!(!goes_on(&wiped, live_cluster(MemberListStatus::Unstarted)));
+    assert!(!goes_on(&wiped, live_cluster(MemberListStatus::AddedButNeverStarted)));
 }
 
 #[test]
 fn members_stay_within_one_minor_version() {
-    let live_cluster = |own_status, minors| {
+    let live_cluster = |own_member_list_status, minors| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status,
+            own_member_list_status,
             other_voters: 2,
             healthy_other_voters: 2,
             this_member_leads: false,
-            minor_version_range: Some(minors),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: Some(minors),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
     let joins = |minors| MemberFixture {
-        bootstrap_permit_token: None,
-        cluster: live_cluster(MemberListStatus::NotListed, minors),
-        ..with_bootstrap_permit()
+        cluster_token_in_bootstrap_permit: None,
+        observed_cluster: live_cluster(MemberListStatus::NotListed, minors),
+        ..fixture_with_bootstrap_permit()
     };
-    let apart = |other_minor| {
+    let apart = |other_members_minor| {
         Step::Refuse(MemberRefusal::JoinVersionMismatch {
             desired_minor: 6,
-            other_minor,
+            other_members_minor,
         })
     };
-    let adds = Step::Perform(Operation::AddLearner);
+    let adds = Step::PerformOperation(Operation::AddLearner);
     assert_eq!(next_step(&joins((5, 6)), &desired_initial_member()), adds);
     assert_eq!(
         next_step(&joins((5, 5)), &desired_initial_member()),
@@ -460,45 +487,45 @@ fn members_stay_within_one_minor_version() {
     );
     assert_eq!(next_step(&joins((4, 5)), &desired_initial_member()), apart(5));
     let runs = MemberFixture {
-        data: DataDirState::MemberData,
-        service: MemberServiceState::Running,
+        data_dir_state: DataDirState::MemberData,
+        service_state: MemberServiceState::Running,
         restart_needed: true,
         ..joins((4, 5))
     };
     let runs = MemberFixture {
-        cluster: live_cluster(MemberListStatus::Voter, (4, 5)),
+        observed_cluster: live_cluster(MemberListStatus::Voter, (4, 5)),
         ..runs
     };
     let skew = Step::Refuse(MemberRefusal::VersionSkew {
         desired_minor: 6,
-        other_minor: 4,
+        other_members_minor: 4,
     });
     assert_eq!(next_step(&runs, &desired_initial_member()), skew);
 }
 
 #[test]
 fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
-    let at = |adoption, cluster| MemberFixture {
+    let at = |adoption, observed_cluster| MemberFixture {
         cluster_token: None,
-        bootstrap_permit_token: None,
-        data: DataDirState::MemberData,
-        adoption: Some(adoption),
+        cluster_token_in_bootstrap_permit: None,
+        data_dir_state: DataDirState::MemberData,
+        adoption_stage: Some(adoption),
         port_in_use: Some((2380, "etcd".to_owned())),
-        cluster,
-        ..with_bootstrap_permit()
+        observed_cluster,
+        ..fixture_with_bootstrap_permit()
     };
-    let live_cluster = |own_status, healthy_other_voters, this_member_leads| {
+    let live_cluster = |own_member_list_status, healthy_other_voters, this_member_leads| {
         Some(ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status,
+            own_member_list_status,
             other_voters: 2,
             healthy_other_voters,
             this_member_leads,
-            minor_version_range: Some((6, 6)),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls: ListedPeerUrls::OnlyDesired,
+            other_members_minor_version_range: Some((6, 6)),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls: ListedPeerUrls::OnlyDesired,
         }))
     };
     let step = |observed: &MemberFixture| next_step(observed, &desired_initial_member());
@@ -506,7 +533,7 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
     assert_eq!(runs(None), Step::ObserveCluster);
     assert_eq!(
         runs(live_cluster(MemberListStatus::Voter, 2, false)),
-        Step::Perform(Operation::AdoptFromForeignService)
+        Step::PerformOperation(Operation::AdoptFromForeignService)
     );
     assert_eq!(runs(live_cluster(MemberListStatus::Voter, 2, true)), Step::MoveLeader);
     assert!(matches!(
@@ -515,7 +542,7 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
     ));
     assert_eq!(
         runs(live_cluster(MemberListStatus::NotListed, 2, false)),
-        Step::Refuse(MemberRefusal::RunningButNotListed)
+        Step::Refuse(MemberRefusal::RunningButNotInMemberList)
     );
     // Its data is neither moved aside nor its member removed, whatever the cluster says.
     let stopped = at(
@@ -524,8 +551,8 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
     );
     assert_eq!(step(&stopped), Step::Refuse(MemberRefusal::ForeignServiceStopped));
     assert_eq!(
-        step(&at(AdoptionStage::HandoverBegun, None)),
-        Step::Perform(Operation::AdoptFromForeignService)
+        step(&at(AdoptionStage::ServiceHandoverBegun, None)),
+        Step::PerformOperation(Operation::AdoptFromForeignService)
     );
     let started = at(AdoptionStage::UpdatingPeerUrl, None);
     assert_eq!(step(&started), Step::AwaitHealth);
@@ -533,31 +560,31 @@ fn a_member_is_adopted_only_if_a_quorum_stays_without_it() {
         reported_role: Some(ReportedRole::Voter),
         ..started
     };
-    assert_eq!(step(&output), Step::Perform(Operation::SetStablePeerUrl));
+    assert_eq!(step(&output), Step::PerformOperation(Operation::SetStableNamePeerUrl));
 }
 
 #[test]
 fn a_member_has_two_peer_urls_while_its_port_changes() {
-    let running = |listed_peer_urls, restart_needed: bool| MemberFixture {
+    let running = |own_listed_peer_urls, restart_needed: bool| MemberFixture {
         reported_role: (!restart_needed).then_some(ReportedRole::Voter),
         files_are_up_to_date: !restart_needed,
-        data: DataDirState::MemberData,
-        service: MemberServiceState::Running,
+        data_dir_state: DataDirState::MemberData,
+        service_state: MemberServiceState::Running,
         restart_needed,
-        cluster: Some(ObservedCluster::HasLeader(ClusterWithLeader {
-            own_status: MemberListStatus::Voter,
+        observed_cluster: Some(ObservedCluster::HasLeader(ClusterWithLeader {
+            own_member_list_status: MemberListStatus::Voter,
             other_voters: 2,
             healthy_other_voters: 2,
             this_member_leads: false,
-            minor_version_range: Some((6, 6)),
-            other_learner: None,
-            has_abandoned_voter: false,
-            no_peer_url_names_a_server: false,
-            unstarted_voter_id: None,
-            listed_peer_urls,
+            other_members_minor_version_range: Some((6, 6)),
+            other_learner_state: None,
+            has_abandoned_initial_voter: false,
+            no_peer_has_stable_name_url: false,
+            manually_added_unstarted_voter_id: None,
+            own_listed_peer_urls,
         })),
-        bootstrap_permit_token: None,
-        ..with_bootstrap_permit()
+        cluster_token_in_bootstrap_permit: None,
+        ..fixture_with_bootstrap_permit()
     };
     let desired = DesiredMember {
         listed_peer_url_may_differ: true,
@@ -567,7 +594,7 @@ fn a_member_has_two_peer_urls_while_its_port_changes() {
     let step = |peer_url, restart_needed| next_step(&running(peer_url, restart_needed), &desired);
     assert_eq!(
         step(ListedPeerUrls::OnlyOld, true),
-        Step::Perform(Operation::AddPeerUrl)
+        Step::PerformOperation(Operation::AddPeerUrl)
     );
     assert_eq!(
         step(ListedPeerUrls::DesiredAndOld, true),
@@ -575,13 +602,13 @@ fn a_member_has_two_peer_urls_while_its_port_changes() {
     );
     assert_eq!(
         step(ListedPeerUrls::DesiredAndOld, false),
-        Step::Perform(Operation::RemoveOldPeerUrls)
+        Step::PerformOperation(Operation::RemoveOldPeerUrls)
     );
     assert_eq!(step(ListedPeerUrls::OnlyDesired, false), Step::Done);
     // An earlier provider version left this state: the member listens at the desired port, the list has the old one.
     assert_eq!(
         step(ListedPeerUrls::OnlyOld, false),
-        Step::Perform(Operation::AddPeerUrl)
+        Step::PerformOperation(Operation::AddPeerUrl)
     );
     // A port that another process has is no reason to stop the member.
     let taken = MemberFixture {

@@ -1,12 +1,12 @@
 //! Checks that the clocks of the servers agree.
 
-use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
+use super::{CheckEvaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
 
 pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "clock",
     description: "Whether the preflight compares the servers' clocks. More than 1 s off is a warning, more than 10 s an error. Default: true.",
-    probe: None,
-    evaluator: Evaluator::WholeCluster(check_clocks),
+    probe_script: None,
+    evaluator: CheckEvaluator::WholeCluster(check_clocks),
 };
 
 /// The clock difference above which the preflight warns. etcd warns at the same value (`rafthttp/probing_status.go`).
@@ -24,7 +24,7 @@ fn check_clocks(measurements: &PreflightMeasurements, report: &mut PreflightRepo
         .iter()
         .filter_map(|(name, server)| {
             server
-                .clock_offset_ms
+                .clock_offset_and_uncertainty_ms
                 .map(|(ms, uncertain)| (name.as_str(), ms, uncertain))
         })
         .collect();
@@ -46,7 +46,7 @@ fn check_clocks(measurements: &PreflightMeasurements, report: &mut PreflightRepo
             .saturating_sub(middle_uncertain);
         // The local clock only affects when certificates become valid, and those are backdated by an hour. The clock of
         // a running member is no new problem.
-        if least > CLOCK_SKEW_ERROR_MS && servers.get(name).is_some_and(|server| server.is_new) {
+        if least > CLOCK_SKEW_ERROR_MS && servers.get(name).is_some_and(|server| server.is_about_to_get_member) {
             report.add_issue(Finding::SevereSkew(name, off));
         } else if least > CLOCK_SKEW_WARNING_MS {
             report.add_issue(Finding::MinorSkew(name, off));

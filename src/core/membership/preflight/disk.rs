@@ -1,19 +1,20 @@
 //! Checks that the disk of the data directory is fast enough, and has enough free space.
 
 use super::{
-    Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Probe, ProbeOutput, ServerMeasurements, Severity,
+    CheckEvaluator, PreflightCheck, PreflightIssue, PreflightReport, ProbeOutput, ProbeScript, ServerMeasurements,
+    Severity,
 };
 
 pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "disk",
     description: "Whether the preflight checks the disk of the data directory. Less than 256 MiB free or synchronous writes above 100 ms are errors. \
         Less than 2 GiB free or writes above 10 ms are warnings. Default: true.",
-    probe: Some(Probe {
+    probe_script: Some(ProbeScript {
         script: include_str!("disk.sh"),
         shell_function: "measure_disk",
-        parse: |answers, server| server.disk = parse(answers),
+        parse_output: |answers, server| server.disk = parse_disk_measurements(answers),
     }),
-    evaluator: Evaluator::EachServer(check_disk),
+    evaluator: CheckEvaluator::EachServer(check_disk),
 };
 
 /// The duration of a synchronous write above which the preflight warns. By etcd's FAQ, nearly all writes to a suitable
@@ -40,7 +41,7 @@ pub struct DiskMeasurements {
 }
 
 /// Parses the disk's measurements from the probe's output; `None` if the disk was not measured.
-fn parse(output: &dyn ProbeOutput) -> Option<DiskMeasurements> {
+fn parse_disk_measurements(output: &dyn ProbeOutput) -> Option<DiskMeasurements> {
     let free = output.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
     let writes = output.values("write").into_iter().filter_map(|line| {
         let (seconds, count) = line.split_once(' ')?;
@@ -63,50 +64,50 @@ fn check_disk(name: &str, server: &ServerMeasurements, report: &mut PreflightRep
     let (place, mut writes) = (&disk.directory, disk.fsync_durations_ms.clone());
     writes.sort_by(f64::total_cmp);
     if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > FSYNC_ERROR_MS) {
-        report.add_issue(Finding::TooSlow(name, place, *ms));
+        report.add_issue(Finding::TooSlowError(name, place, *ms));
     } else if let Some(ms) = writes.get(writes.len() * 3 / 4).filter(|ms| **ms > FSYNC_WARNING_MS) {
-        report.add_issue(Finding::Slow(name, place, *ms));
+        report.add_issue(Finding::SlowWarning(name, place, *ms));
     }
     let Some(mib) = disk.free_mib else { return };
     if mib < FREE_SPACE_ERROR_MIB {
-        report.add_issue(Finding::Full(name, place, mib));
+        report.add_issue(Finding::FullError(name, place, mib));
     } else if mib < FREE_SPACE_WARNING_MIB {
-        report.add_issue(Finding::NearlyFull(name, place, mib));
+        report.add_issue(Finding::NearlyFullWarning(name, place, mib));
     }
 }
 
 /// A problem of a disk. Each variant has the server, its directory, and either the ms of a write or the free MiB.
 enum Finding<'a> {
-    TooSlow(&'a str, &'a str, f64),
-    Slow(&'a str, &'a str, f64),
-    Full(&'a str, &'a str, u64),
-    NearlyFull(&'a str, &'a str, u64),
+    TooSlowError(&'a str, &'a str, f64),
+    SlowWarning(&'a str, &'a str, f64),
+    FullError(&'a str, &'a str, u64),
+    NearlyFullWarning(&'a str, &'a str, u64),
 }
 
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
-            Finding::TooSlow(name, place, ms) => {
+            Finding::TooSlowError(name, place, ms) => {
                 let text = format!(
                     "{name}: half of the synchronous writes to {place} take {ms:.0} ms or more, and etcd waits for such a write at each change. A write \
                      should take {FSYNC_WARNING_MS:.0} ms or less. Put the data directory on a faster disk"
                 );
                 Self::new("disk-too-slow", Severity::Error, text)
             }
-            Finding::Slow(name, place, ms) => {
+            Finding::SlowWarning(name, place, ms) => {
                 let text = format!(
                     "On {name} one in four synchronous writes to {place} takes {ms:.0} ms or more. A write should take {FSYNC_WARNING_MS:.0} ms or less. \
                      This does not stop the apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
                 );
                 Self::new("disk-slow", Severity::Warning, text)
             }
-            Finding::Full(name, place, mib) => {
+            Finding::FullError(name, place, mib) => {
                 let text = format!(
                     "{name}: only {mib} MiB are free in {place}, and etcd needs at least {FREE_SPACE_ERROR_MIB} MiB to start reliably. Free up disk space there"
                 );
                 Self::new("disk-full", Severity::Error, text)
             }
-            Finding::NearlyFull(name, place, mib) => {
+            Finding::NearlyFullWarning(name, place, mib) => {
                 let text = format!(
                     "On {name} only {mib} MiB are free in {place}: less than the {FREE_SPACE_WARNING_MIB} MiB that etcd's database may grow to. This does not stop \
                      the apply. Free up disk space there before the database grows"

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{DialOutcome, DialedPair, PreflightMeasurements, ProbeOutput};
+use super::{DialOutcome, PeerPortDialTest, PreflightMeasurements, ProbeOutput};
 
 /// A program that filters a server's incoming connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,19 +71,19 @@ impl Firewall {
     }
 }
 
-impl DialedPair {
+impl PeerPortDialTest {
     /// The connection that a firewall may have blocked, as the source server, the destination server and the port.
-    pub fn possibly_blocked_flow(&self) -> Option<(&str, &str, u16)> {
+    pub fn connection_firewall_may_block(&self) -> Option<(&str, &str, u16)> {
         match &self.outcome {
             DialOutcome::PortClosed(_) if !self.uses_ssh_link && !self.has_no_common_ip_family() => {
                 Some((&self.from, &self.to, self.port))
             }
-            DialOutcome::LinkDown {
-                outbound_server,
+            DialOutcome::SshLinkDown {
+                outbound_only_server,
                 relay,
                 port,
                 ..
-            } => Some((outbound_server, relay, *port)),
+            } => Some((outbound_only_server, relay, *port)),
             _ => None,
         }
     }
@@ -100,7 +100,7 @@ impl DialedPair {
     /// Whether the dialing server has no address of the same family (IPv4 or IPv6) as the address that it dials.
     pub(super) fn has_no_common_ip_family(&self) -> bool {
         let dialed = self
-            .address
+            .dialed_endpoint
             .parse::<SocketAddr>()
             .ok()
             .filter(|_| !self.uses_ssh_link && !self.expected_sources.is_empty());
@@ -126,10 +126,13 @@ pub(super) fn suspect_firewalls(measurements: &PreflightMeasurements) -> Vec<Sus
             .pairs
             .iter()
             .find(|pair| pair.from == from && pair.to == to);
-        pair.and_then(DialedPair::source_for_firewall_rule)
+        pair.and_then(PeerPortDialTest::source_for_firewall_rule)
     };
-    let each = measurements.firewalls.iter().map(|(server, firewall)| {
-        let stopped = measurements.pairs.iter().filter_map(DialedPair::possibly_blocked_flow);
+    let each = measurements.firewalls_by_server.iter().map(|(server, firewall)| {
+        let stopped = measurements
+            .pairs
+            .iter()
+            .filter_map(PeerPortDialTest::connection_firewall_may_block);
         SuspectFirewall {
             server: server.clone(),
             firewall: firewall.clone(),

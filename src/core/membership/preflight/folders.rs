@@ -1,21 +1,25 @@
 //! Checks that the member's system user can enter the directory of its configuration. The member itself checks the
 //! directories of its data and its binary.
 
-use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Probe, ServerMeasurements, Severity};
+use super::{
+    CheckEvaluator, PreflightCheck, PreflightIssue, PreflightReport, ProbeScript, ServerMeasurements, Severity,
+};
 
 pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "folders",
     description: "Whether the preflight checks that the member's system user can enter `/etc/etcd`. Default: true.",
-    probe: Some(Probe {
+    probe_script: Some(ProbeScript {
         script: include_str!("folders.sh"),
         shell_function: "try_folders",
-        parse: |answers, server| server.inaccessible_dir = answers.value("closed_folder").map(str::to_owned),
+        parse_output: |answers, server| {
+            server.dir_inaccessible_to_member_user = answers.value("closed_folder").map(str::to_owned)
+        },
     }),
-    evaluator: Evaluator::EachServer(check_dir_access),
+    evaluator: CheckEvaluator::EachServer(check_config_dir_access),
 };
 
-fn check_dir_access(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
-    if let Some(dir) = &server.inaccessible_dir {
+fn check_config_dir_access(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
+    if let Some(dir) = &server.dir_inaccessible_to_member_user {
         report.add_issue(InaccessibleDir(name, dir));
     }
 }

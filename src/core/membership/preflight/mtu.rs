@@ -1,25 +1,26 @@
 //! Checks that large messages arrive in both directions.
 
-use super::table::Row;
+use super::failed_pairs_table::Row;
 use super::{
-    BulkTransfer, DialOutcome, DialedPair, Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Severity,
+    CheckEvaluator, DialOutcome, LargeMessageTransfer, PeerPortDialTest, PreflightCheck, PreflightIssue,
+    PreflightReport, Severity,
 };
 
 pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "mtu",
     description: "Whether the preflight checks that large messages get through between the servers, in both directions. Default: true.",
-    probe: None,
-    evaluator: Evaluator::EachPair(check_large_messages),
+    probe_script: None,
+    evaluator: CheckEvaluator::EachPair(check_large_messages),
 };
 
 /// The error code for a path that drops large packets.
 pub const LARGE_MESSAGES_LOST_CODE: &str = "large-messages-lost";
 
-fn check_large_messages(pair: &DialedPair, report: &mut PreflightReport) {
+fn check_large_messages(pair: &PeerPortDialTest, report: &mut PreflightReport) {
     let DialOutcome::Open(trip) = &pair.outcome else { return };
     for (bulk, from, to) in [
-        (trip.outbound_transfer, &pair.from, &pair.to),
-        (trip.return_transfer, &pair.to, &pair.from),
+        (trip.large_message_to_peer, &pair.from, &pair.to),
+        (trip.large_message_from_peer, &pair.to, &pair.from),
     ] {
         let Some(bulk) = bulk else { continue };
         if bulk.arrived_bytes == 0 {
@@ -32,8 +33,8 @@ fn check_large_messages(pair: &DialedPair, report: &mut PreflightReport) {
 
 /// A large message that did not arrive, or arrived only in part. The first server name in each variant is the sender's.
 enum Finding<'a> {
-    NothingArrived(&'a DialedPair, &'a str),
-    PartlyArrived(&'a str, &'a str, BulkTransfer),
+    NothingArrived(&'a PeerPortDialTest, &'a str),
+    PartlyArrived(&'a str, &'a str, LargeMessageTransfer),
 }
 
 impl From<Finding<'_>> for PreflightIssue {
@@ -42,7 +43,7 @@ impl From<Finding<'_>> for PreflightIssue {
             Finding::NothingArrived(pair, from) => {
                 let what = format!("open, but larger messages from {from} don't arrive");
                 let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
-                Self::table_row_error(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, what, remedy))
+                Self::error_as_table_row(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, what, remedy))
             }
             Finding::PartlyArrived(from, to, bulk) => {
                 let (arrived, sent) = (bulk.arrived_bytes / 1024, bulk.sent_bytes / 1024);

@@ -1,7 +1,7 @@
 //! Checks that each server reaches the peer port of every other one.
 
-use super::table::Row;
-use super::{DialOutcome, DialedPair, Evaluator, PreflightCheck, PreflightIssue, PreflightReport, Severity};
+use super::failed_pairs_table::Row;
+use super::{CheckEvaluator, DialOutcome, PeerPortDialTest, PreflightCheck, PreflightIssue, PreflightReport, Severity};
 
 /// The check that all peer ports are reachable. It is visible to other modules, which test whether the user has
 /// switched it off.
@@ -9,11 +9,11 @@ pub const CHECK: PreflightCheck = PreflightCheck {
     name: "peer_ports",
     description: "Whether the preflight checks that every server reaches the peer port of every other server, as its member will have to. If false, the \
         `mtu` and `round_trips` checks are skipped too. Default: true.",
-    probe: None,
-    evaluator: Evaluator::EachPair(check_peer_port),
+    probe_script: None,
+    evaluator: CheckEvaluator::EachPair(check_peer_port),
 };
 
-fn check_peer_port(pair: &DialedPair, report: &mut PreflightReport) {
+fn check_peer_port(pair: &PeerPortDialTest, report: &mut PreflightReport) {
     if let Some(note) = issue_for_pair(pair) {
         report.add_issue(note);
     }
@@ -21,10 +21,10 @@ fn check_peer_port(pair: &DialedPair, report: &mut PreflightReport) {
         let text = format!(
             "{}: its addresses in the configuration are of a different family than {}. Give both servers a public_address of the same family. If the \
              server does have both families, set its `egress_addresses`, and open that port for them",
-            pair.from, pair.address
+            pair.from, pair.dialed_endpoint
         );
         report.add_issue(PreflightIssue::new("no-common-address-family", Severity::Error, text));
-    } else if pair.may_be_at_different_sites
+    } else if pair.private_ip_may_be_at_other_site
         && matches!(
             pair.outcome,
             DialOutcome::PortClosed(_) | DialOutcome::UnknownServiceResponded | DialOutcome::WrongServerResponded(_)
@@ -40,36 +40,36 @@ fn check_peer_port(pair: &DialedPair, report: &mut PreflightReport) {
 }
 
 /// The issue that a pair's [`DialOutcome`] causes; `None` if the port is open.
-fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
+fn issue_for_pair(pair: &PeerPortDialTest) -> Option<PreflightIssue> {
     let (from, to) = (&pair.from, &pair.to);
     let leads_elsewhere = |answering: &str| {
-        let remedy = format!("make {} lead to {to}", pair.address);
+        let remedy = format!("make {} lead to {to}", pair.dialed_endpoint);
         Row::from_pair(pair, format!("{answering} answers there"), remedy)
     };
     Some(match &pair.outcome {
         DialOutcome::PortClosed(why) if pair.has_no_common_ip_family() => {
             let (one, other) = (from.min(to), from.max(to));
             let remedy = format!("{one} and {other} share no address family: one has only IPv4, the other only IPv6");
-            PreflightIssue::table_row_error("no-common-address-family", Row::from_pair(pair, why.clone(), remedy))
+            PreflightIssue::error_as_table_row("no-common-address-family", Row::from_pair(pair, why.clone(), remedy))
         }
         DialOutcome::PortClosed(why) => {
             let source = pair.source_for_firewall_rule().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
-            PreflightIssue::table_row_error("peer-port-closed", Row::from_pair(pair, why.clone(), remedy))
+            PreflightIssue::error_as_table_row("peer-port-closed", Row::from_pair(pair, why.clone(), remedy))
         }
-        DialOutcome::LinkDown {
-            outbound_server,
+        DialOutcome::SshLinkDown {
+            outbound_only_server,
             relay,
             relay_endpoint,
             port,
             reason,
         } => {
-            let remedy = format!("TCP from {outbound_server} to {relay} port {port}");
-            PreflightIssue::table_row_error(
+            let remedy = format!("TCP from {outbound_only_server} to {relay} port {port}");
+            PreflightIssue::error_as_table_row(
                 "link-down",
                 Row([
-                    outbound_server.clone(),
+                    outbound_only_server.clone(),
                     relay.clone(),
                     relay_endpoint.clone(),
                     reason.clone(),
@@ -77,15 +77,15 @@ fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
                 ]),
             )
         }
-        DialOutcome::LinkUnusable {
-            outbound_server,
+        DialOutcome::SshLinkUnusable {
+            outbound_only_server,
             relay,
             reason,
         } => PreflightIssue::new(
             "link-down",
             Severity::Error,
             format!(
-                "{outbound_server}: its SSH link to {relay} does not work: {}.",
+                "{outbound_only_server}: its SSH link to {relay} does not work: {}.",
                 reason.trim_end_matches('.')
             ),
         ),
@@ -97,10 +97,10 @@ fn issue_for_pair(pair: &DialedPair) -> Option<PreflightIssue> {
             PreflightIssue::new("name-without-ipv4", Severity::Error, text)
         }
         DialOutcome::UnknownServiceResponded => {
-            PreflightIssue::table_row_error("stranger-answers", leads_elsewhere("something else"))
+            PreflightIssue::error_as_table_row("stranger-answers", leads_elsewhere("something else"))
         }
         DialOutcome::WrongServerResponded(name) => {
-            PreflightIssue::table_row_error("other-server-answers", leads_elsewhere(name))
+            PreflightIssue::error_as_table_row("other-server-answers", leads_elsewhere(name))
         }
         DialOutcome::NotTested(why) => {
             let text = format!("Whether {from} reaches {to} could not be tested: {why}");

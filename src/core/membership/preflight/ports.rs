@@ -1,6 +1,6 @@
 //! Checks that no other process uses a member's ports.
 
-use super::{Evaluator, PreflightCheck, PreflightIssue, PreflightReport, ServerMeasurements, Severity};
+use super::{CheckEvaluator, PreflightCheck, PreflightIssue, PreflightReport, ServerMeasurements, Severity};
 use crate::membership::bootstrap::port_in_use_message;
 
 /// The check that a member's ports are free. It is visible to other modules, which test whether the user has switched
@@ -8,8 +8,8 @@ use crate::membership::bootstrap::port_in_use_message;
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "ports",
     description: "Whether the preflight checks that the peer port and the client port are free on each server. Default: true.",
-    probe: None,
-    evaluator: Evaluator::EachServer(check_ports_are_free),
+    probe_script: None,
+    evaluator: CheckEvaluator::EachServer(check_ports_are_free),
 };
 
 fn check_ports_are_free(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {

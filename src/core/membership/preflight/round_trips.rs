@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{DialOutcome, Evaluator, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity};
+use super::{
+    CheckEvaluator, DialOutcome, PreflightCheck, PreflightIssue, PreflightMeasurements, PreflightReport, Severity,
+};
 
 /// The check of round trips and packet loss. It is visible to other modules, which test whether the user has switched
 /// it off.
@@ -10,8 +12,8 @@ pub const CHECK: PreflightCheck = PreflightCheck {
     name: "round_trips",
     description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). It also decides whether `heartbeat_interval` and \
         `election_timeout` are derived from the measured round trips. Default: true.",
-    probe: None,
-    evaluator: Evaluator::WholeCluster(check_round_trips),
+    probe_script: None,
+    evaluator: CheckEvaluator::WholeCluster(check_round_trips),
 };
 
 /// The round trip from which the preflight warns, because every write noticeably waits for the network.
@@ -19,7 +21,7 @@ const ROUND_TRIP_WARNING_MS: f64 = 150.0;
 /// The packet loss from which the preflight warns, because streams stall noticeably.
 const PACKET_LOSS_WARNING_PERCENT: f64 = 0.5;
 /// The number of lost packets that may be accidental, and causes no warning.
-const MAX_IGNORED_LOST_PACKETS: u64 = 2;
+const MAX_LOST_PACKETS_WITHOUT_WARNING: u64 = 2;
 
 /// Warns about slow or lossy paths between networks. The measurements are combined for each pair of networks: all their
 /// servers share the path, and one connection has too few packets for a loss rate.
@@ -50,8 +52,9 @@ fn check_round_trips(measurements: &PreflightMeasurements, report: &mut Prefligh
         path.lost_packets = path.lost_packets.saturating_add(lost);
     }
     for ((one, other), path) in paths {
-        let loss = packet_loss_percent(path.lost_packets, path.sent_packets)
-            .filter(|percent| *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_IGNORED_LOST_PACKETS);
+        let loss = packet_loss_percent(path.lost_packets, path.sent_packets).filter(|percent| {
+            *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_LOST_PACKETS_WITHOUT_WARNING
+        });
         match (path.longest_round_trip_ms, loss) {
             (ms, Some(loss)) => report.add_issue(Finding::PacketLoss(one, other, ms, loss)),
             (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => report.add_issue(Finding::LongRoundTrip(one, other, ms)),
@@ -103,7 +106,7 @@ pub fn packet_loss_percent(lost: u64, sent: u64) -> Option<f64> {
 impl PreflightMeasurements {
     /// Sets both directions of each pair to the shorter of their round trips, and estimates those through links. A
     /// round trip takes equally long from both ends, so a longer measurement was local delay.
-    pub fn make_round_trips_symmetric(&mut self) {
+    pub fn use_shorter_round_trip_both_ways(&mut self) {
         let trips: Vec<(String, String, f64)> = self
             .pairs
             .iter()
@@ -120,13 +123,13 @@ impl PreflightMeasurements {
             let other = trips.iter().find(|(from, to, _)| *from == pair.to && *to == pair.from);
             trip.round_trip_ms = Some(other.map_or(own, |(.., other)| own.min(*other)));
         }
-        self.estimate_link_round_trips(&trips);
+        self.estimate_ssh_link_round_trips(&trips);
     }
 
     /// Estimates the round trips of pairs that connect through an SSH link, whose local end responds at once wherever
     /// the member is. The estimate is the round trip of the other direction, or else the sum of both servers' round
     /// trips to the nearest relay.
-    fn estimate_link_round_trips(&mut self, trips: &[(String, String, f64)]) {
+    fn estimate_ssh_link_round_trips(&mut self, trips: &[(String, String, f64)]) {
         let between = |one: &str, other: &str| {
             let measured = trips
                 .iter()

@@ -3,7 +3,7 @@ use super::*;
 fn new_server(network: &str) -> ServerMeasurements {
     ServerMeasurements {
         network: network.to_owned(),
-        is_new: true,
+        is_about_to_get_member: true,
         ..ServerMeasurements::default()
     }
 }
@@ -15,20 +15,20 @@ fn open_outcome(round_trip: f64) -> DialOutcome {
     })
 }
 
-fn dialed_pair(from: &str, to: &str, outcome: DialOutcome) -> DialedPair {
-    DialedPair {
+fn dialed_pair(from: &str, to: &str, outcome: DialOutcome) -> PeerPortDialTest {
+    PeerPortDialTest {
         from: from.to_owned(),
         to: to.to_owned(),
-        address: "203.0.113.21:2380".to_owned(),
+        dialed_endpoint: "203.0.113.21:2380".to_owned(),
         port: 2380,
         uses_ssh_link: false,
-        may_be_at_different_sites: false,
+        private_ip_may_be_at_other_site: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap(), "10.0.0.11".parse().unwrap()],
         outcome,
     }
 }
 
-fn measurements_with(pairs: Vec<DialedPair>) -> PreflightMeasurements {
+fn measurements_with(pairs: Vec<PeerPortDialTest>) -> PreflightMeasurements {
     let servers = [("a1", "A"), ("b1", "B"), ("c1", "C")];
     PreflightMeasurements {
         servers: servers
@@ -41,14 +41,14 @@ fn measurements_with(pairs: Vec<DialedPair>) -> PreflightMeasurements {
 
 fn error_messages(measurements: &PreflightMeasurements) -> Vec<String> {
     evaluate_checks(measurements)
-        .messages(Severity::Error)
+        .text_messages_with_severity(Severity::Error)
         .map(ToString::to_string)
         .collect()
 }
 
 fn warning_messages(measurements: &PreflightMeasurements) -> Vec<String> {
     evaluate_checks(measurements)
-        .messages(Severity::Warning)
+        .text_messages_with_severity(Severity::Warning)
         .map(ToString::to_string)
         .collect()
 }
@@ -70,14 +70,14 @@ fn a_round_trip_is_the_shorter_one_of_both_ends() {
         dialed_pair("a1", "c1", open_outcome(30.0)),
         dialed_pair("c1", "a1", DialOutcome::UnknownServiceResponded),
     ]);
-    measurements.make_round_trips_symmetric();
+    measurements.use_shorter_round_trip_both_ways();
     for (pair, ms) in measurements.pairs.iter().zip([25.0, 25.0, 30.0]) {
         assert!(matches!(&pair.outcome, DialOutcome::Open(trip) if trip.round_trip_ms == Some(ms)));
     }
 }
 
 #[test]
-fn a_links_round_trip_is_estimated_from_the_underlying_path() {
+fn an_ssh_links_round_trip_is_estimated_from_its_path() {
     let linked = |from: &str, to: &str| {
         let mut pair = dialed_pair(from, to, DialOutcome::Open(ConnectionStats::default()));
         pair.uses_ssh_link = true;
@@ -89,7 +89,7 @@ fn a_links_round_trip_is_estimated_from_the_underlying_path() {
         dialed_pair("c1", "a1", open_outcome(60.0)),
         linked("b1", "c1"),
     ]);
-    measurements.make_round_trips_symmetric();
+    measurements.use_shorter_round_trip_both_ways();
     let trip = |index: usize| match &measurements.pairs[index].outcome {
         DialOutcome::Open(trip) => trip.round_trip_ms,
         _ => None,
@@ -108,11 +108,11 @@ fn closed_pairs_are_shown_as_a_table() {
             "a1",
             "c1",
             DialOutcome::Open(ConnectionStats {
-                outbound_transfer: Some(BulkTransfer {
+                large_message_to_peer: Some(LargeMessageTransfer {
                     sent_bytes: 65536,
                     arrived_bytes: 0,
                 }),
-                return_transfer: Some(BulkTransfer {
+                large_message_from_peer: Some(LargeMessageTransfer {
                     sent_bytes: 65536,
                     arrived_bytes: 65536,
                 }),
@@ -120,7 +120,7 @@ fn closed_pairs_are_shown_as_a_table() {
             }),
         ),
     ]));
-    insta::assert_snapshot!(table(&report), @r#"
+    insta::assert_snapshot!(render_failed_pairs_table(&report), @r#"
     from  to  at                 what happened                                   what to open or fix
     a1    b1  203.0.113.21:2380  no answer within 5 s                            TCP from a1 (203.0.113.11) to b1 port 2380
     c1    b1  203.0.113.21:2380  a1 answers there                                make 203.0.113.21:2380 lead to b1
@@ -138,7 +138,7 @@ fn only_the_clock_that_is_off_is_reported() {
             .retain(|name, _| clocks.iter().any(|(other, ..)| name == other));
         for (name, ms, uncertain) in clocks {
             if let Some(server) = measurements.servers.get_mut(*name) {
-                server.clock_offset_ms = Some((*ms, *uncertain));
+                server.clock_offset_and_uncertainty_ms = Some((*ms, *uncertain));
             }
         }
         measurements
@@ -247,7 +247,7 @@ fn an_unexpected_source_address_causes_no_error() {
 
 #[test]
 fn a_check_that_is_switched_off_refuses_nothing() {
-    let outbound_transfer = Some(BulkTransfer {
+    let large_message_to_peer = Some(LargeMessageTransfer {
         sent_bytes: 9,
         arrived_bytes: 0,
     });
@@ -255,7 +255,7 @@ fn a_check_that_is_switched_off_refuses_nothing() {
         "a1",
         "b1",
         DialOutcome::Open(ConnectionStats {
-            outbound_transfer,
+            large_message_to_peer,
             ..ConnectionStats::default()
         }),
     )]);
@@ -273,32 +273,35 @@ fn findings_have_codes() {
         dialed_pair("a1", "c1", open_outcome(200.0)),
     ]));
     assert_eq!(
-        report.codes(Severity::Error),
+        report.codes_with_severity(Severity::Error),
         ["peer-port-closed", "stranger-answers"].into()
     );
-    assert_eq!(report.codes(Severity::Warning), ["round-trip-long"].into());
+    assert_eq!(
+        report.codes_with_severity(Severity::Warning),
+        ["round-trip-long"].into()
+    );
 }
 
 #[test]
 fn two_sites_in_one_network_get_the_advice_to_split_it() {
-    let codes = |may_be_at_different_sites| {
+    let codes = |private_ip_may_be_at_other_site| {
         let closed = dialed_pair("a1", "b1", DialOutcome::PortClosed("no answer".to_owned()));
-        let pairs = vec![DialedPair {
-            may_be_at_different_sites,
+        let pairs = vec![PeerPortDialTest {
+            private_ip_may_be_at_other_site,
             ..closed
         }];
         evaluate_checks(&PreflightMeasurements {
             pairs,
             ..PreflightMeasurements::default()
         })
-        .codes(Severity::Error)
+        .codes_with_severity(Severity::Error)
     };
     assert!(codes(true).contains("network-may-be-two") && !codes(false).contains("network-may-be-two"));
 }
 
 /// The preflight's report on a closed pair whose dialing server has only this address.
-fn report_for_closed_pair_from(source: &str) -> PreflightReport {
-    evaluate_checks(&measurements_with(vec![DialedPair {
+fn report_for_closed_port_from_source(source: &str) -> PreflightReport {
+    evaluate_checks(&measurements_with(vec![PeerPortDialTest {
         expected_sources: vec![source.parse().unwrap()],
         ..dialed_pair("a1", "b1", DialOutcome::PortClosed("no route".to_owned()))
     }]))
@@ -306,15 +309,18 @@ fn report_for_closed_pair_from(source: &str) -> PreflightReport {
 
 #[test]
 fn servers_without_a_common_ip_family_get_no_firewall_advice() {
-    let report = report_for_closed_pair_from("2001:db8::1");
+    let report = report_for_closed_port_from_source("2001:db8::1");
     assert_eq!(
-        report.codes(Severity::Error),
+        report.codes_with_severity(Severity::Error),
         BTreeSet::from(["no-common-address-family"])
     );
-    assert!(!table(&report).contains("TCP"));
+    assert!(!render_failed_pairs_table(&report).contains("TCP"));
 }
 
 #[test]
 fn a_private_address_behind_nat_is_not_suggested_as_a_source() {
-    assert!(table(&report_for_closed_pair_from("192.168.1.5")).contains("TCP from a1 to b1 port 2380"));
+    assert!(
+        render_failed_pairs_table(&report_for_closed_port_from_source("192.168.1.5"))
+            .contains("TCP from a1 to b1 port 2380")
+    );
 }

@@ -8,10 +8,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
 use crate::membership::server_removal::ServerRemovalDecision;
+use crate::reconcile::backend_traits::survey_members_under_cluster_lock;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMemberPolicy, clean_up_servers};
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::ports::survey_under_lock;
-use crate::reconcile::turn::Turn;
+use crate::reconcile::cluster_change_turn::ClusterChangeTurn;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Cleans up each removed server as was decided, and returns the outcomes. `votes` is true if members of the
@@ -20,7 +20,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         &self,
         removals: &BTreeMap<String, ServerRemovalDecision>,
         votes: bool,
-        observations: &B::Observations,
+        observations: &B::RawServerObservations,
     ) -> Vec<(String, CleanupOutcome)> {
         let decided = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
             let decided = removals.iter().filter(|(_, one)| *one == decision);
@@ -28,7 +28,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         };
         let mut left = clean_up_servers(
             self.backend,
-            &decided(&ServerRemovalDecision::CleanUpIfEmpty),
+            &decided(&ServerRemovalDecision::CleanUpUnlessMemberAppears),
             LeftoverMemberPolicy::RefuseIfRunningOrHasData,
         )
         .await;
@@ -36,17 +36,17 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         if !votes {
             left.extend(clean_up_servers(self.backend, &remains, LeftoverMemberPolicy::StopAndMoveDataAside).await);
         } else if !remains.is_empty() {
-            match self.lock_and_find_unlisted(&remains).await {
+            match self.lock_and_recheck_members_are_removed(&remains).await {
                 Ok((turn, unlisted)) => {
                     left.extend(
                         clean_up_servers(self.backend, &unlisted, LeftoverMemberPolicy::StopAndMoveDataAside).await,
                     );
-                    turn.end().await;
+                    turn.release().await;
                     let listed = remains.difference(&unlisted);
                     left.extend(listed.map(|name| {
                         (
                             name.clone(),
-                            CleanupOutcome::Skipped(CleanupSkipReason::MemberAddedAgain),
+                            CleanupOutcome::Skipped(CleanupSkipReason::MemberAddedAgainByOtherRun),
                         )
                     }));
                 }
@@ -57,7 +57,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 ),
             }
         }
-        let mut leaving = self.observed_fleet(observations).removed_servers;
+        let mut leaving = self.parse_and_mark_other_cluster_servers(observations).removed_servers;
         for name in decided(&ServerRemovalDecision::SkipUnreachable) {
             if let Some(Err(why)) = leaving.remove(&name) {
                 left.push((name, CleanupOutcome::Unreachable(why)));
@@ -68,25 +68,25 @@ impl<B: Backend> ClusterReconciler<'_, B> {
 
     /// Takes the cluster's lock, and reads the member list again. Returns the turn that holds the lock, and those of
     /// `servers` whose members are still not in the list.
-    async fn lock_and_find_unlisted(
+    async fn lock_and_recheck_members_are_removed(
         &self,
         servers: &BTreeSet<String>,
-    ) -> Result<(Turn<B::Lock>, BTreeSet<String>), CleanupSkipReason> {
+    ) -> Result<(ClusterChangeTurn<B::Lock>, BTreeSet<String>), CleanupSkipReason> {
         // Only the deadline ends the wait for a lock.
         let (deadline, stop_token) = (Instant::now() + self.lock_timeout, CancellationToken::new());
-        let mut turn = Turn::take(self.session, deadline)
+        let mut turn = ClusterChangeTurn::wait_and_take(self.session, deadline)
             .await
-            .map_err(CleanupSkipReason::TurnTimedOut)?;
-        let survey = survey_under_lock(
+            .map_err(CleanupSkipReason::TimedOutWaitingForTurn)?;
+        let survey = survey_members_under_cluster_lock(
             self.backend,
             &mut turn,
             None,
-            &CallLimits { deadline, stop_token },
+            &DeadlineAndCancellation { deadline, stop_token },
             ready(Ok(())),
         )
         .await;
-        let Some(survey) = survey.map_err(CleanupSkipReason::LockFailed)? else {
-            turn.end().await;
+        let Some(survey) = survey.map_err(CleanupSkipReason::ClusterLockFailed)? else {
+            turn.release().await;
             return Err(CleanupSkipReason::NoQuorum);
         };
         let list = self.backend.member_list(&survey);

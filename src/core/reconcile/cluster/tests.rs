@@ -4,22 +4,22 @@ use std::sync::{Mutex, PoisonError};
 use super::*;
 use crate::membership::member_list::{MemberList, MemberListEntry};
 use crate::membership::preflight;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cleanup::{CleanupReport, FailureCause, LeftoverMemberPolicy};
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::turn::ClusterLock;
+use crate::reconcile::cluster_change_turn::ClusterLock;
 
 /// A fake backend that returns the responses which a test has set up, and records the calls that it gets.
 #[derive(Default)]
 struct FakeBackend {
-    fleet: ObservedFleet,
+    observed_servers: ObservedClusterServers,
     is_bootstrapped: Option<bool>,
     member_ids: Option<BTreeMap<String, u64>>,
     /// Whether another run adds the member `c1` again before this run gets the lock.
-    adds_c1_before_lock: bool,
-    snapshot: Option<Result<(), String>>,
+    other_run_adds_c1_before_lock: bool,
+    snapshot_read_result: Option<Result<(), String>>,
     failed_snapshot_uploads: BTreeMap<String, String>,
     preflight_measurements: PreflightMeasurements,
-    misdirected_addresses: BTreeMap<String, Vec<LocationError>>,
+    addresses_of_wrong_members: BTreeMap<String, Vec<WrongMachineError>>,
     old_machines: ObservationsByServer,
     write_failures: BTreeMap<String, FailureCause>,
     calls: Mutex<Vec<String>>,
@@ -30,7 +30,7 @@ struct FakeLock;
 
 #[async_trait]
 impl ClusterLock for FakeLock {
-    fn is_lost(&self) -> bool {
+    fn may_have_expired(&self) -> bool {
         false
     }
 
@@ -47,12 +47,12 @@ impl FakeBackend {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn has_written(&self) -> bool {
+    fn has_written_to_servers(&self) -> bool {
         self.calls().iter().any(|call| call.starts_with("write"))
     }
 
-    async fn reconcile_cluster(&self, change: &ClusterChange) -> ClusterOutcome<()> {
-        reconcile_cluster(self, &Session::default(), change, Duration::from_secs(1)).await
+    async fn reconcile_cluster(&self, change: &ClusterChange) -> ReconcileClusterOutcome<()> {
+        reconcile_cluster(self, &ClusterSession::default(), change, Duration::from_secs(1)).await
     }
 }
 
@@ -62,7 +62,7 @@ impl CleanupBackend for FakeBackend {
         self.is_bootstrapped
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
@@ -77,25 +77,25 @@ impl CleanupBackend for FakeBackend {
 
 #[async_trait]
 impl EtcdAdmin for FakeBackend {
-    type Survey = ();
+    type MemberSurvey = ();
     type Lock = FakeLock;
     type Error = String;
 
-    async fn survey(&self, _: Option<&str>) -> Result<Option<()>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<()>, String> {
         self.record_call("survey");
         Ok(self.member_ids.as_ref().map(|_| ()))
     }
 
     fn member_list(&self, (): &()) -> MemberList {
         let mut members = self.member_ids.clone().unwrap_or_default();
-        if self.adds_c1_before_lock && self.calls().contains(&"lock".to_owned()) {
+        if self.other_run_adds_c1_before_lock && self.calls().contains(&"lock".to_owned()) {
             members.insert("c1".to_owned(), 4);
         }
         let entry = |(server, id)| MemberListEntry {
             id,
             server: Some(server),
-            server_is_in_state: true,
-            has_foreign_peer_url: false,
+            server_is_in_terraform_state: true,
+            has_peer_url_without_stable_name: false,
             is_voter: true,
             has_started: true,
             is_healthy: true,
@@ -107,7 +107,7 @@ impl EtcdAdmin for FakeBackend {
         }
     }
 
-    async fn acquire_cluster_lock(&self, (): &(), _: &CallLimits) -> Result<FakeLock, String> {
+    async fn acquire_cluster_lock(&self, (): &(), _: &DeadlineAndCancellation) -> Result<FakeLock, String> {
         self.record_call("lock");
         Ok(FakeLock)
     }
@@ -115,28 +115,28 @@ impl EtcdAdmin for FakeBackend {
 
 #[async_trait]
 impl Backend for FakeBackend {
-    type Observations = ();
+    type RawServerObservations = ();
     type Snapshot = ();
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
         self.record_call("read snapshot");
-        self.snapshot.clone().transpose()
+        self.snapshot_read_result.clone().transpose()
     }
 
-    async fn observe(&self, _: &BTreeSet<String>) {
+    async fn observe_and_start_test_listeners(&self, _: &BTreeSet<String>) {
         self.record_call("observe");
     }
 
-    fn observed_fleet(&self, (): &()) -> ObservedFleet {
-        self.fleet.clone()
+    fn parse_server_observations(&self, (): &()) -> ObservedClusterServers {
+        self.observed_servers.clone()
     }
 
-    async fn find_misdirected_addresses(
+    async fn find_addresses_of_wrong_members(
         &self,
-        _: &Self::Observations,
+        _: &Self::RawServerObservations,
         _: &ObservationsByServer,
-    ) -> BTreeMap<String, Vec<LocationError>> {
-        self.misdirected_addresses.clone()
+    ) -> BTreeMap<String, Vec<WrongMachineError>> {
+        self.addresses_of_wrong_members.clone()
     }
 
     async fn observe_old_machines(&self, _: &BTreeSet<String>) -> ObservationsByServer {
@@ -144,11 +144,11 @@ impl Backend for FakeBackend {
         self.old_machines.clone()
     }
 
-    async fn probe_new_paths(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPathTest> {
+    async fn test_new_peer_addresses(&self, (): &(), _: &BTreeSet<String>) -> Vec<NewPeerAddressTest> {
         Vec::new()
     }
 
-    async fn preflight(&self, (): &(), fresh: &BTreeSet<String>) -> PreflightMeasurements {
+    async fn collect_preflight_measurements(&self, (): &(), fresh: &BTreeSet<String>) -> PreflightMeasurements {
         self.record_call(format!(
             "preflight {}",
             fresh.iter().cloned().collect::<Vec<_>>().join(" ")
@@ -165,7 +165,7 @@ impl Backend for FakeBackend {
         self.failed_snapshot_uploads.clone()
     }
 
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
         _: Option<&()>,
         permit: Option<BootstrapPermit<'_, ()>>,
@@ -175,7 +175,7 @@ impl Backend for FakeBackend {
         } else {
             "write views"
         });
-        let written = self.fleet.desired_servers.keys().map(|name| {
+        let written = self.observed_servers.desired_servers.keys().map(|name| {
             let failed = self.write_failures.get(name).map(|cause| ServerFailure {
                 cause: *cause,
                 message: "it failed".to_owned(),
@@ -194,24 +194,24 @@ fn name_set(names: &[&str]) -> BTreeSet<String> {
 /// for a new cluster.
 fn cluster_change(servers: &[&str], before: Option<&[&str]>) -> ClusterChange {
     let place = |(number, name): (usize, &&str)| {
-        let server = LocatedServer {
+        let server = ServerWithObservedMachine {
             network: "A".to_owned(),
             private_address: private_ip(number),
             public_address: None,
             is_new_or_moved: true,
-            machine: None,
+            responding_machine: None,
         };
         ((*name).to_owned(), server)
     };
     ClusterChange {
         kind: ClusterKind::Etcd,
         token: "t".to_owned(),
-        servers: servers.iter().enumerate().map(place).collect(),
+        desired_servers: servers.iter().enumerate().map(place).collect(),
         prior_state: before.map(|before| PriorClusterState {
             servers: name_set(before),
             initial_members: name_set(before),
-            needs_new_permits: false,
-            is_recovering: false,
+            needs_new_bootstrap_permits: false,
+            is_recovering_from_quorum_loss: false,
         }),
         new_or_moved_servers: name_set(servers)
             .difference(&name_set(before.unwrap_or_default()))
@@ -220,7 +220,7 @@ fn cluster_change(servers: &[&str], before: Option<&[&str]>) -> ClusterChange {
         servers_with_new_peer_port: BTreeSet::new(),
         changes_peer_addresses: false,
         servers_with_new_ssh_address: BTreeSet::new(),
-        readdressed_k3s_servers: BTreeSet::new(),
+        k3s_servers_with_new_member_address: BTreeSet::new(),
     }
 }
 
@@ -250,9 +250,9 @@ fn running_servers(servers: &[&str]) -> ObservationsByServer {
     for (name, observation) in &mut all {
         if let Ok(observation) = observation {
             observation.member_is_running = true;
-            observation.contents.member_data_dir = Some("/var/lib/etcd/main".to_owned());
-            observation.contents.cluster_token = Some("t".to_owned());
-            observation.machine.member_name = Some(name.clone());
+            observation.cluster_files.member_data_dir = Some("/var/lib/etcd/main".to_owned());
+            observation.cluster_files.cluster_token = Some("t".to_owned());
+            observation.machine.installed_member_name = Some(name.clone());
         }
     }
     all
@@ -263,11 +263,11 @@ const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
 /// If a network is cut off while addresses change, the reachable servers must still get their views. Otherwise no
 /// server would dial the others at their new addresses.
 #[tokio::test]
-async fn an_unreachable_server_does_not_block_writing_the_other_views() {
+async fn reachable_servers_get_peer_addresses_despite_an_unreachable_one() {
     let mut backend = FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             desired_servers: running_servers(&ALL_SERVERS),
-            ..ObservedFleet::default()
+            ..ObservedClusterServers::default()
         },
         is_bootstrapped: Some(true),
         write_failures: BTreeMap::from([
@@ -279,22 +279,22 @@ async fn an_unreachable_server_does_not_block_writing_the_other_views() {
     let done = backend
         .reconcile_cluster(&cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS)))
         .await;
-    assert!(done.unreachable_servers.keys().eq(["b1"]) && done.failed_writes.keys().eq(["c1"]));
+    assert!(done.unreachable_servers.keys().eq(["b1"]) && done.write_failures_by_server.keys().eq(["c1"]));
     assert_eq!(backend.calls(), ["write views"], "nothing else is to be known");
     // A bootstrap needs all of them.
-    backend.fleet.desired_servers = empty_servers(&ALL_SERVERS);
+    backend.observed_servers.desired_servers = empty_servers(&ALL_SERVERS);
     let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
-    assert!(done.unreachable_servers.is_empty() && done.failed_writes.keys().eq(["b1", "c1"]));
+    assert!(done.unreachable_servers.is_empty() && done.write_failures_by_server.keys().eq(["b1", "c1"]));
 }
 
 #[tokio::test]
 async fn permits_are_written_only_after_observation_and_preflight() {
     let mut backend = FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             desired_servers: empty_servers(&ALL_SERVERS),
-            ..ObservedFleet::default()
+            ..ObservedClusterServers::default()
         },
-        snapshot: Some(Ok(())),
+        snapshot_read_result: Some(Ok(())),
         ..FakeBackend::default()
     };
     let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
@@ -316,8 +316,8 @@ async fn permits_are_written_only_after_observation_and_preflight() {
         .insert("b1".to_owned(), "its disk is full".to_owned());
     backend.calls = Mutex::default();
     let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
-    assert!(!backend.has_written() && done.wrote_to_servers && done.failed_snapshot_uploads.len() == 1);
-    backend.snapshot = Some(Err("it is damaged".to_owned()));
+    assert!(!backend.has_written_to_servers() && done.wrote_to_servers && done.failed_snapshot_uploads.len() == 1);
+    backend.snapshot_read_result = Some(Err("it is damaged".to_owned()));
     backend.calls = Mutex::default();
     let done = backend.reconcile_cluster(&cluster_change(&ALL_SERVERS, None)).await;
     assert_eq!(backend.calls(), ["read snapshot"]);
@@ -330,7 +330,7 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
     let refused = async |backend: &FakeBackend, change: &ClusterChange| {
         let done = backend.reconcile_cluster(change).await;
         assert!(
-            !done.wrote_to_servers && !backend.has_written(),
+            !done.wrote_to_servers && !backend.has_written_to_servers(),
             "{:?}",
             backend.calls()
         );
@@ -340,9 +340,9 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
         done.error.unwrap()
     };
     let on = |desired_servers: ObservationsByServer| FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             desired_servers,
-            ..ObservedFleet::default()
+            ..ObservedClusterServers::default()
         },
         is_bootstrapped: Some(true),
         ..FakeBackend::default()
@@ -358,16 +358,18 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
     let mut moved = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
     moved.new_or_moved_servers = name_set(&["a1", "b1"]);
     let error = refused(&on(swapped), &moved).await;
-    assert!(matches!(error, ReconcileClusterError::WrongServerLocations(wrong) if wrong.keys().eq(["a1", "b1"])));
+    assert!(
+        matches!(error, ReconcileClusterError::AddressesLeadToWrongMachines(wrong) if wrong.keys().eq(["a1", "b1"]))
+    );
 
     let mut answered = on(running_servers(&ALL_SERVERS));
-    let other = LocationError::OtherMemberResponds(private_ip(1), "b1".to_owned());
-    answered.misdirected_addresses.insert("a1".to_owned(), vec![other]);
+    let other = WrongMachineError::OtherMemberAtPublicAddress(private_ip(1), "b1".to_owned());
+    answered.addresses_of_wrong_members.insert("a1".to_owned(), vec![other]);
     let error = refused(&answered, &moved).await;
-    assert!(matches!(error, ReconcileClusterError::WrongServerLocations(_)));
+    assert!(matches!(error, ReconcileClusterError::AddressesLeadToWrongMachines(_)));
 
     let mut port = on(running_servers(&["a1", "b1"]));
-    port.fleet.desired_servers.extend(empty_servers(&["c1"]));
+    port.observed_servers.desired_servers.extend(empty_servers(&["c1"]));
     let taken = preflight::ServerMeasurements {
         ports_in_use: vec![(2380, "nginx".to_owned())],
         ..preflight::ServerMeasurements::default()
@@ -378,7 +380,7 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
     assert!(port.calls().contains(&"preflight c1".to_owned()));
 
     let mut listed = on(running_servers(&["a1", "b1"]));
-    listed.fleet.removed_servers = empty_servers(&["c1"]);
+    listed.observed_servers.removed_servers = empty_servers(&["c1"]);
     listed.member_ids = Some(BTreeMap::from([("c1".to_owned(), 3)]));
     let error = refused(&listed, &cluster_change(&["a1", "b1"], Some(&ALL_SERVERS))).await;
     assert!(matches!(error, ReconcileClusterError::ServerRemovalRefused(refused) if refused.keys().eq(["c1"])));
@@ -386,9 +388,9 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
 
 /// A leftover member is cleaned up only under the lock, after the member list is read again.
 #[tokio::test]
-async fn a_removed_server_is_cleaned_up_after_the_views_are_written() {
+async fn a_removed_server_is_cleaned_up_after_peer_addresses_are_written() {
     let mut backend = FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             k3s_servers: BTreeMap::new(),
             desired_servers: running_servers(&["a1", "b1"]),
             removed_servers: running_servers(&["c1"]),
@@ -409,33 +411,46 @@ async fn a_removed_server_is_cleaned_up_after_the_views_are_written() {
         "clear StopAndMoveDataAside",
     ];
     assert_eq!(backend.calls(), calls);
-    assert!(matches!(done.cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Ran(_))] if name == "c1"));
+    assert!(
+        matches!(done.removed_server_cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Ran(_))] if name == "c1")
+    );
     backend.calls = Mutex::default();
-    backend.adds_c1_before_lock = true;
+    backend.other_run_adds_c1_before_lock = true;
     let done = backend.reconcile_cluster(&leaves).await;
-    assert!(matches!(done.cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Skipped(_))] if name == "c1"));
+    assert!(
+        matches!(done.removed_server_cleanup_outcomes.as_slice(), [(name, CleanupOutcome::Skipped(_))] if name == "c1")
+    );
     // The machine stays, under another name.
     backend.calls = Mutex::default();
     let mut renamed = cluster_change(&["a1", "b1", "d1"], Some(&ALL_SERVERS));
     renamed.new_or_moved_servers = name_set(&["d1"]);
     let mut same = running_servers(&["c1"]).remove("c1").unwrap().unwrap();
-    (same.member_is_running, same.contents, same.machine.member_name) = (false, ServerContents::default(), None);
-    backend.fleet.removed_servers = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
-    backend.fleet.desired_servers.insert("d1".to_owned(), Ok(same));
+    (
+        same.member_is_running,
+        same.cluster_files,
+        same.machine.installed_member_name,
+    ) = (false, ClusterFilesOnServer::default(), None);
+    backend.observed_servers.removed_servers = BTreeMap::from([("c1".to_owned(), Ok(same.clone()))]);
+    backend
+        .observed_servers
+        .desired_servers
+        .insert("d1".to_owned(), Ok(same));
     let done = backend.reconcile_cluster(&renamed).await;
-    assert!(done.error.is_none() && done.cleanup_outcomes.is_empty() && backend.has_written());
+    assert!(
+        done.error.is_none() && done.removed_server_cleanup_outcomes.is_empty() && backend.has_written_to_servers()
+    );
     assert!(!backend.calls().iter().any(|call| call.starts_with("clear")));
 }
 
 #[tokio::test]
 async fn an_interrupted_bootstrap_is_resumed() {
     let mut backend = FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             desired_servers: empty_servers(&ALL_SERVERS),
-            ..ObservedFleet::default()
+            ..ObservedClusterServers::default()
         },
         is_bootstrapped: Some(false),
-        snapshot: Some(Ok(())),
+        snapshot_read_result: Some(Ok(())),
         ..FakeBackend::default()
     };
     let again = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
@@ -443,15 +458,15 @@ async fn an_interrupted_bootstrap_is_resumed() {
     assert!(backend.reconcile_cluster(&again).await.is_bootstrapped);
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().unwrap().clear();
-    for observation in backend.fleet.desired_servers.values_mut().flatten() {
-        observation.contents.cluster_token = Some("t".to_owned());
+    for observation in backend.observed_servers.desired_servers.values_mut().flatten() {
+        observation.cluster_files.cluster_token = Some("t".to_owned());
     }
     let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);
     assert!(done.bootstrap_snapshot.is_some());
     // The bootstrap permit is still there.
-    for observation in backend.fleet.desired_servers.values_mut().flatten() {
-        observation.contents.has_bootstrap_permit = true;
+    for observation in backend.observed_servers.desired_servers.values_mut().flatten() {
+        observation.cluster_files.has_bootstrap_permit = true;
     }
     backend.calls = Mutex::default();
     backend.reconcile_cluster(&again).await;
@@ -466,10 +481,10 @@ async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
     desired_servers.extend(empty_servers(&["b1"]));
     desired_servers.insert("c1".to_owned(), unreachable());
     if let Some(Ok(observation)) = desired_servers.get_mut("b1") {
-        observation.contents.has_bootstrap_permit = true;
+        observation.cluster_files.has_bootstrap_permit = true;
     }
     let backend = FakeBackend {
-        fleet: ObservedFleet {
+        observed_servers: ObservedClusterServers {
             k3s_servers: BTreeMap::new(),
             desired_servers,
             removed_servers: BTreeMap::from([("d1".to_owned(), unreachable())]),
@@ -484,7 +499,7 @@ async fn a_cluster_that_may_be_bootstrapped_gets_no_new_permits() {
     assert!(
         matches!(done.error, Some(ReconcileClusterError::ServerRemovalRefused(refused)) if refused.keys().eq(["d1"]))
     );
-    assert!(!backend.has_written());
+    assert!(!backend.has_written_to_servers());
 }
 
 #[tokio::test(start_paused = true)]
@@ -494,22 +509,22 @@ async fn a_k3s_member_address_does_not_change_without_a_quorum() {
         is_bootstrapped: Some(true),
         ..FakeBackend::default()
     };
-    servers.fleet.desired_servers = empty_servers(&all);
+    servers.observed_servers.desired_servers = empty_servers(&all);
     let change = ClusterChange {
         kind: ClusterKind::K3s {
-            needs_new_permit: false,
+            needs_new_bootstrap_permit: false,
         },
-        readdressed_k3s_servers: name_set(&["c1"]),
+        k3s_servers_with_new_member_address: name_set(&["c1"]),
         ..cluster_change(&all, Some(&all))
     };
     let done = servers.reconcile_cluster(&change).await;
     assert!(matches!(
         done.error,
-        Some(ReconcileClusterError::OldMembersNotRemoved(
+        Some(ReconcileClusterError::ReplacedMachineMembersNotRemoved(
             OldMemberRemovalError::NoQuorum
         ))
     ));
-    assert!(!servers.has_written());
+    assert!(!servers.has_written_to_servers());
 }
 
 #[tokio::test]
@@ -517,8 +532,8 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
     const ALL_SERVERS: [&str; 3] = ["a1", "b1", "c1"];
     let machine = |name: &str, has_data: bool| {
         let mut observation = ObservedClusterServer::default();
-        observation.contents.member_data_dir = has_data.then(|| "data".to_owned());
-        observation.machine.member_name = has_data.then(|| name.to_owned());
+        observation.cluster_files.member_data_dir = has_data.then(|| "data".to_owned());
+        observation.machine.installed_member_name = has_data.then(|| name.to_owned());
         (name.to_owned(), Ok(observation))
     };
     let is_refused = async |relocated: &[&str], intact: &[&str]| {
@@ -527,15 +542,16 @@ async fn empty_machines_are_refused_only_while_the_old_ones_hold_the_quorum() {
             old_machines: intact.iter().map(|name| machine(name, true)).collect(),
             ..FakeBackend::default()
         };
-        servers.fleet.desired_servers = ALL_SERVERS.map(|name| machine(name, !relocated.contains(&name))).into();
+        servers.observed_servers.desired_servers =
+            ALL_SERVERS.map(|name| machine(name, !relocated.contains(&name))).into();
         let change = ClusterChange {
             new_or_moved_servers: name_set(relocated),
             servers_with_new_ssh_address: name_set(relocated),
             ..cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS))
         };
         let error = servers.reconcile_cluster(&change).await.error;
-        assert_eq!(error.is_none(), servers.has_written());
-        matches!(error, Some(ReconcileClusterError::QuorumOnOldMachines(old)) if old == name_set(intact))
+        assert_eq!(error.is_none(), servers.has_written_to_servers());
+        matches!(error, Some(ReconcileClusterError::WouldAbandonQuorumOnOldMachines(old)) if old == name_set(intact))
     };
     assert!(is_refused(&["a1", "b1"], &["a1", "b1"]).await);
     assert!(is_refused(&["a1", "b1"], &["b1"]).await);

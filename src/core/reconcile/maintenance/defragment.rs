@@ -4,31 +4,35 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 
-use super::{MaintenanceError, take_turn_and_survey};
+use super::{MaintenanceError, lock_cluster_and_survey_members};
 use crate::membership::leadership::LeaderPreference;
 use crate::membership::maintenance::{self, DefragmentStep, SurveyedMember};
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::ports::EtcdAdmin;
-use crate::reconcile::session::Session;
+use crate::reconcile::backend_traits::EtcdAdmin;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::cluster_session::ClusterSession;
 
 /// Performs the steps of a defragmentation, and makes no decisions.
 #[async_trait]
 pub trait Backend: EtcdAdmin {
     /// Returns the members in the survey's member list, and the leader's ID.
-    fn members_and_leader(&self, survey: &Self::Survey) -> (Vec<SurveyedMember>, u64);
+    fn members_and_leader_id(&self, survey: &Self::MemberSurvey) -> (Vec<SurveyedMember>, u64);
     fn leader_preference(&self) -> LeaderPreference {
         LeaderPreference::default()
     }
     /// Transfers the leadership to the member `id`. A failure is ignored: clients then wait while the leader is
     /// defragmented.
-    async fn move_leader_to(&self, survey: &Self::Survey, id: u64);
+    async fn move_leader_to(&self, survey: &Self::MemberSurvey, id: u64);
     /// Returns the name of the member's server, the bytes in use in its database, and the free bytes on its disk, or
     /// `None` if they are unknown.
-    async fn disk_usage(&self, _survey: &Self::Survey, _id: u64) -> Option<(String, u64, u64)> {
+    async fn server_name_db_usage_and_free_bytes(
+        &self,
+        _survey: &Self::MemberSurvey,
+        _id: u64,
+    ) -> Option<(String, u64, u64)> {
         None
     }
     /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
-    async fn defragment(&self, survey: &Self::Survey, id: u64) -> Result<u64, Self::Error>;
+    async fn defragment(&self, survey: &Self::MemberSurvey, id: u64) -> Result<u64, Self::Error>;
 }
 
 /// Defragments the members of these servers one at a time, the leader last. Returns the number of bytes that each
@@ -39,14 +43,14 @@ pub trait Backend: EtcdAdmin {
 /// [`MaintenanceError`].
 pub async fn defragment<B: Backend>(
     backend: &B,
-    session: &Session,
+    session: &ClusterSession,
     servers: &BTreeSet<String>,
-    limits: &CallLimits,
+    limits: &DeadlineAndCancellation,
 ) -> Result<Vec<u64>, MaintenanceError<B::Error>> {
     let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
     loop {
-        let (turn, survey) = take_turn_and_survey(backend, session, None, limits).await?;
-        let (members, leader) = backend.members_and_leader(&survey);
+        let (turn, survey) = lock_cluster_and_survey_members(backend, session, None, limits).await?;
+        let (members, leader) = backend.members_and_leader_id(&survey);
         let next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
         let outcome = match &next {
             DefragmentStep::Done => Ok(()),
@@ -62,7 +66,7 @@ pub async fn defragment<B: Backend>(
             }
             DefragmentStep::Defragment(id) => {
                 done.insert(*id);
-                match backend.disk_usage(&survey, *id).await {
+                match backend.server_name_db_usage_and_free_bytes(&survey, *id).await {
                     Some((server, in_use, free_bytes))
                         if free_bytes < maintenance::free_bytes_to_defragment(in_use) =>
                     {
@@ -83,7 +87,7 @@ pub async fn defragment<B: Backend>(
             }
         };
         // Other calls may have the turn between two members.
-        turn.end().await;
+        turn.release().await;
         outcome?;
         if next == DefragmentStep::Done {
             return Ok(freed);

@@ -7,40 +7,44 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use super::{MaintenanceError, take_turn_and_survey};
+use super::{MaintenanceError, lock_cluster_and_survey_members};
+use crate::membership::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::membership::member::{
-    DesiredMember, ListedPeerUrls, MemberRefusal, ObservedCluster, ObservedMember, RunMemory, StartMode, Step,
+    DesiredMember, ListedPeerUrls, MemberRefusal, MemberRunMemory, ObservedCluster, ObservedMember, StartMode, Step,
     next_step,
 };
 use crate::membership::member_list::MemberList;
-use crate::membership::ordering::ClusterSize;
-use crate::reconcile::limits::{CallLimits, HEALTH_TIMEOUT, StaleConnectionTimer};
-use crate::reconcile::ports::{DataComparison, Fleet, compare_data_once};
-use crate::reconcile::session::Session;
+use crate::reconcile::backend_traits::{ClusterServerScripts, VoterDataComparison, compare_voter_data_once_per_run};
+use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
+use crate::reconcile::cluster_session::ClusterSession;
 
 /// How often to survey a cluster again while it does not allow the restart.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to check whether a restarted member is healthy again.
-const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a restarted member may be unavailable before the peer ports are tested, and the time between two tests.
 /// After a reboot, a network may come up late.
-const PORT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const PEER_PORT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Performs the steps of a rolling restart, and makes no decisions.
 #[async_trait]
-pub trait Backend: Fleet {
+pub trait Backend: ClusterServerScripts {
     /// Why a restarted member does not count as healthy yet.
     type NotReadyReason: Send;
 
     /// Returns the total number of servers in the cluster.
     fn server_count(&self) -> usize;
-    async fn restart(&self, server: &str, survey: &Self::Survey) -> Result<(), Self::Error>;
+    async fn restart(&self, server: &str, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
     /// Returns `Ok` if the restarted member has caught up, and is connected in both directions with all members that
     /// responded in the survey `before`.
-    async fn check_ready_after_restart(&self, server: &str, before: &Self::Survey) -> Result<(), Self::NotReadyReason>;
+    async fn check_ready_after_restart(
+        &self,
+        server: &str,
+        before: &Self::MemberSurvey,
+    ) -> Result<(), Self::NotReadyReason>;
     /// Fails if a peer port is closed between the restarted member and a member that responded before the restart.
-    async fn check_peer_ports(&self, _server: &str, _before: &Self::Survey) -> Result<(), Self::Error> {
+    async fn check_peer_ports(&self, _server: &str, _before: &Self::MemberSurvey) -> Result<(), Self::Error> {
         Ok(())
     }
     /// Reports that the member on `server` is healthy again, and how long its restart took.
@@ -56,12 +60,12 @@ pub trait Backend: Fleet {
 /// [`MaintenanceError`].
 pub async fn rolling_restart<B: Backend>(
     backend: &B,
-    session: &Session,
+    session: &ClusterSession,
     mut servers: BTreeSet<String>,
-    limits: &CallLimits,
+    limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
     while let Some(server) = next_server_to_restart(backend, &servers).await? {
-        if restart_one(backend, session, &server, servers.len() > 1, limits).await? {
+        if restart_member_unless_new_leader(backend, session, &server, servers.len() > 1, limits).await? {
             servers.remove(&server);
         }
     }
@@ -75,7 +79,10 @@ async fn next_server_to_restart<B: Backend>(
     if servers.len() < 2 {
         return Ok(servers.first().cloned());
     }
-    let survey = backend.survey(None).await.map_err(MaintenanceError::StepFailed)?;
+    let survey = backend
+        .survey_members(None)
+        .await
+        .map_err(MaintenanceError::StepFailed)?;
     let list = backend.member_list(&survey.ok_or(MaintenanceError::NoQuorum)?);
     let leader = list.entries.iter().find(|one| Some(one.id) == list.leader_id);
     let leader = leader.and_then(|one| one.server.as_ref());
@@ -84,21 +91,21 @@ async fn next_server_to_restart<B: Backend>(
 
 /// Restarts the member on `server` as soon as the cluster allows it, and returns `true`. Returns `false` without a
 /// restart if the member has just become the leader, so that the other members restart first.
-async fn restart_one<B: Backend>(
+async fn restart_member_unless_new_leader<B: Backend>(
     backend: &B,
-    session: &Session,
+    session: &ClusterSession,
     server: &str,
     others_await_restart: bool,
-    limits: &CallLimits,
+    limits: &DeadlineAndCancellation,
 ) -> Result<bool, MaintenanceError<B::Error>> {
-    let wait = limits.deadline.min(Instant::now() + HEALTH_TIMEOUT);
-    let mut waited = StaleConnectionTimer::start();
-    let mut memory = RunMemory {
+    let wait = limits.deadline.min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
+    let mut waited = StaleConnectionCloseTimer::start();
+    let mut memory = MemberRunMemory {
         others_await_restart,
-        ..RunMemory::default()
+        ..MemberRunMemory::default()
     };
     loop {
-        let (turn, survey) = take_turn_and_survey(backend, session, Some(server), limits).await?;
+        let (turn, survey) = lock_cluster_and_survey_members(backend, session, Some(server), limits).await?;
         let list = backend.member_list(&survey);
         let refused = |refusal| MaintenanceError::RestartRefused {
             server: server.to_owned(),
@@ -106,49 +113,54 @@ async fn restart_one<B: Backend>(
             unhealthy_servers: list.unhealthy_servers(),
         };
         let outcome = match decide_restart_step(&list, backend.server_count(), &mut memory) {
-            Step::InstallAndStart(StartMode::Restart) => match compare_data_once(backend, session, &survey).await {
-                DataComparison::Same => restart_and_wait(backend, server, &survey, limits)
-                    .await
-                    .map(|()| Some(true)),
-                DataComparison::Different(found) => Err(refused(MemberRefusal::DataDiffers(found))),
-                DataComparison::SurveyOutdated => Ok(None),
-            },
+            Step::InstallAndStart(StartMode::Restart) => {
+                match compare_voter_data_once_per_run(backend, session, &survey).await {
+                    VoterDataComparison::Same => restart_and_wait_until_healthy(backend, server, &survey, limits)
+                        .await
+                        .map(|()| Some(true)),
+                    VoterDataComparison::Different(found) => Err(refused(MemberRefusal::VotersDataDiffers(found))),
+                    VoterDataComparison::TookTooLongForMemberSurvey => Ok(None),
+                }
+            }
             Step::LetOthersRestartFirst => Ok(Some(false)),
             Step::MoveLeader => {
                 memory.leader_move_attempts += 1;
-                backend.move_leader(&survey).await;
+                backend.move_leader_away_from_own_member(&survey).await;
                 Ok(None)
             }
             Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < wait => Ok(None),
             Step::Refuse(refusal) => Err(refused(refusal)),
             _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
-        turn.end().await;
+        turn.release().await;
         if let Some(restarted) = outcome? {
             return Ok(restarted);
         }
-        waited.run_if_due(backend.close_stale_connections(None)).await;
-        limits.pause(RETRY_INTERVAL).await?;
+        waited
+            .close_stale_connections_if_due(backend.close_stale_connections(None))
+            .await;
+        limits.sleep_unless_interrupted(RETRY_INTERVAL).await?;
     }
 }
 
 /// Decides the next step for a member that is to be restarted although its files are up to date.
-fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut RunMemory) -> Step {
+fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut MemberRunMemory) -> Step {
     // A member that does not respond is assumed to run the version of the others.
     let minor = list.own_entry().and_then(|own| own.minor_version);
     let desired = DesiredMember {
-        minor_version: minor.unwrap_or_else(|| list.minor_version_range().map_or(0, |(_, newest)| newest)),
-        cluster_size: ClusterSize {
+        minor_version: minor
+            .unwrap_or_else(|| list.other_members_minor_version_range().map_or(0, |(_, newest)| newest)),
+        prior_and_planned_cluster_size: PriorAndPlannedClusterSize {
             prior_servers: servers,
             planned_servers: servers,
         },
         ..DesiredMember::default()
     };
-    memory.cluster = Some(ObservedCluster::HasLeader(
+    memory.observed_cluster = Some(ObservedCluster::HasLeader(
         list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None),
     ));
     next_step(
-        &ObservedMember::needing_restart(&desired.cluster_token),
+        &ObservedMember::running_and_needing_restart(&desired.cluster_token),
         memory,
         &desired,
     )
@@ -156,13 +168,13 @@ fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut RunMemory
 
 /// Restarts the member, and waits until it is healthy again. The caller holds the turn throughout, because only then
 /// may the next member restart.
-async fn restart_and_wait<B: Backend>(
+async fn restart_and_wait_until_healthy<B: Backend>(
     backend: &B,
     server: &str,
-    survey: &B::Survey,
-    limits: &CallLimits,
+    survey: &B::MemberSurvey,
+    limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
-    let (began, mut waited) = (Instant::now(), StaleConnectionTimer::start());
+    let (began, mut waited) = (Instant::now(), StaleConnectionCloseTimer::start());
     backend
         .restart(server, survey)
         .await
@@ -170,7 +182,7 @@ async fn restart_and_wait<B: Backend>(
     let mut dialed = Instant::now();
     while let Err(last) = backend.check_ready_after_restart(server, survey).await {
         let is_over = limits.time_remaining().is_zero();
-        if is_over || dialed.elapsed() >= PORT_CHECK_INTERVAL {
+        if is_over || dialed.elapsed() >= PEER_PORT_CHECK_INTERVAL {
             backend
                 .check_peer_ports(server, survey)
                 .await
@@ -182,8 +194,10 @@ async fn restart_and_wait<B: Backend>(
                 backend.restart_timeout_error(server, last),
             ));
         }
-        waited.run_if_due(backend.close_stale_connections(None)).await;
-        limits.pause(RECOVERY_POLL_INTERVAL).await?;
+        waited
+            .close_stale_connections_if_due(backend.close_stale_connections(None))
+            .await;
+        limits.sleep_unless_interrupted(HEALTH_POLL_INTERVAL).await?;
     }
     backend.report_restarted(server, began.elapsed());
     Ok(())

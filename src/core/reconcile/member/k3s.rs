@@ -6,63 +6,66 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{
-    DesiredState, DisruptiveEffect, MemberKind, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
-    ReconciledMember,
+    DesiredMemberOnServer, EtcdOrK3sMemberLogic, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
+    ReconciledMember, RestartOrJoin,
 };
-use crate::membership::k3s::shared_options::{SharedOptions, check_join_options};
-use crate::membership::k3s::step::{K3sServerFacts, Operation, StartProgress, Step, UnlistedReason, next_step};
+use crate::membership::k3s::cluster_wide_options::{ClusterWideOptions, check_join_options};
+use crate::membership::k3s::step::{K3sServerFacts, NotInMemberListReason, Operation, StartProgress, Step, next_step};
 use crate::membership::k3s::{ObservedServer, OtherServerState};
 use crate::membership::member::{DataDirState, MemberRefusal, MemberServiceState, StartMode};
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::ports::EtcdAdmin;
-use crate::reconcile::session::Session;
+use crate::reconcile::backend_traits::EtcdAdmin;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::cluster_session::ClusterSession;
 
 /// The observed state of all servers of a k3s cluster, by server name.
-pub struct ObservedFleet {
-    /// The data and permits on each server.
+pub struct ObservedK3sServers {
+    /// The data and the bootstrap permit on each server, by its name.
     pub servers: BTreeMap<String, ObservedServer>,
     /// Each server's values of the options that must be the same on all servers.
-    pub shared_options: BTreeMap<String, SharedOptions>,
+    pub cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
 }
 
 /// The operations on the cluster's other servers that only k3s needs.
 #[async_trait]
-pub trait K3sFleet: EtcdAdmin {
-    async fn observe_all_servers(&self) -> ObservedFleet;
+pub trait K3sClusterServers: EtcdAdmin {
+    async fn observe_all_servers(&self) -> ObservedK3sServers;
     /// Returns the state of each other server that is reachable and has k3s installed.
     async fn observe_other_servers(&self) -> Vec<OtherServerState>;
     /// Removes the bootstrap permit from the server `holder`. Returns whether the permit was still there.
-    async fn take_bootstrap_permit(&self, holder: &str) -> Result<bool, Self::Error>;
+    async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, Self::Error>;
 }
 
 /// Performs the operations that are specific to k3s. Implementations do the I/O and make no decisions.
 #[async_trait]
-pub trait Backend: super::Backend + K3sFleet {
+pub trait Backend: super::Backend + K3sClusterServers {
     /// Returns the number of k3s servers that run embedded etcd, which is 0 with an external `datastore`.
     fn etcd_member_count(&self) -> usize;
     /// The desired values of the options that all servers must share.
-    fn desired_shared_options(&self) -> SharedOptions;
+    fn desired_cluster_wide_options(&self) -> ClusterWideOptions;
     /// Whether the server's current values of the options that all servers must share differ from the desired ones.
-    fn changes_shared_options(&self, _seen: &Self::ServerObservation) -> bool {
+    fn changes_cluster_wide_options(&self, _seen: &Self::ServerObservation) -> bool {
         false
     }
     /// Puts the k3s binary and the token on the server, and then observes the server. This is slow, and does not need
     /// the turn.
-    async fn fetch_binary_and_token(
+    async fn install_binary_and_token_then_observe(
         &self,
         observation: &Self::ServerObservation,
     ) -> Result<Self::ServerObservation, Self::Error>;
     /// Fails if the desired k3s version is too far from that of a running server. Also deletes the node password of a
     /// previous machine with this server's name.
-    async fn check_skew_and_reset_password(&self, observation: &Self::ServerObservation) -> Result<(), Self::Error>;
+    async fn check_version_and_reset_node_password(
+        &self,
+        observation: &Self::ServerObservation,
+    ) -> Result<(), Self::Error>;
     /// The reason why the member list lacks this server, if it does.
-    fn unlisted_reason(&self, survey: &Self::Survey) -> UnlistedReason;
+    fn not_in_member_list_reason(&self, survey: &Self::MemberSurvey) -> NotInMemberListReason;
     /// Whether the last survey found a quorum, but no member list that a majority of the members confirms.
     fn is_member_list_unconfirmed(&self) -> bool;
     /// Waits until k3s reports that it is ready, and marks the server as part of a bootstrapped cluster.
-    async fn wait_until_ready(&self) -> Result<(), Self::Error>;
+    async fn wait_until_ready_and_mark_bootstrapped(&self) -> Result<(), Self::Error>;
     /// Records on the server that k3s was started with its current files. Fails if k3s has exited.
-    async fn record_start(&self) -> Result<(), Self::Error>;
+    async fn record_started_with_current_files(&self) -> Result<(), Self::Error>;
 }
 
 /// Creates or updates a k3s server until it matches its desired state.
@@ -72,18 +75,18 @@ pub trait Backend: super::Backend + K3sFleet {
 /// [`ReconcileMemberError`]. Another attempt continues where this one stopped.
 pub async fn reconcile_member<B: Backend>(
     backend: &B,
-    session: &Arc<Session>,
-    desired: &DesiredState,
-    limits: &CallLimits,
+    session: &Arc<ClusterSession>,
+    desired: &DesiredMemberOnServer,
+    limits: &DeadlineAndCancellation,
 ) -> Result<ReconciledMember<B>, ReconcileMemberError<B::Error>> {
-    let decision_facts = K3sServerFacts {
+    let next_step_inputs = K3sServerFacts {
         server: desired.server.clone(),
         etcd_server_count: backend.etcd_member_count(),
         ..K3sServerFacts::default()
     };
     super::reconcile_member(
-        K3sMemberKind {
-            decision_facts,
+        K3sMemberLogic {
+            next_step_inputs,
             has_fetched_binary: false,
         },
         backend,
@@ -94,132 +97,143 @@ pub async fn reconcile_member<B: Backend>(
     .await
 }
 
-struct K3sMemberKind {
-    decision_facts: K3sServerFacts,
+struct K3sMemberLogic {
+    next_step_inputs: K3sServerFacts,
     has_fetched_binary: bool,
 }
 
 #[async_trait]
-impl<B: Backend> MemberKind<B> for K3sMemberKind {
+impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
     type Operation = Operation;
     // A server whose address changed keeps its stale connections until its restart.
-    const PEERS_RECONNECT_ON_RESTART: bool = true;
-    const SAVES_STATE_IF_INTERRUPTED: bool = false;
+    const PEERS_MAY_NEED_RESTART_TO_RECONNECT: bool = true;
+    const SAVES_TERRAFORM_STATE_IF_INTERRUPTED: bool = false;
     const MAY_EXIT_WHILE_STARTING: bool = true;
 
-    fn disruptive_effect(operation: &Operation) -> Option<DisruptiveEffect> {
+    fn classify_as_restart_or_join(operation: &Operation) -> Option<RestartOrJoin> {
         match operation {
             // Expired certificates are renewed whatever the data is.
-            Operation::InstallAndStart(StartMode::Restart, StartProgress::Started) => Some(DisruptiveEffect::Restart),
-            Operation::InstallAndStart(StartMode::Join, _) => Some(DisruptiveEffect::Join),
+            Operation::InstallAndStart(StartMode::Restart, StartProgress::Started) => Some(RestartOrJoin::Restart),
+            Operation::InstallAndStart(StartMode::Join, _) => Some(RestartOrJoin::Join),
             _ => None,
         }
     }
 
-    async fn decide(&mut self, run: &mut MemberReconciler<'_, B>) -> Result<Step, ReconcileMemberError<B::Error>> {
-        let (backend, facts) = (run.backend, &mut self.decision_facts);
+    async fn observe_and_decide_next_step(
+        &mut self,
+        run: &mut MemberReconciler<'_, B>,
+    ) -> Result<Step, ReconcileMemberError<B::Error>> {
+        let (backend, facts) = (run.backend, &mut self.next_step_inputs);
         if !std::mem::replace(&mut self.has_fetched_binary, true) {
-            run.observation = backend.fetch_binary_and_token(&run.observation).await?;
+            run.server_observation = backend
+                .install_binary_and_token_then_observe(&run.server_observation)
+                .await?;
         }
-        let observed = backend.decision_input(&run.observation);
-        if facts.progress == StartProgress::NotStarted {
+        let observed = backend.to_observed_member(&run.server_observation);
+        if facts.start_progress == StartProgress::NotStarted {
             match observed.restart_needed
-                && observed.service == MemberServiceState::Running
-                && observed.data == DataDirState::MemberData
+                && observed.service_state == MemberServiceState::Running
+                && observed.data_dir_state == DataDirState::MemberData
             {
-                true => run.announce_restart(),
+                true => run.announce_pending_restart(),
                 // The leader must not wait for it: to join, it may have to wait for the leader's restart.
-                false => run.pending_restart = None,
+                false => run.pending_restart_guard = None,
             }
         }
         run.run_memory.others_await_restart = run.others_await_restart();
-        run.run_memory.restart_must_precede_joins = backend.changes_shared_options(&run.observation);
-        facts.unlisted_reason = run
-            .survey
+        run.run_memory.restart_must_precede_joins = backend.changes_cluster_wide_options(&run.server_observation);
+        facts.not_in_member_list_reason = run
+            .member_survey
             .as_ref()
-            .map(|survey| backend.unlisted_reason(survey))
+            .map(|survey| backend.not_in_member_list_reason(survey))
             .unwrap_or_default();
         facts.has_other_learner = run
-            .survey
+            .member_survey
             .as_ref()
             .is_some_and(|survey| backend.member_list(survey).other_entries().any(|one| !one.is_voter));
         facts.member_list_is_unconfirmed = backend.is_member_list_unconfirmed();
         Ok(next_step(&observed, &run.run_memory, &run.desired.member, facts))
     }
 
-    async fn perform(
+    async fn perform_operation(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
         operation: Operation,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, facts) = (run.backend, &mut self.decision_facts);
+        let (backend, facts) = (run.backend, &mut self.next_step_inputs);
         match operation {
-            Operation::TakeClusterTurn => {
-                run.take_turn().await?;
-                run.observation = backend.observe().await?;
-                backend.check_skew_and_reset_password(&run.observation).await?;
-                let survey = backend.survey(Some(facts.server.as_str())).await?;
-                run.record_survey(survey.as_ref());
-                run.survey = survey;
+            Operation::TakeTurnAndSurveyMembers => {
+                run.wait_for_turn_to_change_cluster().await?;
+                run.server_observation = backend.observe_server().await?;
+                backend
+                    .check_version_and_reset_node_password(&run.server_observation)
+                    .await?;
+                let survey = backend.survey_members(Some(facts.server.as_str())).await?;
+                run.record_member_survey(survey.as_ref());
+                run.member_survey = survey;
                 (
                     facts.observed_servers,
                     facts.other_server_states,
                     facts.join_options_check,
-                    facts.surveyed_under_lock,
+                    facts.member_list_was_read_under_lock,
                 ) = (None, None, None, false);
             }
             Operation::ObserveAllServers => {
                 let mut fleet = backend.observe_all_servers().await;
-                let answers = |name: &String| run.servers_to_verify.as_ref().is_some_and(|scope| scope.contains(name));
+                let answers = |name: &String| {
+                    run.servers_to_verify_connections_with
+                        .as_ref()
+                        .is_some_and(|scope| scope.contains(name))
+                };
                 fleet
-                    .shared_options
+                    .cluster_wide_options_by_server
                     .retain(|name, _| *name != facts.server && answers(name));
                 facts.join_options_check = Some(check_join_options(
-                    &backend.desired_shared_options(),
-                    &fleet.shared_options,
-                    run.session.restarts.is_any_pending(),
+                    &backend.desired_cluster_wide_options(),
+                    &fleet.cluster_wide_options_by_server,
+                    run.session.pending_restarts.is_any_pending(),
                 ));
                 facts.observed_servers = Some(fleet.servers);
             }
             Operation::CheckOthersAreRunning => facts.other_server_states = Some(backend.observe_other_servers().await),
-            Operation::TakeClusterLock => {
-                let before = backend.decision_input(&run.observation);
-                run.take_turn_and_survey().await?;
-                run.observation = backend.observe().await?;
-                facts.surveyed_under_lock = true;
+            Operation::TakeClusterLockAndSurveyMembers => {
+                let before = backend.to_observed_member(&run.server_observation);
+                run.lock_cluster_and_survey_members().await?;
+                run.server_observation = backend.observe_server().await?;
+                facts.member_list_was_read_under_lock = true;
                 // Another run was at work, or k3s has joined by itself.
-                if backend.decision_input(&run.observation).data != before.data {
-                    run.run_memory.cluster = None;
+                if backend.to_observed_member(&run.server_observation).data_dir_state != before.data_dir_state {
+                    run.run_memory.observed_cluster = None;
                 }
             }
-            Operation::Bootstrap(holder) => {
-                run.run_memory.cluster = None;
-                if backend.take_bootstrap_permit(&holder).await? {
+            Operation::BootstrapWithPermitFrom(holder) => {
+                run.run_memory.observed_cluster = None;
+                if backend.remove_bootstrap_permit_from(&holder).await? {
                     run.install_and_start(StartMode::Bootstrap).await?;
-                    facts.progress = StartProgress::Started;
+                    facts.start_progress = StartProgress::Started;
                 }
             }
             Operation::InstallAndStart(start, then) => {
                 run.install_and_start(start).await?;
-                (facts.progress, facts.other_server_states) = (then, None);
+                (facts.start_progress, facts.other_server_states) = (then, None);
             }
             Operation::AwaitReady => {
-                backend.wait_until_ready().await?;
-                facts.progress = StartProgress::Ready;
+                backend.wait_until_ready_and_mark_bootstrapped().await?;
+                facts.start_progress = StartProgress::Ready;
             }
-            Operation::RecordStart => {
-                backend.record_start().await?;
-                facts.progress = StartProgress::LeftRunning;
+            Operation::RecordStartedWithCurrentFiles => {
+                backend.record_started_with_current_files().await?;
+                facts.start_progress = StartProgress::LeftRunningBeforeReady;
             }
-            Operation::YieldTurn(why) => {
-                run.mark_join_blocked();
-                run.end_turn().await;
+            Operation::YieldTurnToOtherServers(why) => {
+                run.mark_join_waiting_for_restarts();
+                run.release_turn_and_cluster_lock().await;
                 if run.limits.time_remaining() <= RETRY_INTERVAL * 2 {
                     return Err(ReconcileMemberError::Refused(MemberRefusal::K3s(why), None));
                 }
-                facts.yield_count = facts.yield_count.saturating_add(1);
+                facts.times_yielded_to_other_servers = facts.times_yielded_to_other_servers.saturating_add(1);
                 run.limits
-                    .pause(RETRY_INTERVAL)
+                    .sleep_unless_interrupted(RETRY_INTERVAL)
                     .await
                     .map_err(|_| run.interrupted_error())?;
             }

@@ -1,13 +1,13 @@
 //! The outcome of a simulated Terraform call.
 
-use crate::membership::{bootstrap, joining, leaving, member, server_removal};
+use crate::membership::{bootstrap, join_checks, leaving, member, server_removal};
 
 #[derive(Debug)]
 pub(super) enum CallOutcome {
     Done,
-    /// Terraform asked the call to stop. `is_running` is true if the member's process has been started.
+    /// Terraform asked the call to stop. `member_is_running` is true if the member's process has been started.
     Interrupted {
-        is_running: bool,
+        member_is_running: bool,
     },
     Failed(CallError),
 }
@@ -25,18 +25,18 @@ pub(super) enum CallError {
     /// Some members are not connected to each other.
     PeersNotConnected,
     /// Another member did not come back from its restart.
-    EarlierRestartFailed,
+    OtherMembersRestartFailed,
     /// A member that is in no Terraform state is running on a server that was to be cleaned up.
-    MemberStillRunning,
+    UnmanagedMemberBlocksCleanup,
     /// A server that was to be cleaned up has the data of a member that has not left the cluster.
-    ServerStillHasData,
+    MemberDataBlocksCleanup,
     /// Servers may not be removed from the cluster's `servers`, for these reasons.
     ServerRemovalRefused(Vec<server_removal::ServerRemovalRefusal>),
     /// Any other error of the cluster's create, update or delete, as debug text.
     OtherClusterError(String),
     /// The decision code in `membership` refused the member's next step.
     MemberRefused(member::MemberRefusal),
-    JoinRefused(joining::JoinRefusal),
+    JoinRefused(join_checks::JoinRefusal),
     MemberRemovalRefused(leaving::LeavingRefusal),
     BootstrapRefused(Vec<bootstrap::BootstrapRefusal>),
 }

@@ -14,8 +14,8 @@ use super::call_outcome::{CallError, CallOutcome};
 use super::etcd::Simulation;
 use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_names, server_name};
-use super::shared::SharedSimulation;
-use crate::membership::bootstrap::{ObservedServer, ServerContents, is_bootstrapped};
+use super::shared_simulation::SharedSimulation;
+use crate::membership::bootstrap::{ClusterFilesOnServer, ObservedServer, is_bootstrapped};
 use crate::membership::bootstrap_phase::BootstrapPhase;
 use crate::membership::{k3s, server_location};
 use crate::reconcile::cleanup::{
@@ -23,7 +23,7 @@ use crate::reconcile::cleanup::{
     clean_up_all_servers, servers_still_in_cluster,
 };
 use crate::reconcile::cluster::{
-    self, ClusterChange, ClusterKind, ClusterOutcome, PriorClusterState, reconcile_cluster,
+    self, ClusterChange, ClusterKind, PriorClusterState, ReconcileClusterOutcome, reconcile_cluster,
 };
 use backend::SimulatedClusterBackend;
 
@@ -31,11 +31,11 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A planned create, update or delete of the cluster resource.
 #[derive(Clone, Debug)]
-pub(super) enum ClusterCall {
+pub(super) enum ClusterResourceCall {
     /// Creates the cluster, after cleaning up the leftovers of a failed create.
     Create {
         peer_ports: PeerPorts,
-        tainted_cluster: Option<PriorCluster>,
+        tainted_cluster_to_clean_up: Option<PriorCluster>,
     },
     Update {
         peer_ports: PeerPorts,
@@ -53,9 +53,9 @@ pub(super) struct AddressMistakes {
     /// Two servers that got each other's addresses.
     pub swapped_servers: Option<(ServerId, ServerId)>,
     /// Servers whose peers can't reach their new addresses. The old ones still work.
-    pub blocked_at_new_address: ServerSet,
+    pub servers_blocked_at_new_address: ServerSet,
     /// Servers whose new addresses lead to empty machines. The old machines still run.
-    pub pointing_at_empty_machine: ServerSet,
+    pub servers_pointing_at_empty_machine: ServerSet,
 }
 
 impl AddressMistakes {
@@ -79,33 +79,33 @@ pub(super) struct PriorCluster {
     /// Whether the plan observed that the cluster is bootstrapped.
     pub is_bootstrapped: bool,
     /// Whether the refresh found that the cluster's bootstrap permits are gone.
-    pub needs_new_permits: bool,
-    pub is_recovering: bool,
+    pub needs_new_bootstrap_permits: bool,
+    pub is_recovering_from_quorum_loss: bool,
 }
 
 /// The results of a call for the cluster resource that go into Terraform's state.
 #[derive(Debug, Default)]
 pub(super) struct ClusterCallResult {
     /// Whether the leftovers of a failed create were cleaned up.
-    pub cleaned_up_tainted: bool,
+    pub cleaned_up_tainted_cluster: bool,
     pub wrote_to_servers: bool,
     pub is_bootstrapped: bool,
-    pub needs_new_permits: bool,
+    pub needs_new_bootstrap_permits: bool,
     pub initial_members: Option<ServerSet>,
     /// The servers on which the view of their peers could not be written.
-    pub servers_without_view: ServerSet,
+    pub servers_with_unwritten_peer_addresses: ServerSet,
     /// The servers that were to be removed, but still belong to the cluster because their cleanup did not succeed.
-    pub servers_still_in_cluster: ServerSet,
+    pub removed_servers_not_cleaned_up: ServerSet,
 }
 
 /// Observes the simulated servers, in the form that the bootstrap decision takes.
-pub(super) fn bootstrap_decision_input(
+pub(super) fn observe_servers_for_bootstrap(
     simulation: &Simulation,
     servers: &ServerSet,
     ports: &PeerPorts,
 ) -> BTreeMap<String, ObservedServer> {
     let observation = |server: &ServerId| match &simulation.machines[*server] {
-        machine if machine.is_up => ObservedServer::Reachable(server_contents(machine, ports)),
+        machine if machine.is_up => ObservedServer::Reachable(cluster_files_on_machine(machine, ports)),
         _ => ObservedServer::Unreachable("down".to_owned()),
     };
     servers
@@ -114,22 +114,30 @@ pub(super) fn bootstrap_decision_input(
         .collect()
 }
 
-fn server_contents(machine: &Machine, ports: &PeerPorts) -> ServerContents {
-    ServerContents {
+fn cluster_files_on_machine(machine: &Machine, ports: &PeerPorts) -> ClusterFilesOnServer {
+    ClusterFilesOnServer {
         cluster_token: machine.token.map(|token| token.to_string()),
-        has_bootstrap_permit: machine.bootstrap_permit.is_some() && machine.bootstrap_permit_peers == *ports,
+        has_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.is_some()
+            && machine.bootstrap_permit_peers == *ports,
         member_data_dir: machine.data.map(|_| "data".to_owned()),
-        initial_members: Some(machine.bootstrap_peers.keys().copied().map(server_name).collect())
-            .filter(|initial_members: &BTreeSet<_>| !initial_members.is_empty()),
+        initial_members: Some(
+            machine
+                .peers_in_bootstrap_config
+                .keys()
+                .copied()
+                .map(server_name)
+                .collect(),
+        )
+        .filter(|initial_members: &BTreeSet<_>| !initial_members.is_empty()),
         has_bootstrapped_marker: machine.has_bootstrapped_marker,
         ports_in_use: Vec::new(),
         token_file_is_damaged: machine.has_damaged_token(),
-        unmounted_mount_point: machine.missing_mount(),
+        unmounted_mount_point: machine.unmounted_data_mount_point(),
     }
 }
 
 /// Returns the cluster's bootstrap phase after a refresh has observed its servers.
-pub(super) fn phase_after_refresh(
+pub(super) fn bootstrap_phase_after_refresh(
     simulation: &Simulation,
     phase: BootstrapPhase,
     token: u32,
@@ -140,15 +148,15 @@ pub(super) fn phase_after_refresh(
     match simulation.is_k3s {
         true => {
             phase
-                .refresh_k3s(&token, &simulation.observe_k3s_servers(servers))
+                .refresh_from_k3s_servers(&token, &simulation.observe_k3s_servers(servers))
                 .phase
         }
         false => {
             phase
-                .refresh_etcd(
+                .refresh_from_etcd_servers(
                     &token,
                     &server_names(initial_members),
-                    &bootstrap_decision_input(simulation, servers, ports),
+                    &observe_servers_for_bootstrap(simulation, servers, ports),
                 )
                 .phase
         }
@@ -168,7 +176,7 @@ pub(super) fn observe_bootstrapped(
     is_bootstrapped(
         &token.to_string(),
         &server_names(initial_members),
-        &bootstrap_decision_input(simulation, servers, &PeerPorts::new()),
+        &observe_servers_for_bootstrap(simulation, servers, &PeerPorts::new()),
     )
 }
 
@@ -176,7 +184,7 @@ pub(super) fn server_names(servers: &ServerSet) -> BTreeSet<String> {
     servers.iter().copied().map(server_name).collect()
 }
 
-impl ClusterCall {
+impl ClusterResourceCall {
     pub(super) async fn apply(
         &self,
         simulation: &SharedSimulation,
@@ -188,7 +196,7 @@ impl ClusterCall {
             Self::Delete(previous) => (ClusterCallResult::default(), on(previous).delete().await),
             Self::Create {
                 peer_ports,
-                tainted_cluster: cleared,
+                tainted_cluster_to_clean_up: cleared,
             } => {
                 if let Some(previous) = cleared {
                     let outcome = on(previous).delete().await;
@@ -208,7 +216,7 @@ impl ClusterCall {
                 let cleared = cleared.is_some();
                 (
                     ClusterCallResult {
-                        cleaned_up_tainted: cleared,
+                        cleaned_up_tainted_cluster: cleared,
                         ..made
                     },
                     outcome,
@@ -262,12 +270,12 @@ impl<'a> ClusterResource<'a> {
     ) -> (ClusterCallResult, CallOutcome) {
         let servers: &ServerSet = &peer_ports.keys().copied().collect();
         let place = |server: &ServerId| {
-            let place = server_location::LocatedServer {
+            let place = server_location::ServerWithObservedMachine {
                 network: "A".to_owned(),
                 private_address: private_ip(address_mistakes.machine_reached_for(*server)),
                 public_address: None,
                 is_new_or_moved: false,
-                machine: None,
+                responding_machine: None,
             };
             (server_name(*server), place)
         };
@@ -275,23 +283,23 @@ impl<'a> ClusterResource<'a> {
         let is_new = |server: &&ServerId| {
             before.is_none_or(|before| !before.servers.contains(*server))
                 || address_mistakes.machine_reached_for(**server) != **server
-                || address_mistakes.pointing_at_empty_machine.contains(*server)
+                || address_mistakes.servers_pointing_at_empty_machine.contains(*server)
         };
         let kind = match self.simulation.lock().is_k3s {
             true => ClusterKind::K3s {
-                needs_new_permit: before.is_some_and(|before| before.needs_new_permits),
+                needs_new_bootstrap_permit: before.is_some_and(|before| before.needs_new_bootstrap_permits),
             },
             false => ClusterKind::Etcd,
         };
         let change = ClusterChange {
             kind,
             token: self.token.to_string(),
-            servers: servers.iter().map(place).collect(),
+            desired_servers: servers.iter().map(place).collect(),
             prior_state: before.map(|before| PriorClusterState {
                 servers: server_names(&before.servers),
                 initial_members: server_names(&before.initial_members),
-                needs_new_permits: before.needs_new_permits,
-                is_recovering: before.is_recovering,
+                needs_new_bootstrap_permits: before.needs_new_bootstrap_permits,
+                is_recovering_from_quorum_loss: before.is_recovering_from_quorum_loss,
             }),
             new_or_moved_servers: servers
                 .iter()
@@ -300,10 +308,10 @@ impl<'a> ClusterResource<'a> {
                 .map(server_name)
                 .collect(),
             servers_with_new_peer_port: server_names(moved),
-            changes_peer_addresses: !address_mistakes.blocked_at_new_address.is_empty()
-                || self.has_new_address(servers),
-            servers_with_new_ssh_address: server_names(&address_mistakes.pointing_at_empty_machine),
-            readdressed_k3s_servers: self.readdressed_k3s_servers(servers),
+            changes_peer_addresses: !address_mistakes.servers_blocked_at_new_address.is_empty()
+                || self.any_has_outdated_peer_address(servers),
+            servers_with_new_ssh_address: server_names(&address_mistakes.servers_pointing_at_empty_machine),
+            k3s_servers_with_new_member_address: self.k3s_servers_with_new_member_address(servers),
         };
         let view = SimulatedClusterBackend {
             cluster: self,
@@ -311,24 +319,24 @@ impl<'a> ClusterResource<'a> {
             peer_ports,
             address_mistakes,
             change: &change,
-            has_borrowed_certificate: false.into(),
+            has_borrowed_client_certificate: false.into(),
         };
         let done = reconcile_cluster(&view, &self.process.session, &change, LOCK_TIMEOUT).await;
-        self.simulation.lock().record_cluster_outcome(&done);
+        self.simulation.lock().log_and_count_cluster_outcome(&done);
         let outcome = match &done.error {
             Some(error) => CallOutcome::Failed(to_call_error(error)),
-            None if !done.failed_writes.is_empty() || !done.failed_snapshot_uploads.is_empty() => {
+            None if !done.write_failures_by_server.is_empty() || !done.failed_snapshot_uploads.is_empty() => {
                 CallOutcome::Failed(CallError::Unreachable)
             }
-            None => cleanup_call_outcome(&done.cleanup_outcomes),
+            None => cleanup_call_outcome(&done.removed_server_cleanup_outcomes),
         };
-        (call_result(&done), outcome)
+        (to_cluster_call_result(&done), outcome)
     }
 
     /// Whether one of these servers has an outdated address for another one in its view.
-    fn has_new_address(&self, servers: &ServerSet) -> bool {
+    fn any_has_outdated_peer_address(&self, servers: &ServerSet) -> bool {
         let simulation = self.simulation.lock();
-        let now = simulation.addresses(servers);
+        let now = simulation.current_addresses_of(servers);
         let mut views = servers
             .iter()
             .flat_map(|server| &simulation.machines[*server].hosts_entries);
@@ -337,21 +345,24 @@ impl<'a> ClusterResource<'a> {
 
     /// Returns the empty machines of a k3s cluster, which the simulation treats as having new private addresses.
     /// Returns none if the user would have to start servers by hand for that change.
-    fn readdressed_k3s_servers(&self, servers: &ServerSet) -> BTreeSet<String> {
+    fn k3s_servers_with_new_member_address(&self, servers: &ServerSet) -> BTreeSet<String> {
         let simulation = self.simulation.lock();
         let Some(previous) = self.prior_state.filter(|_| simulation.is_k3s) else {
             return BTreeSet::new();
         };
         let is_empty = |server: &ServerId| {
             let machine = &simulation.machines[*server];
-            machine.is_up && machine.data.is_none() && !machine.is_running() && machine.missing_mount().is_none()
+            machine.is_up
+                && machine.data.is_none()
+                && !machine.is_running()
+                && machine.unmounted_data_mount_point().is_none()
         };
         let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
         let renewed = renewed.map(server_name).collect();
-        let survey = simulation.survey(&previous.servers, ServerId::MAX);
-        match survey
-            .map(|survey| k3s::addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed))
-        {
+        let survey = simulation.survey_members(&previous.servers, ServerId::MAX);
+        match survey.map(|survey| {
+            k3s::member_addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed)
+        }) {
             Some(Ok(listed)) if !listed.is_empty() => renewed,
             _ => BTreeSet::new(),
         }
@@ -389,9 +400,9 @@ impl<'a> ClusterResource<'a> {
 
 /// Takes the server down in the middle of a script, and returns the failure that the provider would see.
 fn crash_during_script(server: ServerId, simulation: &mut Simulation) -> ServerFailure {
-    simulation.machines[server].go_down();
-    simulation.fault_count += 1;
-    simulation.has_unsettled_changes = true;
+    simulation.machines[server].power_off();
+    simulation.injected_fault_count += 1;
+    simulation.members_have_events_to_process = true;
     ServerFailure {
         cause: FailureCause::ConnectionLost,
         message: "went down".to_owned(),
@@ -402,16 +413,21 @@ fn private_ip(server: ServerId) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(server).unwrap_or(u8::MAX)).into()
 }
 
-fn call_result(done: &ClusterOutcome<()>) -> ClusterCallResult {
-    let unwritten = done.unreachable_servers.keys().chain(done.failed_writes.keys());
+fn to_cluster_call_result(done: &ReconcileClusterOutcome<()>) -> ClusterCallResult {
+    let unwritten = done
+        .unreachable_servers
+        .keys()
+        .chain(done.write_failures_by_server.keys());
     ClusterCallResult {
-        cleaned_up_tainted: false,
+        cleaned_up_tainted_cluster: false,
         wrote_to_servers: done.wrote_to_servers,
         is_bootstrapped: done.is_bootstrapped,
-        needs_new_permits: done.needs_new_permits,
+        needs_new_bootstrap_permits: done.needs_new_bootstrap_permits,
         initial_members: done.initial_members.as_ref().map(parse_server_names),
-        servers_without_view: parse_server_names(unwritten),
-        servers_still_in_cluster: parse_server_names(&servers_still_in_cluster(&done.cleanup_outcomes)),
+        servers_with_unwritten_peer_addresses: parse_server_names(unwritten),
+        removed_servers_not_cleaned_up: parse_server_names(&servers_still_in_cluster(
+            &done.removed_server_cleanup_outcomes,
+        )),
     }
 }
 
@@ -431,8 +447,12 @@ fn to_call_error(error: &cluster::ReconcileClusterError) -> CallError {
 /// call.
 fn cleanup_call_outcome(left: &[(String, CleanupOutcome)]) -> CallOutcome {
     let why = left.iter().find_map(|(_, left)| match left {
-        CleanupOutcome::Ran(cleared) if cleared.member_is_running => Some(CallError::MemberStillRunning),
-        CleanupOutcome::Ran(cleared) if cleared.retained_data_dir.is_some() => Some(CallError::ServerStillHasData),
+        CleanupOutcome::Ran(cleared) if cleared.blocked_by_running_member => {
+            Some(CallError::UnmanagedMemberBlocksCleanup)
+        }
+        CleanupOutcome::Ran(cleared) if cleared.blocking_member_data_dir.is_some() => {
+            Some(CallError::MemberDataBlocksCleanup)
+        }
         CleanupOutcome::Ran(_) | CleanupOutcome::Unreachable(_) => None,
         CleanupOutcome::Failed(_) => Some(CallError::Unreachable),
         CleanupOutcome::Skipped(why) => Some(CallError::OtherClusterError(format!("{why:?}"))),
@@ -457,7 +477,7 @@ impl CleanupBackend for ClusterResource<'_> {
     }
 
     /// Simulates `clear.sh` on each server.
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
@@ -470,19 +490,19 @@ impl CleanupBackend for ClusterResource<'_> {
                 cleared.other_cluster_token = Some(other.to_string());
                 return Ok(cleared);
             }
-            if members == LeftoverMemberPolicy::RefuseIfRunning && machine.left_running {
+            if members == LeftoverMemberPolicy::RefuseIfRunningAndManaged && machine.left_running_by_delete {
                 simulation.machines[server].stop_and_keep_data();
             }
             let machine = &simulation.machines[server];
             if members != LeftoverMemberPolicy::StopAndMoveDataAside && machine.is_running() {
-                cleared.member_is_running = true;
+                cleared.blocked_by_running_member = true;
                 return Ok(cleared);
             }
-            let needed = members == LeftoverMemberPolicy::RefuseIfRunning
+            let needed = members == LeftoverMemberPolicy::RefuseIfRunningAndManaged
                 && machine.has_bootstrapped_marker
-                && !machine.is_stopped_with_data;
+                && !machine.was_stopped_by_delete_with_data;
             if (members == LeftoverMemberPolicy::RefuseIfRunningOrHasData || needed) && machine.data.is_some() {
-                cleared.retained_data_dir = Some("data".to_owned());
+                cleared.blocking_member_data_dir = Some("data".to_owned());
                 return Ok(cleared);
             }
             let cut = std::mem::take(&mut simulation.machines[server].crashes_in_next_script);
@@ -490,7 +510,7 @@ impl CleanupBackend for ClusterResource<'_> {
                 if let Err(violation) = simulation.check_data_removal_invariants(server) {
                     simulation.record_violation(violation);
                 }
-                simulation.machines[server].clean_up_cluster();
+                simulation.machines[server].remove_all_cluster_files();
             }
             if cut {
                 simulation.count_event("cut off while it was cleared");

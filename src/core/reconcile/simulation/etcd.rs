@@ -1,22 +1,22 @@
 //! The simulated clusters: starts, elections, commits, and etcd's refusals. The provider's operations are elsewhere.
 
 mod addresses;
-mod inconsistencies;
+mod data_and_state_inconsistencies;
 mod k3s;
 mod membership_changes;
-mod starting;
+mod service_start;
 mod survey;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{ClusterHistory, MemberEntries, MemberId, initial_member_id, peer_url_bit, voters};
+use super::cluster_history::{ClusterHistory, MemberEntries, MemberId, initial_member_id, peer_port_bit, voters};
 use super::machine::{DataFileState, Machine, MemberData, MemberSettings, ProcessState, ServerId};
 use super::rng::SeededRng;
-use crate::membership::joining::{self, JoinPreconditions, JoinRefusal};
+use crate::membership::join_checks::{self, JoinPreconditions, JoinRefusal};
 use crate::membership::member::ClusterAndMemberId;
-use crate::membership::object_id::TerraformObjectId;
 use crate::membership::quorum;
+use crate::membership::terraform_object_id::TerraformObjectId;
 
 pub(super) type InvariantViolation = String;
 
@@ -28,25 +28,25 @@ pub(super) struct Simulation {
     pub machines: Vec<Machine>,
     pub cluster_histories: Vec<ClusterHistory>,
     pub rng: SeededRng,
-    pub fault_count: usize,
+    pub injected_fault_count: usize,
     /// Whether something has happened that not all members have reacted to yet.
-    pub has_unsettled_changes: bool,
+    pub members_have_events_to_process: bool,
     /// Whether the user is destroying the whole cluster, so that removing a member's data is allowed.
-    pub is_tearing_down: bool,
+    pub is_destroying_cluster: bool,
     /// The servers whose members a delete left unchanged, because other Terraform objects own them.
-    pub servers_skipped_by_delete: BTreeSet<ServerId>,
+    pub servers_spared_for_newer_owner: BTreeSet<ServerId>,
     /// The Terraform object that owns each member according to Terraform's state, by cluster, member ID and server.
-    pub member_owners: BTreeMap<(usize, MemberId, ServerId), TerraformObjectId>,
+    pub member_owners_in_terraform_state: BTreeMap<(usize, MemberId, ServerId), TerraformObjectId>,
     /// The tokens of the clusters in which a run has observed a quorum.
     pub tokens_with_observed_quorum: BTreeSet<u32>,
     /// The cluster and member IDs that Terraform's state had for each member when its server lost the token.
-    pub ids_in_state: BTreeMap<ServerId, ClusterAndMemberId>,
+    pub state_ids_of_members_without_token: BTreeMap<ServerId, ClusterAndMemberId>,
     /// The servers that are not in the first network.
     pub servers_in_second_network: BTreeSet<ServerId>,
-    /// The values of [`MemberSettings::options`] with which etcd fails to start.
-    pub invalid_options: BTreeSet<u32>,
-    /// The values of [`MemberSettings::options`] that set half the default quota.
-    pub options_with_half_quota: BTreeSet<u32>,
+    /// The values of [`MemberSettings::options_generation`] with which etcd fails to start.
+    pub option_values_that_fail_start: BTreeSet<u32>,
+    /// The values of [`MemberSettings::options_generation`] that set half the default quota.
+    pub option_values_with_half_quota: BTreeSet<u32>,
     pub database_size: u64,
     /// Whether the Terraform state that is being applied lacks the private keys of the CAs.
     pub lacks_ca_keys: bool,
@@ -58,9 +58,9 @@ pub(super) struct Simulation {
     pub must_keep_three_voters: bool,
     /// The Terraform objects that could not record their ownership in the cluster, for lack of a quorum. While such an
     /// object's server is down, no delete can know of it.
-    pub objects_with_unrecorded_claim: Vec<TerraformObjectId>,
+    pub owners_not_recorded_in_etcd: Vec<TerraformObjectId>,
     /// The provider processes that were killed. Their cluster locks expire by themselves.
-    pub killed_processes: Vec<u32>,
+    pub killed_provider_process_ids: Vec<u32>,
     next_member_id: MemberId,
     /// How often each kind of event has occurred. Tests use the counts to check that the scenarios exercise what they
     /// should.
@@ -73,20 +73,20 @@ pub(super) struct Simulation {
 
 /// The responses of all members to one survey. It simulates `fleet/members/survey.rs`.
 #[derive(Clone, Debug)]
-pub(super) struct Survey {
-    pub history_index: usize,
+pub(super) struct MemberSurvey {
+    pub cluster_index: usize,
     pub member_list: MemberEntries,
     pub own_id: Option<MemberId>,
     pub leader: Option<MemberId>,
     /// The servers that respond as another server's member, each with that member's ID.
-    pub servers_running_copies: BTreeMap<ServerId, MemberId>,
-    /// The members that respond and know a leader, with their minor versions.
+    pub servers_running_on_copied_data: BTreeMap<ServerId, MemberId>,
+    /// The members that respond and know a leader, with their minor versions, by member ID.
     pub healthy_members: BTreeMap<MemberId, u64>,
     /// The members that the survey did not query, but that the other members are connected with.
     pub unqueried_connected_members: BTreeSet<MemberId>,
     /// Whether all members had reacted to all earlier events at the time of the survey.
-    pub was_settled: bool,
-    pub fault_count: usize,
+    pub had_no_pending_events: bool,
+    pub injected_fault_count_at_survey: usize,
 }
 
 impl Simulation {
@@ -95,24 +95,24 @@ impl Simulation {
             machines: vec![Machine::new(); machines],
             cluster_histories: Vec::new(),
             rng: SeededRng(seed),
-            fault_count: 0,
-            has_unsettled_changes: false,
-            is_tearing_down: false,
-            servers_skipped_by_delete: BTreeSet::new(),
-            member_owners: BTreeMap::new(),
+            injected_fault_count: 0,
+            members_have_events_to_process: false,
+            is_destroying_cluster: false,
+            servers_spared_for_newer_owner: BTreeSet::new(),
+            member_owners_in_terraform_state: BTreeMap::new(),
             tokens_with_observed_quorum: BTreeSet::new(),
-            ids_in_state: BTreeMap::new(),
+            state_ids_of_members_without_token: BTreeMap::new(),
             servers_in_second_network: BTreeSet::new(),
-            invalid_options: BTreeSet::new(),
-            options_with_half_quota: BTreeSet::new(),
+            option_values_that_fail_start: BTreeSet::new(),
+            option_values_with_half_quota: BTreeSet::new(),
             database_size: 1,
             lacks_ca_keys: false,
             bootstraps_from_snapshot: false,
             is_k3s: false,
             ca_generation: 0,
             must_keep_three_voters: false,
-            objects_with_unrecorded_claim: Vec::new(),
-            killed_processes: Vec::new(),
+            owners_not_recorded_in_etcd: Vec::new(),
+            killed_provider_process_ids: Vec::new(),
             next_member_id: 1000,
             event_counts: BTreeMap::new(),
             event_log: None,
@@ -129,12 +129,12 @@ impl Simulation {
     /// not need the CA keys.
     pub(super) fn join_refusal(&self, desired: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
         let quota = |files: MemberSettings| {
-            DEFAULT_QUOTA / (1 + u64::from(self.options_with_half_quota.contains(&files.options)))
+            DEFAULT_QUOTA / (1 + u64::from(self.option_values_with_half_quota.contains(&files.options_generation)))
         };
-        joining::join_refusal(&JoinPreconditions {
+        join_checks::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_ca_keys),
             largest_db_size: Some(self.database_size),
-            quota: Some(quota(desired)),
+            joining_member_quota: Some(quota(desired)),
             min_existing_quota: self
                 .machines
                 .iter()
@@ -145,33 +145,33 @@ impl Simulation {
     }
 
     /// Whether the provider process holds the lock of the given cluster.
-    pub(super) fn has_lock(&self, history: usize, process: u32) -> bool {
-        self.cluster_histories[history].lock_holder == Some(process)
+    pub(super) fn process_holds_cluster_lock(&self, history: usize, process: u32) -> bool {
+        self.cluster_histories[history].process_holding_lock == Some(process)
     }
 
     /// Tries to acquire a cluster's lock for a provider process. Returns `false` if another process holds the lock, or
     /// if there is no quorum to grant it.
-    pub(super) fn try_take_lock(&mut self, history: usize, process: u32) -> bool {
+    pub(super) fn try_take_cluster_lock(&mut self, history: usize, process: u32) -> bool {
         if self.cluster_histories[history]
-            .lock_holder
+            .process_holding_lock
             .is_some_and(|holder| holder != process)
         {
             self.count_event("waited for the lock");
             return false;
         }
-        if !self.commit(history, |_| {}) {
+        if !self.commit_member_list_change(history, |_| {}) {
             return false;
         }
-        self.cluster_histories[history].lock_holder = Some(process);
+        self.cluster_histories[history].process_holding_lock = Some(process);
         true
     }
 
     /// Releases a cluster's lock, if the process holds it. In real etcd, a lock that can't be released for lack of a
     /// quorum lasts until its lease expires, as does the lock of a killed process.
-    pub(super) fn release_lock(&mut self, history: usize, process: u32) {
-        if self.has_lock(history, process) {
-            self.commit(history, |_| {});
-            self.cluster_histories[history].lock_holder = None;
+    pub(super) fn release_cluster_lock(&mut self, history: usize, process: u32) {
+        if self.process_holds_cluster_lock(history, process) {
+            self.commit_member_list_change(history, |_| {});
+            self.cluster_histories[history].process_holding_lock = None;
         }
     }
 
@@ -196,7 +196,7 @@ impl Simulation {
     pub(super) fn has_copied_data(&self, server: ServerId) -> bool {
         let log = self.machines[server].data.as_ref();
         let listed = log.and_then(|log| {
-            self.cluster_histories[log.history_index]
+            self.cluster_histories[log.cluster_index]
                 .member_list()
                 .get(&log.member_id)
         });
@@ -208,7 +208,7 @@ impl Simulation {
     fn running_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
         let logs = self.machines.iter().enumerate();
         logs.filter_map(move |(server, machine)| {
-            let log = machine.data_if_running().filter(|log| log.history_index == history)?;
+            let log = machine.data_if_running().filter(|log| log.cluster_index == history)?;
             (!self.has_copied_data(server)).then_some((server, machine, log))
         })
     }
@@ -219,12 +219,12 @@ impl Simulation {
         let (Some(files), Some(log)) = (machine.running_settings(), &machine.data) else {
             return false;
         };
-        let of = &self.cluster_histories[log.history_index];
+        let of = &self.cluster_histories[log.cluster_index];
         // One that was removed is dialed by those that have not heard of it.
         let listed = of
             .member_list()
             .get(&log.member_id)
-            .or_else(|| of.member_list_at(log.log_length).get(&log.member_id));
+            .or_else(|| of.member_list_at_log_length(log.log_length).get(&log.member_id));
         listed.is_none_or(|own| own.server == server && own.has_peer_port(files.peer_port))
     }
 
@@ -237,7 +237,9 @@ impl Simulation {
     /// Whether the etcd processes on two servers can communicate in both directions.
     pub(super) fn are_connected(&self, one: ServerId, other: ServerId) -> bool {
         let is_cut = |from: ServerId, to: ServerId| {
-            from != to && (self.machines[from].stale_peers.contains(&to) || self.refuses_connection_from(to, from))
+            from != to
+                && (self.machines[from].peers_with_stale_connections.contains(&to)
+                    || self.refuses_connection_from(to, from))
         };
         self.machines[one].network_partition == self.machines[other].network_partition
             && !is_cut(one, other)
@@ -270,7 +272,11 @@ impl Simulation {
 
     /// Commits a log entry that applies `change` to the member list. Returns `false` if no leader has a quorum. A
     /// quorum gets the entry at once, and the other members may lag behind.
-    pub(super) fn commit(&mut self, history: usize, change: impl FnOnce(&mut MemberEntries)) -> bool {
+    pub(super) fn commit_member_list_change(
+        &mut self,
+        history: usize,
+        change: impl FnOnce(&mut MemberEntries),
+    ) -> bool {
         let Some(leads) = self.leader_with_quorum(history) else {
             return false;
         };
@@ -300,7 +306,7 @@ impl Simulation {
     /// Simulates a client's write in each cluster that has a quorum.
     pub(super) fn simulate_client_write(&mut self) {
         for history in 0..self.cluster_histories.len() {
-            if self.commit(history, |_| {}) {
+            if self.commit_member_list_change(history, |_| {}) {
                 self.count_event("write");
             }
         }
@@ -316,11 +322,13 @@ impl Simulation {
     /// replicated, and new members publish their names.
     pub(super) fn run_background_step(&mut self) -> Result<(), InvariantViolation> {
         for server in 0..self.machines.len() {
-            if self.machines[server].process_state == ProcessState::Crashed && self.machines[server].is_up {
+            if self.machines[server].process_state == ProcessState::CrashedAwaitingRestart
+                && self.machines[server].is_up
+            {
                 self.start_service(server)?;
             }
             // Silent connections end after a while.
-            if !self.machines[server].stale_peers.is_empty() && self.rng.one_in(4) {
+            if !self.machines[server].peers_with_stale_connections.is_empty() && self.rng.one_in(4) {
                 self.reconnect_to_peers(server);
             }
         }
@@ -329,15 +337,15 @@ impl Simulation {
             self.replicate_log(history);
             self.maybe_promote_k3s_learner(history);
             if self.cluster_histories[history]
-                .lock_holder
-                .is_some_and(|lock| self.killed_processes.contains(&lock))
+                .process_holding_lock
+                .is_some_and(|lock| self.killed_provider_process_ids.contains(&lock))
                 && self.rng.one_in(4)
             {
-                self.cluster_histories[history].lock_holder = None;
+                self.cluster_histories[history].process_holding_lock = None;
             }
         }
         self.check_version_skew()?;
-        self.has_unsettled_changes = false;
+        self.members_have_events_to_process = false;
         Ok(())
     }
 
@@ -357,7 +365,7 @@ impl Simulation {
             if commits && log.log_length >= of.committed_entries {
                 continue;
             }
-            let list = of.member_list_at(log.log_length);
+            let list = of.member_list_at_log_length(log.log_length);
             if !list.get(&log.member_id).is_some_and(|own| own.is_voter) {
                 continue;
             }
@@ -371,7 +379,7 @@ impl Simulation {
             if votes.len() < quorum(voters(list).count()) {
                 continue;
             }
-            if log.log_length < of.committed_entries && !of.is_defunct {
+            if log.log_length < of.committed_entries && !of.is_lost_or_destroyed {
                 return Err(format!(
                     "s{server} can be elected with {} of {} acknowledged entries",
                     log.log_length, of.committed_entries
@@ -392,7 +400,8 @@ impl Simulation {
         if elected.is_some() && !self.cluster_histories[history].ever_had_leader {
             self.cluster_histories[history].ever_had_leader = true;
             let others = self.cluster_histories.iter().enumerate();
-            let mut others = others.filter(|(other, one)| *other != history && one.ever_had_leader && !one.is_defunct);
+            let mut others =
+                others.filter(|(other, one)| *other != history && one.ever_had_leader && !one.is_lost_or_destroyed);
             if let Some((_, other)) = others.next() {
                 let of = &self.cluster_histories[history];
                 return Err(format!(
@@ -415,7 +424,7 @@ impl Simulation {
         let mut removed = Vec::new();
         let of = &self.cluster_histories[history];
         for (server, machine) in self.machines.iter_mut().enumerate() {
-            let Some(log) = machine.data.as_mut().filter(|log| log.history_index == history) else {
+            let Some(log) = machine.data.as_mut().filter(|log| log.cluster_index == history) else {
                 continue;
             };
             let ProcessState::Running(files) = machine.process_state else {
@@ -444,14 +453,14 @@ impl Simulation {
             let process = if self.rng.one_in(2) {
                 ProcessState::Stopped
             } else {
-                ProcessState::Failed
+                ProcessState::FailedWithoutRestart
             };
-            self.machines[server].has_k3s_tombstone = self.is_k3s;
+            self.machines[server].k3s_marked_member_as_removed = self.is_k3s;
             self.machines[server].set_process_state(process);
         }
         self.update_cluster_version(history);
         for id in nameless {
-            self.commit(history, |list| {
+            self.commit_member_list_change(history, |list| {
                 if let Some(own) = list.get_mut(&id) {
                     own.has_started = true;
                 }

@@ -1,8 +1,8 @@
 //! Scenarios that are spelled out instead of generated, each for one rule.
 
 use super::call_outcome::CallError;
-use super::scenario::{ApplyOutcome, Event, Fault, Scenario, ScenarioRunner, ScenarioStep};
-use super::{checks_only_invariants, etcd_scenario};
+use super::scenario::{ApplyOutcome, Fault, Scenario, ScenarioRunner, ScenarioStep, SpecialEvent};
+use super::{etcd_scenario, skips_coverage_checks};
 use crate::membership::member::MemberRefusal;
 
 /// A rolling restart stops at the first member that fails, because an option that keeps one member from starting may do
@@ -41,7 +41,7 @@ fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
         let mask = [0b001, 0b011, 0b111][usize::try_from(seed % 3).unwrap()];
         let mut steps = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
         steps.push(ScenarioStep {
-            event: Some(Event::Reinstall(mask)),
+            special_event: Some(SpecialEvent::ReinstallServers(mask)),
             ..applies
         });
         let scenario = Scenario {
@@ -75,8 +75,8 @@ fn stopped_members_start_at_their_previous_ports() {
         ..ScenarioStep::default()
     };
     let moves = ScenarioStep {
-        servers_with_new_peer_port: 0b111,
-        faults: (0..3).map(|server| (0, Fault::StopService(server))).collect(),
+        new_peer_port_server_mask: 0b111,
+        faults_with_ticks: (0..3).map(|server| (0, Fault::StopService(server))).collect(),
         ..founds.clone()
     };
     let scenario = etcd_scenario(1, 3, vec![founds, moves]);
@@ -87,7 +87,7 @@ fn stopped_members_start_at_their_previous_ports() {
         .lock()
         .event_counts
         .contains_key("started at its former port");
-    assert!(started || checks_only_invariants(), "the story did not come to that");
+    assert!(started || skips_coverage_checks(), "the story did not come to that");
 }
 
 /// A recovery does not proceed while another member may still run. In this scenario three of five servers are lost, and
@@ -100,8 +100,8 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
             ..ScenarioStep::default()
         };
         let recovers = ScenarioStep {
-            event: Some(Event::RecoveryAfterLoss(0b111)),
-            faults: vec![(0, Fault::CrashInNextScript(3))],
+            special_event: Some(SpecialEvent::RecoveryAfterLosingServers(0b111)),
+            faults_with_ticks: vec![(0, Fault::CrashInNextScript(3))],
             ..founds.clone()
         };
         let scenario = etcd_scenario(seed, 5, vec![founds, recovers]);
@@ -119,14 +119,14 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
     for step in 0..150_u16 {
         let replaces = ScenarioStep {
             parallelism: 3,
-            members_to_replace: 0b111,
+            members_to_replace_mask: 0b111,
             create_before_destroy: true,
-            killed_at_step: Some((step * 2).into()),
+            kill_terraform_at_tick: Some((step * 2).into()),
             ..ScenarioStep::default()
         };
         let goes_on = ScenarioStep {
             parallelism: 3,
-            faults: vec![(0, Fault::PowerOff(1))],
+            faults_with_ticks: vec![(0, Fault::PowerOff(1))],
             ..ScenarioStep::default()
         };
         let scenario = etcd_scenario(
@@ -145,7 +145,7 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
         if let Err(violation) = runner.run_scenario(&scenario) {
             panic!(
                 "killed at {step}: {violation}\n{}",
-                ScenarioRunner::replay_with_log(&scenario)
+                ScenarioRunner::replay_and_return_log_tail(&scenario)
             );
         }
         let simulation = runner.simulation.lock();
@@ -178,12 +178,12 @@ fn members_survive_the_renaming_of_their_resource_block() {
             runner.run_scenario(&scenario),
             Ok(ApplyOutcome::Converged),
             "{}",
-            ScenarioRunner::replay_with_log(&scenario)
+            ScenarioRunner::replay_and_return_log_tail(&scenario)
         );
         let observation = std::mem::take(&mut runner.simulation.lock().event_counts);
         left_running += observation.get("left running").copied().unwrap_or_default();
     }
-    assert!(left_running > 0 || checks_only_invariants(), "no story came to that");
+    assert!(left_running > 0 || skips_coverage_checks(), "no story came to that");
 }
 
 /// A stopped member's data is copied to another server, and runs there. Only one in thousands of random scenarios
@@ -198,12 +198,12 @@ fn data_that_runs_on_another_server_is_moved_back() {
         };
         let faults = [
             Fault::StopService(0),
-            Fault::CopyData(0, 1),
+            Fault::CopyDataFromTo(0, 1),
             Fault::PowerOff(1),
             Fault::PowerOn(1),
         ];
         let copies = ScenarioStep {
-            faults: faults.into_iter().map(|fault| (0, fault)).collect(),
+            faults_with_ticks: faults.into_iter().map(|fault| (0, fault)).collect(),
             ..founds.clone()
         };
         let scenario = etcd_scenario(seed, 5, vec![founds, copies]);
@@ -224,7 +224,7 @@ fn data_that_runs_on_another_server_is_moved_back() {
             .copied()
             .unwrap_or(0);
     }
-    assert!(moved_back > 0 || checks_only_invariants(), "no story came to that");
+    assert!(moved_back > 0 || skips_coverage_checks(), "no story came to that");
 }
 
 /// During a rolling restart, the leader lets the other members restart first. So does a newly elected leader, and the
@@ -240,7 +240,7 @@ fn a_rolling_restart_completes_despite_a_leader_change() {
     {
         let rolls = ScenarioStep {
             changes_options: true,
-            faults: vec![(moment, Fault::LeaderChange)],
+            faults_with_ticks: vec![(moment, Fault::LeaderChange)],
             ..founds.clone()
         };
         let scenario = etcd_scenario(moment as u64, initial_members, vec![founds.clone(), rolls]);
@@ -259,7 +259,7 @@ fn a_rolling_restart_completes_despite_a_leader_change() {
 fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
     let founds = ScenarioStep {
         parallelism: 4,
-        faults: vec![(30, Fault::CopyData(0, 1))],
+        faults_with_ticks: vec![(30, Fault::CopyDataFromTo(0, 1))],
         ..ScenarioStep::default()
     };
     let scenario = Scenario {
@@ -267,12 +267,12 @@ fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
         ..etcd_scenario(17_738_038_809_026_870_752, 2, vec![founds])
     };
     let end = ScenarioRunner::new(&scenario).run_scenario(&scenario);
-    let Ok(ApplyOutcome::ApplyFailed(failed)) = &end else {
+    let Ok(ApplyOutcome::AppliedWithErrorList(failed)) = &end else {
         panic!("{end:?}");
     };
     let copied = failed
         .iter()
-        .any(|(_, why)| *why == CallError::MemberRefused(MemberRefusal::CopiedData));
+        .any(|(_, why)| *why == CallError::MemberRefused(MemberRefusal::DataCopiedBetweenServers));
     assert!(copied, "{failed:?}");
 }
 
@@ -289,16 +289,16 @@ fn a_member_that_can_not_read_its_copied_data_is_replaced() {
         ..founds.clone()
     };
     let adopts = ScenarioStep {
-        event: Some(Event::Adoption),
+        special_event: Some(SpecialEvent::Adoption),
         parallelism: 1,
         ..ScenarioStep::default()
     };
     // The member has to stop in the middle of the upgrade, and that moment moves with each step that the loop gets.
     let is_replaced = |(seed, moment)| {
         let copies = ScenarioStep {
-            servers_without_member: 1,
+            servers_without_member_mask: 1,
             parallelism: 3,
-            faults: vec![(moment, Fault::StopService(4)), (7, Fault::CopyData(4, 5))],
+            faults_with_ticks: vec![(moment, Fault::StopService(4)), (7, Fault::CopyDataFromTo(4, 5))],
             ..upgrades.clone()
         };
         let scenario = etcd_scenario(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
@@ -314,7 +314,7 @@ fn a_member_that_can_not_read_its_copied_data_is_replaced() {
     };
     let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
     assert!(
-        tries.any(is_replaced) || checks_only_invariants(),
+        tries.any(is_replaced) || skips_coverage_checks(),
         "no story came to that"
     );
 }
@@ -330,7 +330,7 @@ fn a_cluster_grows_into_a_second_network() {
             ..ScenarioStep::default()
         };
         let mut steps = vec![scenario_step; 1 + applies];
-        (steps[1].toggled_servers, steps[1].adds_second_network) = (0b11000, true);
+        (steps[1].add_or_remove_server_mask, steps[1].adds_second_network) = (0b11000, true);
         let scenario = etcd_scenario(seed, initial_members, steps);
         let mut runner = ScenarioRunner::new(&scenario);
         runner.simulation.lock().event_log = Some(Vec::new());
@@ -338,7 +338,7 @@ fn a_cluster_grows_into_a_second_network() {
             runner.run_scenario(&scenario),
             Ok(ApplyOutcome::Converged),
             "{}",
-            ScenarioRunner::replay_with_log(&scenario)
+            ScenarioRunner::replay_and_return_log_tail(&scenario)
         );
         let told = runner.simulation.lock().event_log.take().unwrap();
         let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();

@@ -1,29 +1,31 @@
 //! The invariants that must hold whenever the provider acts. They are checked before etcd's own checks, which would
 //! hide some violations.
 
-use super::etcd::{InvariantViolation, Simulation, Survey};
-use super::history::{ClusterHistory, MemberId, voters};
+use super::cluster_history::{ClusterHistory, MemberId, voters};
+use super::etcd::{InvariantViolation, MemberSurvey, Simulation};
 use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
 use crate::membership::quorum;
-use crate::reconcile::cluster::{ClusterChange, ClusterOutcome, ObservedFleet, ReconcileClusterError};
+use crate::reconcile::cluster::{
+    ClusterChange, ObservedClusterServers, ReconcileClusterError, ReconcileClusterOutcome,
+};
 
 impl Simulation {
     /// Whether the survey reflects everything that has happened so far. Some invariants apply only then, since the
     /// provider is not at fault if a server fails after it was observed.
-    fn is_survey_current(&self, survey: &Survey) -> bool {
-        survey.was_settled && survey.fault_count == self.fault_count
+    fn nothing_changed_since_survey(&self, survey: &MemberSurvey) -> bool {
+        survey.had_no_pending_events && survey.injected_fault_count_at_survey == self.injected_fault_count
     }
 
     /// Returns the index of the active cluster that lists this server's member, and the member's ID. Returns `None` if
     /// there is no such cluster, or if the server's data is a copy.
-    fn active_membership(&self, server: ServerId) -> Option<(usize, MemberId)> {
+    fn active_cluster_index_and_member_id(&self, server: ServerId) -> Option<(usize, MemberId)> {
         let log = self.machines[server]
             .data
             .as_ref()
             .filter(|_| !self.has_copied_data(server))?;
-        let of = &self.cluster_histories[log.history_index];
-        (of.ever_had_leader && !of.is_defunct && of.member_list().contains_key(&log.member_id))
-            .then_some((log.history_index, log.member_id))
+        let of = &self.cluster_histories[log.cluster_index];
+        (of.ever_had_leader && !of.is_lost_or_destroyed && of.member_list().contains_key(&log.member_id))
+            .then_some((log.cluster_index, log.member_id))
     }
 
     /// Checks that starting or restarting a member with the data on its server does not run two processes with one
@@ -31,25 +33,26 @@ impl Simulation {
     pub(super) fn check_start_invariants(
         &self,
         server: ServerId,
-        survey: Option<&Survey>,
+        survey: Option<&MemberSurvey>,
     ) -> Result<(), InvariantViolation> {
-        let Some(survey) = survey.filter(|survey| self.is_survey_current(survey)) else {
+        let Some(survey) = survey.filter(|survey| self.nothing_changed_since_survey(survey)) else {
             return Ok(());
         };
         // A copy that runs and does not respond can't be told from other members. Two run already.
-        let is_known = !self.machines[server].is_running() || survey.servers_running_copies.contains_key(&server);
+        let is_known =
+            !self.machines[server].is_running() || survey.servers_running_on_copied_data.contains_key(&server);
         if self.has_copied_data(server) && is_known {
             return Err(format!("s{server} is started with the data of another member"));
         }
         let Some((history, id)) = self
-            .active_membership(server)
+            .active_cluster_index_and_member_id(server)
             .filter(|_| !self.machines[server].is_running())
         else {
             return Ok(());
         };
         let has_copy = |other: &Machine| {
             let log = other.data_if_running();
-            log.is_some_and(|log| (log.history_index, log.member_id) == (history, id) && other.knows_leader)
+            log.is_some_and(|log| (log.cluster_index, log.member_id) == (history, id) && other.knows_leader)
         };
         match self.machines.iter().position(has_copy) {
             Some(other) => Err(format!(
@@ -64,7 +67,7 @@ impl Simulation {
     pub(super) fn check_restart_invariants(
         &mut self,
         server: ServerId,
-        survey: Option<&Survey>,
+        survey: Option<&MemberSurvey>,
         process: u32,
         locked: bool,
     ) -> Result<(), InvariantViolation> {
@@ -72,11 +75,11 @@ impl Simulation {
         if let Some(lost) = self
             .machines
             .iter()
-            .position(|one| one.failed_restart_by == Some(process))
+            .position(|one| one.process_whose_restart_failed == Some(process))
         {
             return Err(format!("s{server} is restarted after s{lost} did not come back"));
         }
-        let Some((history, id)) = self.active_membership(server) else {
+        let Some((history, id)) = self.active_cluster_index_and_member_id(server) else {
             return Ok(());
         };
         let list = self.cluster_histories[history].member_list();
@@ -86,7 +89,7 @@ impl Simulation {
         if !locked {
             return Err(format!("s{server} is restarted out of its turn"));
         }
-        if !survey.is_some_and(|survey| self.is_survey_current(survey)) {
+        if !survey.is_some_and(|survey| self.nothing_changed_since_survey(survey)) {
             return Ok(());
         }
         let others: Vec<MemberId> = voters(list)
@@ -119,7 +122,7 @@ impl Simulation {
         &mut self,
         history: usize,
         id: MemberId,
-        survey: &Survey,
+        survey: &MemberSurvey,
         locked: bool,
     ) -> Result<(), InvariantViolation> {
         let list = self.cluster_histories[history].member_list();
@@ -138,7 +141,7 @@ impl Simulation {
             .filter(|other| *other != id)
             .collect();
         let healthy = rest.iter().filter(|other| self.is_healthy(history, **other)).count();
-        if self.is_survey_current(survey) && healthy < quorum(rest.len()) {
+        if self.nothing_changed_since_survey(survey) && healthy < quorum(rest.len()) {
             return Err(format!(
                 "s{} is taken out, and {healthy} of {} voters stay healthy",
                 own.server,
@@ -150,7 +153,11 @@ impl Simulation {
     }
 
     /// Checks that the cluster's lock is held when a member's peer URLs are changed.
-    pub(super) fn check_url_update_invariants(&self, server: ServerId, locked: bool) -> Result<(), InvariantViolation> {
+    pub(super) fn check_peer_url_update_invariants(
+        &self,
+        server: ServerId,
+        locked: bool,
+    ) -> Result<(), InvariantViolation> {
         match locked {
             true => Ok(()),
             false => Err(format!("s{server} gets another peer URL out of its turn")),
@@ -161,25 +168,25 @@ impl Simulation {
     pub(super) fn check_join_invariants(
         &mut self,
         history: usize,
-        survey: &Survey,
+        survey: &MemberSurvey,
         locked: bool,
     ) -> Result<(), InvariantViolation> {
         if !locked {
             return Err("a member is added or promoted by who has no turn".to_owned());
         }
         let list = self.cluster_histories[history].member_list();
-        if self.is_survey_current(survey) && list.values().filter(|one| !one.is_voter).count() > 1 {
+        if self.nothing_changed_since_survey(survey) && list.values().filter(|one| !one.is_voter).count() > 1 {
             return Err("a second learner".to_owned());
         }
         Ok(())
     }
 
     /// Returns the servers of all members in the member list of the active cluster.
-    pub(super) fn listed_servers(&self) -> ServerSet {
+    pub(super) fn servers_in_active_member_list(&self) -> ServerSet {
         let lives = self
             .cluster_histories
             .iter()
-            .filter(|of| of.ever_had_leader && !of.is_defunct);
+            .filter(|of| of.ever_had_leader && !of.is_lost_or_destroyed);
         lives
             .flat_map(|of| of.member_list().values())
             .map(|one| one.server)
@@ -189,9 +196,9 @@ impl Simulation {
     /// Checks that a member's data may be moved aside: the member is not in an active cluster's member list, unless the
     /// whole cluster is being destroyed.
     pub(super) fn check_data_removal_invariants(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
-        match self.active_membership(server) {
-            Some((history, _)) if self.is_tearing_down => {
-                self.cluster_histories[history].is_defunct = true;
+        match self.active_cluster_index_and_member_id(server) {
+            Some((history, _)) if self.is_destroying_cluster => {
+                self.cluster_histories[history].is_lost_or_destroyed = true;
                 Ok(())
             }
             Some(_) => Err(format!(
@@ -213,11 +220,12 @@ impl Simulation {
         }
         let held = |history: usize| {
             let mut logs = self.machines.iter().filter_map(|machine| machine.data.as_ref());
-            logs.any(|log| log.history_index == history)
+            logs.any(|log| log.cluster_index == history)
         };
         let of = self.cluster_histories.iter().enumerate();
         let same = |of: &ClusterHistory| of.token == token && of.initial_members == *initial_members;
-        let mut led = of.filter(|(history, of)| of.ever_had_leader && !of.is_defunct && held(*history) && !same(of));
+        let mut led =
+            of.filter(|(history, of)| of.ever_had_leader && !of.is_lost_or_destroyed && held(*history) && !same(of));
         match led.next() {
             Some((_, of)) => Err(format!(
                 "permits to found are left beside the cluster of {:?}",
@@ -229,10 +237,10 @@ impl Simulation {
 
     /// Checks that the views, and the permits if `permits` is true, may be written to the servers. `observations` is
     /// the observed state of the servers, and `previous` has the cluster's servers before the change.
-    pub(super) fn check_view_write_invariants(
+    pub(super) fn check_peer_address_write_invariants(
         &mut self,
         change: &ClusterChange,
-        observations: Option<&ObservedFleet>,
+        observations: Option<&ObservedClusterServers>,
         permits: bool,
         previous: Option<&ServerSet>,
     ) -> Result<(), InvariantViolation> {
@@ -240,11 +248,15 @@ impl Simulation {
             .into_iter()
             .flatten()
             .copied()
-            .filter(|server| !change.servers.contains_key(&format!("s{server}")))
+            .filter(|server| !change.desired_servers.contains_key(&format!("s{server}")))
             .collect();
         // A server without data may leave while no quorum responds. Its member never started, or can't come back.
         let holds_data = |server: &&ServerId| self.machines[**server].data.is_some();
-        if let Some(server) = self.listed_servers().intersection(&leaving).find(holds_data) {
+        if let Some(server) = self
+            .servers_in_active_member_list()
+            .intersection(&leaving)
+            .find(holds_data)
+        {
             return Err(format!(
                 "s{server} leaves the map, and its member is in the member list"
             ));
@@ -267,22 +279,22 @@ impl Simulation {
             };
             if observation
                 .machine
-                .member_name
+                .installed_member_name
                 .as_ref()
                 .is_some_and(|member| member != name)
             {
                 return Err(format!(
                     "views lead to the machine of {:?} for {name}",
-                    observation.machine.member_name
+                    observation.machine.installed_member_name
                 ));
             }
-            let is_clean = observation.contents.member_data_dir.is_none() && !observation.member_is_running;
+            let is_clean = observation.cluster_files.member_data_dir.is_none() && !observation.member_is_running;
             if permits && !is_clean {
                 return Err(format!("permits are left, and {name} holds data"));
             }
             let tried = (change.new_or_moved_servers.contains(name) && is_clean)
                 || change.servers_with_new_peer_port.contains(name);
-            if tried && !observation.contents.ports_in_use.is_empty() {
+            if tried && !observation.cluster_files.ports_in_use.is_empty() {
                 return Err(format!("the port of {name} is taken, and its view is written"));
             }
         }
@@ -298,13 +310,20 @@ impl Simulation {
     }
 
     /// Logs the outcome of a cluster's create or update, and counts the kind of its refusal for the coverage checks.
-    pub(super) fn record_cluster_outcome(&mut self, done: &ClusterOutcome<()>) {
-        self.log_event(|| format!("cluster: {:?}, not written: {:?}", done.error, done.failed_writes));
+    pub(super) fn log_and_count_cluster_outcome(&mut self, done: &ReconcileClusterOutcome<()>) {
+        self.log_event(|| {
+            format!(
+                "cluster: {:?}, not written: {:?}",
+                done.error, done.write_failures_by_server
+            )
+        });
         match &done.error {
             Some(ReconcileClusterError::ServerRemovalRefused(_)) => self.count_event("kept in the map"),
-            Some(ReconcileClusterError::WrongServerLocations(_)) => self.count_event("misplaced"),
-            Some(ReconcileClusterError::NewPathClosed(_)) => self.count_event("closed path refused"),
-            Some(ReconcileClusterError::QuorumOnOldMachines(_)) => self.count_event("empty machines refused"),
+            Some(ReconcileClusterError::AddressesLeadToWrongMachines(_)) => self.count_event("misplaced"),
+            Some(ReconcileClusterError::NewPeerAddressUnreachable(_)) => self.count_event("closed path refused"),
+            Some(ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_)) => {
+                self.count_event("empty machines refused")
+            }
             Some(ReconcileClusterError::PreflightFailed) => self.count_event("port taken"),
             _ => {}
         }

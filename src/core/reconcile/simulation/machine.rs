@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{MemberEntries, MemberId};
-use crate::membership::damage::DataDamage;
+use super::cluster_history::{MemberEntries, MemberId};
+use crate::membership::data_damage::DataDamage;
 use crate::membership::member::ClusterAndMemberId;
 use crate::membership::member_state::{MemberObservation, MemberState, StartFailure};
-use crate::membership::object_id::TerraformObjectId;
-use crate::membership::rollback::RollbackRecord;
+use crate::membership::snapshot_rollback::RollbackRecordOnServer;
+use crate::membership::terraform_object_id::TerraformObjectId;
 
 /// The number of a simulated server, which is its index in [`Simulation::machines`].
 pub(super) type ServerId = usize;
@@ -24,7 +24,7 @@ pub(super) struct MemberSettings {
     /// The minor version of etcd, such as 6 for etcd 3.6.
     pub minor_version: u64,
     /// One number that represents all options whose change needs a restart.
-    pub options: u32,
+    pub options_generation: u32,
     /// The port on which the member listens for peers.
     pub peer_port: u8,
     /// Whether the member also listens on a public address.
@@ -35,7 +35,7 @@ pub(super) struct MemberSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemberData {
     /// The cluster that the data belongs to, as an index into `Simulation::cluster_histories`.
-    pub history_index: usize,
+    pub cluster_index: usize,
     pub member_id: MemberId,
     /// Whether a value in the member's database differs from what the cluster committed.
     pub has_corrupt_value: bool,
@@ -45,7 +45,7 @@ pub(super) struct MemberData {
     /// The minor version of the data's format. An older etcd does not start with this data.
     pub storage_minor_version: u64,
     /// Whether the log has entries from etcd 3.5, which 3.7 can't read.
-    pub has_v3_5_entries: bool,
+    pub has_etcd_3_5_log_entries: bool,
 }
 
 /// Whether etcd can read the files of a member's data.
@@ -59,9 +59,9 @@ pub(super) enum DataFileState {
 }
 
 impl MemberData {
-    pub(super) fn ids(&self) -> ClusterAndMemberId {
+    pub(super) fn cluster_and_member_id(&self) -> ClusterAndMemberId {
         ClusterAndMemberId {
-            cluster_id: self.history_index as u64,
+            cluster_id: self.cluster_index as u64,
             member_id: self.member_id.into(),
         }
     }
@@ -71,9 +71,9 @@ impl MemberData {
 pub(super) enum ProcessState {
     Stopped,
     /// The process exited with an error, and is not restarted.
-    Failed,
+    FailedWithoutRestart,
     /// The process exited, and is about to be restarted automatically.
-    Crashed,
+    CrashedAwaitingRestart,
     /// The process is running, with the settings that it was started with.
     Running(MemberSettings),
 }
@@ -93,57 +93,58 @@ pub(super) struct Machine {
     /// Whether another process is using the port that the member needs.
     pub is_peer_port_taken: bool,
     /// Whether the snapshot to bootstrap from has been uploaded to the machine.
-    pub has_snapshot: bool,
+    pub has_uploaded_snapshot: bool,
     pub bootstraps_from_snapshot: bool,
     /// Whether the machine's permit is for a single-member cluster from the snapshot of a rollback.
-    pub has_rollback_permit: bool,
+    pub has_rollback_bootstrap_permit: bool,
     /// The record that a rollback has written on the machine, if any.
-    pub rollback_record: Option<RollbackRecord>,
-    /// The cluster token in `/etc/etcd/<cluster>`. The fields that follow model the other files there.
+    pub rollback_record: Option<RollbackRecordOnServer>,
+    /// The cluster token in `/etc/etcd/<cluster>`; `None` if the machine has none. The fields that follow model the
+    /// other files there.
     pub token: Option<u32>,
     /// Whether the token file was emptied. The flag has an effect only while `token` is `None`.
     pub token_file_is_damaged: bool,
     /// The Terraform object that owns the machine's member, if any.
-    pub owning_object: Option<TerraformObjectId>,
-    pub bootstrap_permit: Option<u32>,
+    pub owning_terraform_object: Option<TerraformObjectId>,
+    pub cluster_token_in_bootstrap_permit: Option<u32>,
     /// The peers that the bootstrap permit was issued for.
     pub bootstrap_permit_peers: PeerPorts,
-    pub join_permit: Option<MemberEntries>,
+    pub member_list_in_join_permit: Option<MemberEntries>,
     /// The peers in `initial-cluster` of `founding.yaml`, the configuration for the bootstrap.
-    pub bootstrap_peers: PeerPorts,
+    pub peers_in_bootstrap_config: PeerPorts,
     /// Whether the machine has the marker file that says that the cluster was bootstrapped.
     pub has_bootstrapped_marker: bool,
     pub installed_settings: Option<MemberSettings>,
     /// The peers in `initial-cluster` of `etcd.yaml`, the regular configuration.
-    pub configured_peers: PeerPorts,
+    pub peers_in_regular_config: PeerPorts,
     pub is_service_enabled: bool,
     pub restart_pending: bool,
     /// The provider process that restarted the member, if the member did not come back from that restart.
-    pub failed_restart_by: Option<u32>,
+    pub process_whose_restart_failed: Option<u32>,
     /// Whether a delete left the member running without an owning Terraform object, because the cluster may continue to
     /// exist.
-    pub left_running: bool,
+    pub left_running_by_delete: bool,
     /// Whether a delete stopped the member as one of the last of its cluster, and left its data in place.
-    pub is_stopped_with_data: bool,
+    pub was_stopped_by_delete_with_data: bool,
     /// The machine's address, modeled as the number of times that it has changed.
-    pub address: u8,
+    pub address_generation: u8,
     /// The cluster's entries in the machine's hosts file: the address at which it dials each other server.
     pub hosts_entries: AddressesByServer,
     /// The number of the CA that the member trusts. Each rotation increases the number.
     pub ca_generation: u32,
     /// The servers to which this machine's etcd has stale connections, which lead to their previous addresses.
-    pub stale_peers: ServerSet,
+    pub peers_with_stale_connections: ServerSet,
     pub data: Option<MemberData>,
     /// Whether the running etcd writes to WAL files that were deleted, so that its data is lost when the process exits.
     pub wal_deleted: bool,
     /// The member's data, while it is on a disk that is not mounted.
     pub data_on_unmounted_disk: Option<MemberData>,
     /// The ID of a member whose log on this machine lacks entries that it has acknowledged.
-    pub member_with_stale_log: Option<MemberId>,
+    pub member_id_lacking_acked_entries: Option<MemberId>,
     /// Whether the machine that this one replaced is still running the same member.
-    pub old_machine_runs_member: bool,
+    pub replaced_machine_still_runs_member: bool,
     /// Whether k3s has recorded that the machine's member was removed from the cluster.
-    pub has_k3s_tombstone: bool,
+    pub k3s_marked_member_as_removed: bool,
     /// Whether the machine's etcd is managed by a service that the provider did not create.
     pub has_foreign_service: bool,
     /// Whether the machine has the marker file that says that an adoption has begun.
@@ -165,35 +166,35 @@ impl Machine {
             crashes_in_next_script: false,
             is_disk_full: false,
             is_peer_port_taken: false,
-            has_snapshot: false,
+            has_uploaded_snapshot: false,
             bootstraps_from_snapshot: false,
-            has_rollback_permit: false,
+            has_rollback_bootstrap_permit: false,
             rollback_record: None,
             token: None,
             token_file_is_damaged: false,
-            owning_object: None,
-            bootstrap_permit: None,
+            owning_terraform_object: None,
+            cluster_token_in_bootstrap_permit: None,
             bootstrap_permit_peers: PeerPorts::new(),
-            join_permit: None,
-            bootstrap_peers: PeerPorts::new(),
+            member_list_in_join_permit: None,
+            peers_in_bootstrap_config: PeerPorts::new(),
             has_bootstrapped_marker: false,
             installed_settings: None,
-            configured_peers: PeerPorts::new(),
+            peers_in_regular_config: PeerPorts::new(),
             is_service_enabled: false,
             restart_pending: false,
-            failed_restart_by: None,
-            left_running: false,
-            is_stopped_with_data: false,
-            address: 0,
+            process_whose_restart_failed: None,
+            left_running_by_delete: false,
+            was_stopped_by_delete_with_data: false,
+            address_generation: 0,
             hosts_entries: AddressesByServer::new(),
             ca_generation: 0,
-            stale_peers: ServerSet::new(),
+            peers_with_stale_connections: ServerSet::new(),
             data: None,
             wal_deleted: false,
             data_on_unmounted_disk: None,
-            member_with_stale_log: None,
-            old_machine_runs_member: false,
-            has_k3s_tombstone: false,
+            member_id_lacking_acked_entries: None,
+            replaced_machine_still_runs_member: false,
+            k3s_marked_member_as_removed: false,
             has_foreign_service: false,
             has_adoption_marker: false,
             pre_adoption_settings: None,
@@ -221,15 +222,15 @@ impl Machine {
             Some(log) if log.file_state == DataFileState::DamagedAndStartFailed => {
                 Some(StartFailure::DataDamaged(DataDamage::CorruptFiles))
             }
-            _ => self.missing_mount().map(StartFailure::DataDiskUnmounted),
+            _ => self.unmounted_data_mount_point().map(StartFailure::DataDiskUnmounted),
         };
         MemberObservation {
             cluster_token: self.token.map(|token| token.to_string()),
             has_data: self.data.is_some(),
             is_running: self.is_running(),
             has_leader: self.knows_leader,
-            start_failure: failure
-                .or((self.process_state == ProcessState::Failed).then_some(StartFailure::ExitsForUnknownReason)),
+            start_failure: failure.or((self.process_state == ProcessState::FailedWithoutRestart)
+                .then_some(StartFailure::ExitsForUnknownReason)),
         }
     }
 
@@ -240,9 +241,9 @@ impl Machine {
         }
     }
 
-    pub(super) fn has_stale_log(&self) -> bool {
+    pub(super) fn log_lacks_acknowledged_entries(&self) -> bool {
         self.data
-            .is_some_and(|log| Some(log.member_id) == self.member_with_stale_log)
+            .is_some_and(|log| Some(log.member_id) == self.member_id_lacking_acked_entries)
     }
 
     pub(super) fn has_damaged_token(&self) -> bool {
@@ -250,7 +251,7 @@ impl Machine {
     }
 
     /// Returns the mount point of the data disk if that disk is not mounted, like `host/missing_mount.sh`.
-    pub(super) fn missing_mount(&self) -> Option<String> {
+    pub(super) fn unmounted_data_mount_point(&self) -> Option<String> {
         self.data_on_unmounted_disk.map(|_| "/data".to_owned())
     }
 
@@ -281,17 +282,17 @@ impl Machine {
     }
 
     /// Records which Terraform object owns the machine's member, like `fleet/members/ownership_claim.rs`.
-    pub(super) fn set_owner(&mut self, object: Option<TerraformObjectId>) {
-        self.owning_object = object;
-        self.left_running = false;
+    pub(super) fn set_owning_terraform_object(&mut self, object: Option<TerraformObjectId>) {
+        self.owning_terraform_object = object;
+        self.left_running_by_delete = false;
     }
 
     /// Stops and disables the member, and leaves its data in place, like `rest_member` in
-    /// `fleet/scripts/remove_member.sh`.
+    /// `fleet/shell_fragments/remove_member.sh`.
     pub(super) fn stop_and_keep_data(&mut self) {
         self.set_process_state(ProcessState::Stopped);
         self.is_service_enabled = false;
-        self.is_stopped_with_data = self.data.is_some();
+        self.was_stopped_by_delete_with_data = self.data.is_some();
     }
 
     pub(super) fn set_process_state(&mut self, process: ProcessState) {
@@ -302,33 +303,37 @@ impl Machine {
         self.knows_leader = false;
     }
 
-    pub(super) fn go_down(&mut self) {
+    pub(super) fn power_off(&mut self) {
         self.is_up = false;
         self.crashes_in_next_script = false;
         self.set_process_state(ProcessState::Stopped);
     }
 
-    /// Stops the member, removes its files, and moves its data aside, like `fleet/scripts/remove_member.sh`.
-    pub(super) fn remove_member(&mut self) {
+    /// Stops the member, removes its files, and moves its data aside, like `fleet/shell_fragments/remove_member.sh`.
+    pub(super) fn uninstall_member(&mut self) {
         self.set_process_state(ProcessState::Stopped);
-        (self.data, self.has_k3s_tombstone) = (None, false);
+        (self.data, self.k3s_marked_member_as_removed) = (None, false);
         self.installed_settings = None;
-        self.set_owner(None);
-        self.bootstrap_peers.clear();
+        self.set_owning_terraform_object(None);
+        self.peers_in_bootstrap_config.clear();
         self.has_bootstrapped_marker = false;
-        self.configured_peers.clear();
-        (self.bootstrap_permit, self.has_rollback_permit, self.rollback_record) = (None, false, None);
-        self.join_permit = None;
+        self.peers_in_regular_config.clear();
+        (
+            self.cluster_token_in_bootstrap_permit,
+            self.has_rollback_bootstrap_permit,
+            self.rollback_record,
+        ) = (None, false, None);
+        self.member_list_in_join_permit = None;
         self.is_service_enabled = false;
         self.restart_pending = false;
-        self.is_stopped_with_data = false;
+        self.was_stopped_by_delete_with_data = false;
     }
 
     /// Removes the member and all other files of the cluster from the machine, like `backend/etcd/cluster/clear.sh`.
-    pub(super) fn clean_up_cluster(&mut self) {
-        self.remove_member();
+    pub(super) fn remove_all_cluster_files(&mut self) {
+        self.uninstall_member();
         (self.token, self.token_file_is_damaged) = (None, false);
-        (self.has_snapshot, self.bootstraps_from_snapshot) = (false, false);
+        (self.has_uploaded_snapshot, self.bootstraps_from_snapshot) = (false, false);
         self.hosts_entries.clear();
     }
 }

@@ -3,7 +3,7 @@
 
 mod etcd;
 mod k3s;
-mod operations;
+mod server_operations;
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -12,22 +12,22 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::call_outcome::{CallError, CallOutcome};
-use super::etcd::{InvariantViolation, Simulation, Survey};
-use super::history::{MemberEntries, MemberEntry, MemberId, initial_member_id, peer_url_bit};
-use super::leave::HeldLock;
+use super::cluster_history::{MemberEntries, MemberEntry, MemberId, initial_member_id, peer_port_bit};
+use super::etcd::{InvariantViolation, MemberSurvey, Simulation};
 use super::machine::{Machine, MemberData, MemberSettings, PeerPorts, ProcessState, ServerId, ServerSet};
-use super::provider_process::{ProviderProcess, parse_server_names, server_name, surveying_server};
-use super::shared::SharedSimulation;
-use crate::membership::damage::{DataDamage, detect_copied_data, detect_damage_by_member_list};
+use super::member_removal::HeldClusterLock;
+use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_sentinel, server_name};
+use super::shared_simulation::SharedSimulation;
+use crate::membership::data_damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
 use crate::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
     ReportedRole, StartMode,
 };
 use crate::membership::member_list::MemberList;
-use crate::membership::object_id::TerraformObjectId;
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::member::{self, Backend, DesiredState, PeerConnectivity, ReconcileMemberError};
-use crate::reconcile::ports::{EtcdAdmin, Fleet, RemoveMember};
+use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
+use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::member::{self, Backend, DesiredMemberOnServer, PeerConnectivity, ReconcileMemberError};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -41,27 +41,27 @@ pub(super) struct MemberPlan {
     /// Whether Terraform's state already has the member, so that this is an update.
     pub exists_in_state: bool,
     /// The identity of the Terraform object that owns the member.
-    pub object_id: TerraformObjectId,
+    pub terraform_object_id: TerraformObjectId,
     /// Whether the member's peer connections are to be verified.
-    pub needs_verification: bool,
+    pub must_verify_peer_connections: bool,
     /// Whether the member list may have a different peer URL for this member than the desired one.
-    pub peer_url_differs: bool,
+    pub listed_peer_url_may_differ: bool,
     /// Whether the address of another server has changed since the member's last apply.
     pub peer_addresses_changed: bool,
     /// Whether the last refresh found another member's data on the server.
     pub may_have_copied_data: bool,
-    pub cluster_size: crate::membership::ordering::ClusterSize,
+    pub prior_and_planned_cluster_size: crate::membership::join_and_restart_order::PriorAndPlannedClusterSize,
 }
 
 /// The simulated backend that performs the steps of one [`MemberPlan`].
-pub(super) struct SimulatedMember<'a> {
+pub(super) struct SimulatedMemberBackend<'a> {
     pub simulation: &'a SharedSimulation,
     pub process: &'a ProviderProcess,
     pub plan: &'a MemberPlan,
     pub cluster_token: u32,
     pub is_k3s: bool,
-    pub limits: CallLimits,
-    pub last_survey: Mutex<Option<Survey>>,
+    pub limits: DeadlineAndCancellation,
+    pub last_member_survey: Mutex<Option<MemberSurvey>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,46 +80,52 @@ impl MemberPlan {
         process
             .session
             .member_changes
-            .announce_incoming(&server_name(self.server));
-        let member = SimulatedMember {
+            .announce_create_or_update(&server_name(self.server));
+        let member = SimulatedMemberBackend {
             simulation,
             process,
             plan: self,
             is_k3s: simulation.lock().is_k3s,
             cluster_token,
-            limits: process.limits_with_timeout(CALL_TIMEOUT),
-            last_survey: Mutex::new(None),
+            limits: process.deadline_and_cancellation_after(CALL_TIMEOUT),
+            last_member_survey: Mutex::new(None),
         };
-        let desired = DesiredState {
+        let desired = DesiredMemberOnServer {
             server: server_name(self.server),
             member: DesiredMember {
-                expected_ids: simulation.lock().ids_in_state.get(&self.server).copied(),
+                expected_cluster_and_member_id: simulation
+                    .lock()
+                    .state_ids_of_members_without_token
+                    .get(&self.server)
+                    .copied(),
                 ..self.desired_member(cluster_token)
             },
         };
-        let before =
-            (!self.exists_in_state).then(|| process.replace_newest_object(self.server, Some(self.object_id.clone())));
+        let before = (!self.exists_in_state)
+            .then(|| process.replace_newest_terraform_object(self.server, Some(self.terraform_object_id.clone())));
         let done = match member.is_k3s {
             true => member::k3s::reconcile_member(&member, &process.session, &desired, &member.limits).await,
             false => member::etcd::reconcile_member(&member, &process.session, &desired, &member.limits).await,
         };
         if let (Some(before), Err(_)) = (before, &done) {
-            process.replace_newest_object(self.server, before);
+            process.replace_newest_terraform_object(self.server, before);
         }
         match done {
             Ok(_) => CallOutcome::Done,
             Err(ReconcileMemberError::Refused(refusal, _)) => CallOutcome::Failed(CallError::MemberRefused(refusal)),
-            Err(ReconcileMemberError::EarlierRestartFailed(_)) => CallOutcome::Failed(CallError::EarlierRestartFailed),
-            Err(ReconcileMemberError::TurnTimedOut(_)) => {
+            Err(ReconcileMemberError::OtherMembersRestartFailed(_)) => {
+                CallOutcome::Failed(CallError::OtherMembersRestartFailed)
+            }
+            Err(ReconcileMemberError::TimedOutWaitingForTurn(_)) => {
                 simulation.lock().count_event("no turn in time");
                 CallOutcome::Failed(CallError::TimedOut)
             }
-            Err(ReconcileMemberError::Interrupted { is_running }) => CallOutcome::Interrupted {
-                is_running: is_running && !member.is_k3s,
+            Err(ReconcileMemberError::Interrupted { member_is_running }) => CallOutcome::Interrupted {
+                member_is_running: member_is_running && !member.is_k3s,
             },
-            Err(ReconcileMemberError::StepFailed(CallError::Interrupted)) => {
-                CallOutcome::Interrupted { is_running: false }
-            }
+            Err(ReconcileMemberError::StepFailed(CallError::Interrupted)) => CallOutcome::Interrupted {
+                member_is_running: false,
+            },
             Err(ReconcileMemberError::StepFailed(why)) => CallOutcome::Failed(why),
         }
     }
@@ -129,59 +135,66 @@ impl MemberPlan {
             cluster_token: token.to_string(),
             initial_member_count: self.initial_members.intersection(&self.cluster_servers).count(),
             is_initial_member: self.initial_members.contains(&self.server),
-            verify_peer_connections: self.needs_verification,
+            verify_peer_connections: self.must_verify_peer_connections,
             minor_version: self.settings.minor_version,
             allows_downgrade: true,
             peer_addresses_changed: self.peer_addresses_changed,
-            listed_peer_url_may_differ: self.peer_url_differs,
-            expected_ids: None,
-            cluster_size: self.cluster_size,
-            restoring_server: None,
+            listed_peer_url_may_differ: self.listed_peer_url_may_differ,
+            expected_cluster_and_member_id: None,
+            prior_and_planned_cluster_size: self.prior_and_planned_cluster_size,
+            other_server_restoring_snapshot: None,
         }
     }
 }
 
 #[async_trait]
-impl EtcdAdmin for SimulatedMember<'_> {
-    type Survey = Survey;
-    type Lock = HeldLock;
+impl EtcdAdmin for SimulatedMemberBackend<'_> {
+    type MemberSurvey = MemberSurvey;
+    type Lock = HeldClusterLock;
     type Error = CallError;
 
-    async fn survey(&self, own: Option<&str>) -> Result<Option<Survey>, CallError> {
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
         self.simulation.simulate_latency().await;
         let survey = self
             .simulation
             .lock()
-            .survey(&self.plan.cluster_servers, surveying_server(own));
-        self.last_survey.lock().unwrap().clone_from(&survey);
+            .survey_members(&self.plan.cluster_servers, server_id_or_sentinel(own));
+        self.last_member_survey.lock().unwrap().clone_from(&survey);
         Ok(survey)
     }
 
-    fn member_list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &MemberSurvey) -> MemberList {
         survey.to_member_list(&self.plan.cluster_servers)
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, CallError> {
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &MemberSurvey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<HeldClusterLock, CallError> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
-    async fn compare_voter_data(&self, survey: &Survey) -> Option<crate::membership::consistency::DataDivergence> {
-        self.simulation.lock().compare_voter_data(survey)
+    async fn find_voter_data_divergence(
+        &self,
+        survey: &MemberSurvey,
+    ) -> Option<crate::membership::data_consistency::DataDivergence> {
+        self.simulation.lock().find_voter_data_divergence(survey)
     }
 
-    async fn move_leader(&self, survey: &Survey) {
-        self.simulation.move_leader(survey, survey.own_id).await;
+    async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
+        self.simulation.move_leader_away_from(survey, survey.own_id).await;
     }
 }
 
 #[async_trait]
-impl RemoveMember for SimulatedMember<'_> {
-    async fn remove(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
-        let (history, id) = (survey.history_index, to_simulated_id(id));
+impl RemoveMember for SimulatedMemberBackend<'_> {
+    async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
+        let (history, id) = (survey.cluster_index, to_simulated_id(id));
         if survey.own_id == Some(id) {
             self.simulation.lock().cancel_k3s_join(self.plan.server);
         }
-        self.retry_until_confirmed(|simulation| {
+        self.retry_until_member_list_confirms(|simulation| {
             simulation.log_event(|| {
                 format!(
                     "s{} has {id} removed from {:?}",
@@ -198,14 +211,18 @@ impl RemoveMember for SimulatedMember<'_> {
 }
 
 #[async_trait]
-impl Fleet for SimulatedMember<'_> {
-    async fn close_stale_connections(&self, _: Option<&Survey>) {
+impl ClusterServerScripts for SimulatedMemberBackend<'_> {
+    async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {
         self.simulation
             .close_stale_connections(&self.plan.cluster_servers)
             .await;
     }
 
-    async fn missing_members_stay_down(&self, refusal: &MemberRefusal, incoming_servers: &BTreeSet<String>) -> bool {
+    async fn unhealthy_members_will_stay_down(
+        &self,
+        refusal: &MemberRefusal,
+        incoming_servers: &BTreeSet<String>,
+    ) -> bool {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
         simulation.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
@@ -231,64 +248,68 @@ impl Fleet for SimulatedMember<'_> {
             .filter(|other| **other != plan.server)
             .map(|other| &simulation.machines[*other])
             .filter(|machine| {
-                machine.is_up && machine.bootstrap_permit.is_none() && machine.data_if_running().is_some()
+                machine.is_up
+                    && machine.cluster_token_in_bootstrap_permit.is_none()
+                    && machine.data_if_running().is_some()
             });
         1 + started.count()
     }
 }
 
 #[async_trait]
-impl Backend for SimulatedMember<'_> {
+impl Backend for SimulatedMemberBackend<'_> {
     type ServerObservation = Machine;
-    type Status = MemberStatus;
+    type MemberStatus = MemberStatus;
     type NotReadyReason = ();
-    type Verification = ();
+    type PeerConnectionVerification = ();
     type MissingConnections = ();
 
-    async fn observe(&self) -> Result<Machine, CallError> {
+    async fn observe_server(&self) -> Result<Machine, CallError> {
         self.run_script(|simulation| Ok(simulation.machines[self.plan.server].clone()))
             .await
     }
 
-    fn decision_input(&self, machine: &Machine) -> ObservedMember {
+    fn to_observed_member(&self, machine: &Machine) -> ObservedMember {
         ObservedMember {
-            bootstrap_permit_token: machine.bootstrap_permit.map(|token| token.to_string()),
-            permit_matches_peer_urls: machine.has_rollback_permit
+            cluster_token_in_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.map(|token| token.to_string()),
+            bootstrap_permit_matches_peer_urls: machine.has_rollback_bootstrap_permit
                 || machine.bootstrap_permit_peers == self.plan.peer_ports,
             cluster_token: machine.token.map(|token| token.to_string()),
             token_file_is_damaged: machine.has_damaged_token(),
-            ids_in_data: self.readable_log_header(machine).map(|log| log.ids()),
-            unmounted_mount_point: machine.missing_mount(),
-            nested_mount_point: None,
+            ids_in_data_dir: self
+                .data_if_wal_ids_would_be_read(machine)
+                .map(|log| log.cluster_and_member_id()),
+            unmounted_mount_point: machine.unmounted_data_mount_point(),
+            mount_point_inside_data_dir: None,
             was_never_installed: machine.installed_settings.is_none()
                 && machine.data.is_none()
                 && machine.process_state == ProcessState::Stopped,
-            data: match machine.data {
-                Some(_) if machine.wal_deleted => DataDirState::WalDeleted,
-                Some(_) if machine.has_k3s_tombstone => DataDirState::RemovedMemberData,
+            data_dir_state: match machine.data {
+                Some(_) if machine.wal_deleted => DataDirState::RunningWithDeletedWal,
+                Some(_) if machine.k3s_marked_member_as_removed => DataDirState::RemovedMemberData,
                 Some(_) => DataDirState::MemberData,
                 None => DataDirState::Empty,
             },
-            data_is_from_snapshot: (machine.bootstraps_from_snapshot || machine.has_rollback_permit)
+            data_is_from_snapshot: (machine.bootstraps_from_snapshot || machine.has_rollback_bootstrap_permit)
                 && machine.data.is_some(),
-            service: match machine.process_state {
+            service_state: match machine.process_state {
                 _ if machine.has_foreign_service => MemberServiceState::Stopped,
                 ProcessState::Running(_) => MemberServiceState::Running,
-                ProcessState::Crashed if self.is_k3s => MemberServiceState::Running,
-                ProcessState::Failed => MemberServiceState::Failed,
-                ProcessState::Stopped | ProcessState::Crashed => MemberServiceState::Stopped,
+                ProcessState::CrashedAwaitingRestart if self.is_k3s => MemberServiceState::Running,
+                ProcessState::FailedWithoutRestart => MemberServiceState::Failed,
+                ProcessState::Stopped | ProcessState::CrashedAwaitingRestart => MemberServiceState::Stopped,
             },
-            files_are_up_to_date: self.is_installed(machine),
+            files_are_up_to_date: self.is_installed_as_planned(machine),
             restart_needed: machine
                 .installed_settings
                 .is_some_and(|files| files != self.plan.settings)
                 || machine.restart_pending
-                || (self.is_k3s && !self.is_installed(machine)),
+                || (self.is_k3s && !self.is_installed_as_planned(machine)),
             certificate_has_expired: false,
             ca_has_expired: false,
             port_in_use: (machine.is_peer_port_taken && !machine.is_running()).then(|| (2380, "nginx".to_owned())),
-            last_minor_version: machine.last_run_minor_version(),
-            adoption: match (
+            last_run_minor_version: machine.last_run_minor_version(),
+            adoption_stage: match (
                 machine.has_foreign_service,
                 machine.has_adoption_marker,
                 machine.is_running(),
@@ -297,52 +318,53 @@ impl Backend for SimulatedMember<'_> {
                 (false, false, _) => None,
                 (true, _, true) => Some(AdoptionStage::ForeignServiceRunning),
                 (true, false, false) => Some(AdoptionStage::ForeignServiceStopped),
-                (_, true, false) => Some(AdoptionStage::HandoverBegun),
+                (_, true, false) => Some(AdoptionStage::ServiceHandoverBegun),
                 (false, true, true) => Some(AdoptionStage::UpdatingPeerUrl),
             },
-            other_data_dir: None,
+            previous_data_dir_with_data: None,
             files_have_old_peer_url: machine
                 .installed_settings
                 .is_some_and(|files| files.peer_port != self.plan.settings.peer_port),
         }
     }
 
-    fn owning_object(&self, machine: &Machine) -> Option<TerraformObjectId> {
-        machine.owning_object.clone()
+    fn owning_terraform_object(&self, machine: &Machine) -> Option<TerraformObjectId> {
+        machine.owning_terraform_object.clone()
     }
 
-    async fn claim_ownership(&self, now: Option<&TerraformObjectId>) -> Result<bool, CallError> {
-        if now == Some(&self.plan.object_id) {
+    async fn record_owner_on_server(&self, now: Option<&TerraformObjectId>) -> Result<bool, CallError> {
+        if now == Some(&self.plan.terraform_object_id) {
             return Ok(false);
         }
         self.run_script(|simulation| {
-            simulation.machines[self.plan.server].set_owner(Some(self.plan.object_id.clone()));
+            simulation.machines[self.plan.server]
+                .set_owning_terraform_object(Some(self.plan.terraform_object_id.clone()));
             Ok(true)
         })
         .await
     }
 
-    async fn record_owner_in_cluster(&self, _: Option<&MemberStatus>) {
+    async fn record_owner_in_etcd(&self, _: Option<&MemberStatus>) {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
         if let Some(log) = simulation.machines[self.plan.server].data
-            && simulation.commit(log.history_index, |_| {})
+            && simulation.commit_member_list_change(log.cluster_index, |_| {})
         {
-            let objects = &mut simulation.cluster_histories[log.history_index].recorded_owners;
-            objects.insert((log.member_id, self.plan.server), self.plan.object_id.clone());
+            let objects = &mut simulation.cluster_histories[log.cluster_index].member_owners_recorded_in_etcd;
+            objects.insert((log.member_id, self.plan.server), self.plan.terraform_object_id.clone());
         } else {
             simulation
-                .objects_with_unrecorded_claim
-                .push(self.plan.object_id.clone());
+                .owners_not_recorded_in_etcd
+                .push(self.plan.terraform_object_id.clone());
         }
     }
 
-    async fn restore_owner(&self, before: Option<&TerraformObjectId>) {
+    async fn restore_previous_owner_on_server(&self, before: Option<&TerraformObjectId>) {
         if self.plan.exists_in_state {
             return;
         }
         let given = self.run_script(|simulation| {
-            simulation.machines[self.plan.server].set_owner(before.cloned());
+            simulation.machines[self.plan.server].set_owning_terraform_object(before.cloned());
             Ok(())
         });
         // A server that is down keeps what it has.
@@ -353,14 +375,14 @@ impl Backend for SimulatedMember<'_> {
         CallError::TimedOut
     }
 
-    fn was_interrupted_while_running(&self, _: &CallError) -> bool {
+    fn is_interrupt_with_member_running(&self, _: &CallError) -> bool {
         false
     }
 
-    fn listed_peer_urls(&self, survey: &Survey) -> ListedPeerUrls {
+    fn listed_peer_urls(&self, survey: &MemberSurvey) -> ListedPeerUrls {
         let desired = self.plan.settings.peer_port;
         match survey.own_id.and_then(|own| survey.member_list.get(&own)) {
-            Some(own) if own.peer_url_mask == peer_url_bit(desired) => ListedPeerUrls::OnlyDesired,
+            Some(own) if own.peer_port_bit_mask == peer_port_bit(desired) => ListedPeerUrls::OnlyDesired,
             Some(own) if own.has_peer_port(desired) => ListedPeerUrls::DesiredAndOld,
             Some(_) => ListedPeerUrls::OnlyOld,
             None => ListedPeerUrls::OnlyDesired,
@@ -368,16 +390,20 @@ impl Backend for SimulatedMember<'_> {
     }
 
     fn member_id_in_data(&self, observation: &Machine) -> Option<u64> {
-        self.readable_log_header(observation).map(|log| log.member_id.into())
+        self.data_if_wal_ids_would_be_read(observation)
+            .map(|log| log.member_id.into())
     }
 
-    /// Simulates the detection of copied data in `backend/etcd/member/copied_data.rs`.
-    fn detect_copied_data(&self, observation: &Machine, survey: Option<&Survey>) -> Option<DataDamage> {
-        let (server, own) = (server_name(self.plan.server), self.readable_log_header(observation));
+    /// Simulates the detection of copied data in `backend/etcd/member/copied_data_detection.rs`.
+    fn detect_copied_data(&self, observation: &Machine, survey: Option<&MemberSurvey>) -> Option<DataDamage> {
+        let (server, own) = (
+            server_name(self.plan.server),
+            self.data_if_wal_ids_would_be_read(observation),
+        );
         let Some(survey) = survey else {
             let simulation = self.simulation.lock();
             let log = own.filter(|log| {
-                !self.is_k3s && simulation.cluster_histories[log.history_index].token == self.cluster_token
+                !self.is_k3s && simulation.cluster_histories[log.cluster_index].token == self.cluster_token
             })?;
             let initial_members = self.plan.cluster_servers.iter();
             let initial_members =
@@ -385,12 +411,12 @@ impl Backend for SimulatedMember<'_> {
             return detect_copied_data(&server, log.member_id.into(), &initial_members.collect());
         };
         let copies = survey
-            .servers_running_copies
+            .servers_running_on_copied_data
             .iter()
             .map(|(server, id)| (server_name(*server), (*id).into()))
             .collect();
         let (id, listed) = (own.map(|log| log.member_id.into()), survey.own_id.map(Into::into));
-        detect_damage_by_member_list(
+        detect_copied_data_by_member_list(
             (&server, observation.is_running()),
             id,
             listed,
@@ -403,25 +429,25 @@ impl Backend for SimulatedMember<'_> {
         &self,
         observation: &Machine,
         start: StartMode,
-        survey: Option<&Survey>,
+        survey: Option<&MemberSurvey>,
     ) -> Result<Machine, CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
             simulation.log_event(|| format!("s{server}: {start:?}"));
             if !matches!(start, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
                 && let Err(violation) =
-                    simulation.check_start_invariants(server, self.last_survey.lock().unwrap().as_ref())
+                    simulation.check_start_invariants(server, self.last_member_survey.lock().unwrap().as_ref())
             {
                 simulation.record_violation(violation);
             }
-            if matches!(start, StartMode::Restart | StartMode::RestartForRaftSnapshot) {
+            if matches!(start, StartMode::Restart | StartMode::RestartToWriteRaftSnapshot) {
                 let locked = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
                 if let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, locked) {
                     simulation.record_violation(violation);
                 }
             }
-            let waits = matches!(start, StartMode::ResumeWithData | StartMode::WithOldFiles);
-            if waits && self.process.session.try_take_turn().is_none() {
+            let waits = matches!(start, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
+            if waits && self.process.session.try_take_turn_to_change_cluster().is_none() {
                 simulation.count_event("started out of turn");
             }
             match self.is_k3s {
@@ -438,12 +464,12 @@ impl Backend for SimulatedMember<'_> {
         .await
     }
 
-    async fn is_any_member_list_stale(&self, survey: &Survey) -> bool {
+    async fn any_peer_has_stale_member_list(&self, survey: &MemberSurvey) -> bool {
         self.simulation.simulate_latency().await;
-        self.simulation.lock().is_any_member_list_stale(survey)
+        self.simulation.lock().any_peer_has_stale_member_list(survey)
     }
 
-    async fn move_data_aside(&self) -> Result<(), CallError> {
+    async fn stop_and_move_data_aside(&self) -> Result<(), CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
             if let Err(violation) = simulation.check_data_removal_invariants(server) {
@@ -452,18 +478,21 @@ impl Backend for SimulatedMember<'_> {
             simulation.count_event("set aside");
             let machine = &mut simulation.machines[server];
             machine.set_process_state(ProcessState::Stopped);
-            (machine.data, machine.has_k3s_tombstone) = (None, false);
+            (machine.data, machine.k3s_marked_member_as_removed) = (None, false);
             if self.is_k3s {
-                (machine.bootstrap_permit, machine.join_permit) = (None, None);
+                (
+                    machine.cluster_token_in_bootstrap_permit,
+                    machine.member_list_in_join_permit,
+                ) = (None, None);
             }
             Ok(())
         })
         .await
     }
 
-    async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), CallError> {
-        let (history, id) = (survey.history_index, to_simulated_id(id));
-        self.retry_until_confirmed(|simulation| {
+    async fn promote_to_voter(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
+        let (history, id) = (survey.cluster_index, to_simulated_id(id));
+        self.retry_until_member_list_confirms(|simulation| {
             let locked = self.holds_cluster_lock(simulation, survey);
             simulation.check_join_invariants(history, survey, locked)?;
             Ok(simulation.promote(history, id))
@@ -477,8 +506,8 @@ impl Backend for SimulatedMember<'_> {
         let machine = &simulation.machines[self.plan.server];
         let reads = machine
             .data_if_running()
-            .is_some_and(|log| simulation.reaches_leader(log.history_index, self.plan.server));
-        let answer = self.current_status(&simulation);
+            .is_some_and(|log| simulation.reaches_leader(log.cluster_index, self.plan.server));
+        let answer = self.status_if_member_has_leader(&simulation);
         let answer = answer.filter(|report| !caught_up || report.reported_role == ReportedRole::Learner || reads);
         Ok(answer.ok_or(()))
     }
@@ -487,12 +516,12 @@ impl Backend for SimulatedMember<'_> {
         status.reported_role
     }
 
-    async fn detect_wrong_identity(&self, status: &MemberStatus) -> Option<DataDamage> {
+    async fn detect_other_servers_member_id(&self, status: &MemberStatus) -> Option<DataDamage> {
         self.simulation.simulate_latency().await;
         let survey = self
             .simulation
             .lock()
-            .survey(&self.plan.cluster_servers, self.plan.server)?;
+            .survey_members(&self.plan.cluster_servers, self.plan.server)?;
         detect_copied_data(
             &server_name(self.plan.server),
             status.id.into(),
@@ -505,15 +534,19 @@ impl Backend for SimulatedMember<'_> {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
         let machine = &simulation.machines[self.plan.server];
-        Ok(!machine.is_up || machine.is_running() || (self.is_k3s && machine.process_state == ProcessState::Crashed))
+        Ok(!machine.is_up
+            || machine.is_running()
+            || (self.is_k3s && machine.process_state == ProcessState::CrashedAwaitingRestart))
     }
 
-    async fn exited_with_stale_log(&self) -> bool {
+    async fn exited_for_missing_log_entries(&self) -> bool {
         let machine = &self.simulation.lock().machines[self.plan.server];
-        machine.is_up && machine.has_stale_log() && machine.process_state == ProcessState::Failed
+        machine.is_up
+            && machine.log_lacks_acknowledged_entries()
+            && machine.process_state == ProcessState::FailedWithoutRestart
     }
 
-    async fn exited_error(&self) -> CallError {
+    async fn process_exited_error(&self) -> CallError {
         CallError::ExitedWhileStarting
     }
 
@@ -540,8 +573,8 @@ impl Backend for SimulatedMember<'_> {
         }
         let machine = &simulation.machines[own];
         let all_connected = machine.data_if_running().is_some_and(|log| {
-            let listed = simulation.cluster_histories[log.history_index]
-                .member_list_at(log.log_length)
+            let listed = simulation.cluster_histories[log.cluster_index]
+                .member_list_at_log_length(log.log_length)
                 .values();
             let ours = listed
                 .map(|one| one.server)
@@ -553,11 +586,11 @@ impl Backend for SimulatedMember<'_> {
         });
         Ok(match all_connected {
             true => PeerConnectivity::Connected(()),
-            false => PeerConnectivity::Missing(()),
+            false => PeerConnectivity::ConnectionsMissing(()),
         })
     }
 
-    async fn not_connected_error(&self, _: Duration, (): ()) -> CallError {
+    async fn peers_not_connected_error(&self, _: Duration, (): ()) -> CallError {
         CallError::PeersNotConnected
     }
 }

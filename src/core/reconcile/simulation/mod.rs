@@ -1,36 +1,36 @@
 //! A simulation of whole clusters, with random servers, configurations, faults and interruptions. It drives the
-//! production loops ([`super::cluster`], [`super::member`], [`super::leave`], [`super::recover`],
+//! production loops ([`super::cluster`], [`super::member`], [`super::member_removal`], [`super::quorum_loss_recovery`],
 //! [`super::maintenance`]), for etcd and for k3s. A violated invariant fails the scenario.
 //!
-//! * [`machine`], [`history`], [`etcd`]: the servers, the replicated log, and etcd's own behavior.
-//! * [`cluster`], [`member`], [`leave`], [`recover`], [`roll_back`], [`maintenance`]: the backends that perform the
-//!   steps of the loops.
+//! * [`machine`], [`cluster_history`], [`etcd`]: the servers, the replicated log, and etcd's own behavior.
+//! * [`cluster`], [`member`], [`member_removal`], [`quorum_loss_recovery`], [`snapshot_rollback`], [`maintenance`]: the
+//!   backends that perform the steps of the loops.
 //! * [`fixed_scenarios`]: scenarios that are spelled out instead of generated.
 //! * [`provider_process`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
 //! * [`invariants`]: the invariants that must hold whenever the provider acts.
 //! * [`scenario`]: the user's changes, the faults between them, and the ending, in which the user follows the remedies
 //!   to a healthy cluster.
-//! * [`shared`]: the shared state, and simulated time.
+//! * [`shared_simulation`]: the shared state, and simulated time.
 //!
 //! `WORLD_STORIES=100000 cargo test --lib reconcile::simulation` runs that many new scenarios.
 
 mod call_outcome;
 mod cluster;
+mod cluster_history;
 mod etcd;
 mod fixed_scenarios;
-mod history;
 mod invariants;
-mod leave;
 mod machine;
 mod maintenance;
 mod member;
+mod member_removal;
 mod provider_process;
-mod recover;
+mod quorum_loss_recovery;
 mod rng;
-mod roll_back;
 mod scenario;
-mod shared;
+mod shared_simulation;
+mod snapshot_rollback;
 mod terraform;
 
 use std::cell::RefCell;
@@ -42,19 +42,19 @@ use proptest::test_runner::{Config, FileFailurePersistence, RngAlgorithm, TestEr
 
 use etcd::InvariantViolation;
 use scenario::{
-    ApplyOutcome, DiskIncident, Event, Fault, Scenario, ScenarioRunner, ScenarioStep, any_bad_address_scenario,
-    any_blocked_join_scenario, any_disk_incident_scenario, any_inconsistency_scenario, any_maintenance_scenario,
-    any_rollback_scenario, any_scenario,
+    ApplyOutcome, DiskIncidentWithIntactData, Fault, Scenario, ScenarioRunner, ScenarioStep, SpecialEvent,
+    any_bad_address_scenario, any_blocked_join_scenario, any_disk_incident_scenario, any_inconsistency_scenario,
+    any_maintenance_scenario, any_rollback_scenario, any_scenario,
 };
 
-fn scenario_count() -> u32 {
+fn random_scenario_count() -> u32 {
     let given = std::env::var("WORLD_STORIES").ok();
     given.and_then(|number| number.parse().ok()).unwrap_or(2000)
 }
 
 /// Whether only violated invariants fail a test, and missing coverage does not. `tests/mutants` sets this, because a
 /// mutant has to break an invariant to count as caught.
-fn checks_only_invariants() -> bool {
+fn skips_coverage_checks() -> bool {
     std::env::var_os("WORLD_ONLY_RULES").is_some()
 }
 
@@ -63,7 +63,7 @@ fn etcd_scenario(seed: u64, initial_member_count: usize, steps: Vec<ScenarioStep
     Scenario {
         seed,
         initial_member_count,
-        process_count: 1,
+        provider_process_count: 1,
         bootstraps_from_snapshot: false,
         is_k3s: false,
         steps,
@@ -72,7 +72,7 @@ fn etcd_scenario(seed: u64, initial_member_count: usize, steps: Vec<ScenarioStep
 
 /// The events that must each occur in at least one scenario. Otherwise the scenarios could pass without exercising
 /// them.
-const REQUIRED_COVERAGE: &[&str] = &[
+const EVENTS_SCENARIOS_MUST_COVER: &[&str] = &[
     "found",
     "permits",
     "join",
@@ -118,7 +118,7 @@ const REQUIRED_COVERAGE: &[&str] = &[
 
 /// The names of the situations in which the provider's advice is known not to lead to a healthy cluster. Rule 15 of
 /// `docs/architecture.md` explains each.
-const KNOWN_DEAD_ENDS: &[&str] = &[
+const KNOWN_UNRECOVERABLE_SITUATIONS: &[&str] = &[
     "copy without a leader",
     "outdated member list",
     "k3s without its founder",
@@ -135,7 +135,7 @@ const KNOWN_DEAD_ENDS: &[&str] = &[
 struct ScenarioStats {
     scenarios_run: usize,
     scenarios_converged: usize,
-    dead_ends: Vec<String>,
+    unrecoverable_situations: Vec<String>,
     event_counts: BTreeMap<&'static str, usize>,
 }
 
@@ -149,7 +149,9 @@ impl ScenarioStats {
                     ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_)
                 ))
             }
-            Err(name) if KNOWN_DEAD_ENDS.contains(&name.as_str()) => self.dead_ends.push(name),
+            Err(name) if KNOWN_UNRECOVERABLE_SITUATIONS.contains(&name.as_str()) => {
+                self.unrecoverable_situations.push(name)
+            }
             Err(violation) => return Err(violation),
         }
         self.scenarios_run += 1;
@@ -159,16 +161,16 @@ impl ScenarioStats {
         Ok(())
     }
 
-    fn assert_few_dead_ends(&self) {
+    fn assert_few_unrecoverable_scenarios(&self) {
         assert!(
-            self.dead_ends.len() <= 4 + self.scenarios_run / 400,
+            self.unrecoverable_situations.len() <= 4 + self.scenarios_run / 400,
             "{:?}",
-            self.dead_ends
+            self.unrecoverable_situations
         );
     }
 
     fn uncovered_events(&self) -> Vec<&'static str> {
-        REQUIRED_COVERAGE
+        EVENTS_SCENARIOS_MUST_COVER
             .iter()
             .copied()
             .filter(|what| !self.event_counts.contains_key(what))
@@ -181,8 +183,8 @@ impl ScenarioStats {
 #[test]
 fn no_random_scenario_violates_an_invariant() {
     let any = any_scenario();
-    let mut tally = run_random_scenarios(&any, scenario_count());
-    if checks_only_invariants() {
+    let mut tally = run_random_scenarios(&any, random_scenario_count());
+    if skips_coverage_checks() {
         return;
     }
     // Rare cases may need more scenarios.
@@ -193,7 +195,7 @@ fn no_random_scenario_violates_an_invariant() {
         if let Err(violation) = tally.run_and_record(&scenario) {
             panic!(
                 "{violation}\n{scenario:#?}\n{}",
-                ScenarioRunner::replay_with_log(&scenario)
+                ScenarioRunner::replay_and_return_log_tail(&scenario)
             );
         }
     }
@@ -202,7 +204,7 @@ fn no_random_scenario_violates_an_invariant() {
         "{:?}: {tally:?}",
         tally.uncovered_events()
     );
-    tally.assert_few_dead_ends();
+    tally.assert_few_unrecoverable_scenarios();
     assert!(
         tally.scenarios_converged * 8 > tally.scenarios_run * 5,
         "too few converged: {tally:?}"
@@ -211,43 +213,43 @@ fn no_random_scenario_violates_an_invariant() {
 
 #[test]
 fn no_maintenance_action_violates_an_invariant() {
-    run_random_scenarios(&any_maintenance_scenario(), scenario_count() / 5);
+    run_random_scenarios(&any_maintenance_scenario(), random_scenario_count() / 5);
 }
 
 #[test]
 fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
-    run_random_scenarios(&any_disk_incident_scenario(), scenario_count() / 5);
+    run_random_scenarios(&any_disk_incident_scenario(), random_scenario_count() / 5);
 }
 
 #[test]
 fn no_change_spreads_corrupt_data_or_applies_an_outdated_state() {
-    let observation = run_random_scenarios(&any_inconsistency_scenario(), scenario_count() / 5).event_counts;
+    let observation = run_random_scenarios(&any_inconsistency_scenario(), random_scenario_count() / 5).event_counts;
     let tried = ["damaged member replaced", "older state applied"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 2] || checks_only_invariants(), "{observation:?}");
+    assert!(tried == [true; 2] || skips_coverage_checks(), "{observation:?}");
 }
 
 #[test]
 fn no_member_is_removed_if_its_replacement_can_not_join() {
-    let observation = run_random_scenarios(&any_blocked_join_scenario(), scenario_count() / 10).event_counts;
+    let observation = run_random_scenarios(&any_blocked_join_scenario(), random_scenario_count() / 10).event_counts;
     let tried =
         ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
+    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
 }
 
 #[test]
 fn no_address_change_breaks_the_quorum() {
-    let observation = run_random_scenarios(&any_bad_address_scenario(), scenario_count() / 20).event_counts;
+    let observation = run_random_scenarios(&any_bad_address_scenario(), random_scenario_count() / 20).event_counts;
     let tried =
         ["closed path refused", "empty machines refused", "moved by itself"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
+    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
 }
 
 #[test]
 fn no_rollback_leaves_two_clusters() {
-    let observation = run_random_scenarios(&any_rollback_scenario(), scenario_count() / 10).event_counts;
+    let observation = run_random_scenarios(&any_rollback_scenario(), random_scenario_count() / 10).event_counts;
     let tried = ["rolled back", "rolled back onto new servers", "rollback continued"]
         .map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || checks_only_invariants(), "{observation:?}");
+    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
 }
 
 #[test]
@@ -258,7 +260,7 @@ fn members_without_a_wal_join_again_one_by_one() {
             ..ScenarioStep::default()
         };
         let deletes = ScenarioStep {
-            event: Some(Event::WalDeleted),
+            special_event: Some(SpecialEvent::WalDeleted),
             ..applies.clone()
         };
         let scenario = Scenario {
@@ -280,7 +282,7 @@ fn a_quorum_with_damaged_files_is_recovered() {
     };
     let cut = ScenarioStep {
         changes_options: true,
-        faults: vec![(0, Fault::CorruptDataFiles(1)), (0, Fault::CorruptDataFiles(2))],
+        faults_with_ticks: vec![(0, Fault::CorruptDataFiles(1)), (0, Fault::CorruptDataFiles(2))],
         ..applies.clone()
     };
     let scenario = etcd_scenario(1, 3, vec![applies, cut]);
@@ -293,21 +295,24 @@ fn a_quorum_with_damaged_files_is_recovered() {
 /// Members continue with their own data, whether the incident hits one server, a quorum or all servers.
 #[test]
 fn members_keep_their_data_after_a_disk_incident() {
-    use DiskIncident::{ClonedVolume, PowerFailure, StaleVolume, Unmounted, VolumeMovedToNewMachine};
+    use DiskIncidentWithIntactData::{
+        DataDiskUnmounted, OutdatedVolumeCopyOnNewMachine, PowerFailureEmptiesTokenFile,
+        VolumeClonedWhileOldMachineRuns, VolumeMovedToNewMachine,
+    };
     let applies = ScenarioStep {
         parallelism: 3,
         ..ScenarioStep::default()
     };
     for (incident, note) in [
         (VolumeMovedToNewMachine, "reinstalled with its volume"),
-        (ClonedVolume, "reinstalled with its volume"),
-        (StaleVolume, "reinstalled with its volume"),
-        (PowerFailure, "files lost in a power cut"),
-        (Unmounted, "disk not mounted"),
+        (VolumeClonedWhileOldMachineRuns, "reinstalled with its volume"),
+        (OutdatedVolumeCopyOnNewMachine, "reinstalled with its volume"),
+        (PowerFailureEmptiesTokenFile, "files lost in a power cut"),
+        (DataDiskUnmounted, "disk not mounted"),
     ] {
         for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
             let happens = ScenarioStep {
-                event: Some(Event::DiskIncident(incident, mask)),
+                special_event: Some(SpecialEvent::DiskIncident(incident, mask)),
                 ..applies.clone()
             };
             let scenario = Scenario {
@@ -319,7 +324,7 @@ fn members_keep_their_data_after_a_disk_incident() {
                 runner.run_scenario(&scenario),
                 Ok(ApplyOutcome::Converged),
                 "{}",
-                ScenarioRunner::replay_with_log(&scenario)
+                ScenarioRunner::replay_and_return_log_tail(&scenario)
             );
             assert!(runner.simulation.lock().event_counts.contains_key(note), "{scenario:?}");
         }
@@ -351,14 +356,14 @@ fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> Sc
             .map_err(TestCaseError::fail)
     });
     match outcome {
-        Ok(()) if checks_only_invariants() => tally.into_inner(),
+        Ok(()) if skips_coverage_checks() => tally.into_inner(),
         Ok(()) => {
-            tally.borrow().assert_few_dead_ends();
+            tally.borrow().assert_few_unrecoverable_scenarios();
             tally.into_inner()
         }
         Err(TestError::Fail(violation, scenario)) => panic!(
             "{violation}\n{scenario:#?}\n{}",
-            ScenarioRunner::replay_with_log(&scenario)
+            ScenarioRunner::replay_and_return_log_tail(&scenario)
         ),
         Err(failed) => panic!("{failed}"),
     }

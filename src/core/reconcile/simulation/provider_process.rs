@@ -6,17 +6,17 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 use super::machine::{ServerId, ServerSet};
-use crate::membership::object_id::TerraformObjectId;
-use crate::reconcile::session::Session;
+use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::reconcile::cluster_session::ClusterSession;
 
 #[derive(Clone)]
 pub(super) struct ProviderProcess {
     /// The process's ID, which identifies it as the holder of a cluster's lock.
     pub id: u32,
     /// The process's memory of the cluster.
-    pub session: Arc<Session>,
+    pub session: Arc<ClusterSession>,
     /// For each server, the newest Terraform object of its member that this process has created or is creating.
-    newest_objects: Arc<Mutex<BTreeMap<ServerId, TerraformObjectId>>>,
+    newest_terraform_object_by_server: Arc<Mutex<BTreeMap<ServerId, TerraformObjectId>>>,
     /// Cancelled if Terraform asks to stop.
     pub stop_token: CancellationToken,
 }
@@ -31,7 +31,7 @@ pub(super) fn parse_server_name(name: &str) -> Option<ServerId> {
 
 /// Returns the server on whose behalf a survey is made. For `None` it returns [`ServerId::MAX`], on which no member
 /// runs.
-pub(super) fn surveying_server(name: Option<&str>) -> ServerId {
+pub(super) fn server_id_or_sentinel(name: Option<&str>) -> ServerId {
     name.and_then(parse_server_name).unwrap_or(ServerId::MAX)
 }
 
@@ -44,24 +44,28 @@ impl ProviderProcess {
         Self {
             id,
             session: Arc::default(),
-            newest_objects: Arc::default(),
+            newest_terraform_object_by_server: Arc::default(),
             stop_token: CancellationToken::new(),
         }
     }
 
     /// Returns the newest Terraform object of the server's member that this process has created or is creating.
-    pub(super) fn newest_object(&self, server: ServerId) -> Option<TerraformObjectId> {
-        self.newest_objects.lock().unwrap().get(&server).cloned()
+    pub(super) fn newest_terraform_object(&self, server: ServerId) -> Option<TerraformObjectId> {
+        self.newest_terraform_object_by_server
+            .lock()
+            .unwrap()
+            .get(&server)
+            .cloned()
     }
 
     /// Records `object` as the newest Terraform object of the server's member, or removes the record for `None`.
     /// Returns the previously recorded object.
-    pub(super) fn replace_newest_object(
+    pub(super) fn replace_newest_terraform_object(
         &self,
         server: ServerId,
         object: Option<TerraformObjectId>,
     ) -> Option<TerraformObjectId> {
-        let mut newest = self.newest_objects.lock().unwrap();
+        let mut newest = self.newest_terraform_object_by_server.lock().unwrap();
         match object {
             Some(object) => newest.insert(server, object),
             None => newest.remove(&server),

@@ -17,7 +17,7 @@ impl SeededRng {
     }
 
     /// Returns a random duration from 2^`shortest` to 2^`longest` milliseconds. Each power of two is equally likely.
-    pub(super) fn random_duration(&mut self, shortest: usize, longest: usize) -> Duration {
+    pub(super) fn random_log_uniform_duration(&mut self, shortest: usize, longest: usize) -> Duration {
         let power = shortest + self.random_below(longest - shortest);
         let most = 1usize << power;
         Duration::from_millis((most + self.random_below(most)) as u64)

@@ -1,16 +1,16 @@
 //! Scenarios: sequences of a user's changes, with faults between them.
 
-mod addresses;
-mod advice;
+mod advised_user_actions;
+mod bad_address_changes;
 mod blocked_joins;
+mod converge_and_destroy;
+mod data_and_state_inconsistencies;
 mod disk_incidents;
-mod ending;
-mod events;
 mod faults;
-mod inconsistencies;
+mod follow_remedies;
 mod machine_faults;
-mod remedies;
 mod rollback;
+mod special_events;
 mod strategies;
 
 use std::cell::{Cell, RefCell};
@@ -21,17 +21,17 @@ use tokio::time::Instant;
 
 use super::call_outcome::CallError;
 use super::cluster::AddressMistakes;
+use super::cluster_history::voters;
 use super::etcd::{InvariantViolation, Simulation};
-use super::history::voters;
 use super::machine::{DataFileState, Machine, MemberSettings, PeerPorts, ProcessState, ServerId, ServerSet};
-use super::shared::{SharedSimulation, time_of_step};
-use super::terraform::{Config, PlanRefusal, Replacements, TerraformRun, TerraformState};
+use super::shared_simulation::{SharedSimulation, duration_of_ticks};
+use super::terraform::{Config, PlanRefusal, RequestedMemberReplacements, TerraformRun, TerraformState};
 use crate::membership::quorum;
 
-pub(super) use disk_incidents::DiskIncident;
-pub(super) use events::Event;
+pub(super) use disk_incidents::DiskIncidentWithIntactData;
 pub(super) use faults::Fault;
-use machine_faults::{power_on, reinstall, wipe_data};
+use machine_faults::{power_on, replace_with_empty_machine, wipe_data};
+pub(super) use special_events::SpecialEvent;
 pub(super) use strategies::{
     any_bad_address_scenario, any_blocked_join_scenario, any_disk_incident_scenario, any_inconsistency_scenario,
     any_maintenance_scenario, any_rollback_scenario, any_scenario,
@@ -40,34 +40,34 @@ pub(super) use strategies::{
 /// One step of a scenario: the user's next change, and the faults during its apply. Sets of servers are bit masks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScenarioStep {
-    pub event: Option<Event>,
+    pub special_event: Option<SpecialEvent>,
     /// The servers to add to the configuration if they are not in it, or to remove if they are.
-    pub toggled_servers: u16,
+    pub add_or_remove_server_mask: u16,
     /// The servers that stay in the cluster's `servers`, but get no member.
-    pub servers_without_member: u16,
+    pub servers_without_member_mask: u16,
     pub changes_options: bool,
     /// Whether etcd fails to start with the new options.
     pub new_options_are_invalid: bool,
     pub changes_version: bool,
-    pub members_to_replace: u16,
+    pub members_to_replace_mask: u16,
     /// Whether the successors of replaced members are created before the old objects are deleted.
     pub create_before_destroy: bool,
     /// Whether the resource block of all members is renamed, without a `moved` block.
     pub renames_member_block: bool,
     /// Two servers that get each other's addresses by mistake.
-    pub swapped_servers: Option<(ServerId, ServerId)>,
+    pub servers_with_swapped_addresses: Option<(ServerId, ServerId)>,
     /// The servers whose members are to listen for peers on a different port.
-    pub servers_with_new_peer_port: u16,
+    pub new_peer_port_server_mask: u16,
     /// The servers that get new addresses, which the user enters in the configuration.
-    pub servers_with_new_address: u16,
+    pub new_address_server_mask: u16,
     /// Whether the added servers are in another network, so that all members must listen on a public address.
     pub adds_second_network: bool,
     pub parallelism: usize,
     /// Whether a second Terraform run applies the same configuration at the same time.
     pub has_concurrent_run: bool,
-    pub killed_at_step: Option<usize>,
-    pub interrupted_at_step: Option<usize>,
-    pub faults: Vec<(usize, Fault)>,
+    pub kill_terraform_at_tick: Option<usize>,
+    pub interrupt_terraform_at_tick: Option<usize>,
+    pub faults_with_ticks: Vec<(usize, Fault)>,
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ pub(super) struct Scenario {
     /// The seed of the random number generator, which decides the order and timing of events.
     pub seed: u64,
     pub initial_member_count: usize,
-    pub process_count: usize,
+    pub provider_process_count: usize,
     pub bootstraps_from_snapshot: bool,
     pub is_k3s: bool,
     pub steps: Vec<ScenarioStep>,
@@ -86,7 +86,7 @@ const PEER_PORT_COUNT: u8 = 4;
 /// The maximum number of servers in a scenario.
 const MAX_SERVERS: usize = 9;
 /// The simulated time after which a Terraform run counts as hanging.
-const MAX_RUN_DURATION: Duration = Duration::from_secs(6 * 3600);
+const HANGING_RUN_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 fn servers_from_mask(mask: u16) -> ServerSet {
     (0..MAX_SERVERS).filter(|server| mask & (1 << server) != 0).collect()
@@ -100,7 +100,7 @@ pub(super) enum ApplyOutcome {
     ConvergedAfterRemedies(Box<ApplyOutcome>),
     /// The apply failed with these errors, each with its server. An empty list represents an apply that made changes
     /// and succeeded.
-    ApplyFailed(Vec<(Option<ServerId>, CallError)>),
+    AppliedWithErrorList(Vec<(Option<ServerId>, CallError)>),
     PlanRefused(PlanRefusal),
 }
 
@@ -109,9 +109,9 @@ pub(super) struct ScenarioRunner {
     pub simulation: SharedSimulation,
     state: TerraformState,
     config: Config,
-    last_token: u32,
-    process_count: usize,
-    convergence_rounds: usize,
+    last_cluster_token: u32,
+    provider_process_count: usize,
+    applies_spent_converging: usize,
     /// The number of applies that have run to completion.
     completed_applies: Cell<usize>,
 }
@@ -125,20 +125,20 @@ impl ScenarioRunner {
             simulation: SharedSimulation::new(simulation),
             state: TerraformState::default(),
             config: Config {
-                members: servers.clone(),
+                member_servers: servers.clone(),
                 servers,
                 member_settings: MemberSettings {
                     minor_version: 5,
-                    options: 0,
+                    options_generation: 0,
                     peer_port: 0,
                     listens_publicly: false,
                 },
                 peer_ports: PeerPorts::new(),
                 address_mistakes: AddressMistakes::default(),
             },
-            last_token: 0,
-            process_count: scenario.process_count,
-            convergence_rounds: 0,
+            last_cluster_token: 0,
+            provider_process_count: scenario.provider_process_count,
+            applies_spent_converging: 0,
             completed_applies: Cell::new(0),
         }
     }
@@ -151,15 +151,15 @@ impl ScenarioRunner {
         let runtime = runtime.map_err(|error| error.to_string())?;
         runtime.block_on(async {
             for (number, scenario_step) in scenario.steps.iter().enumerate() {
-                if let Some(event) = scenario_step.event {
+                if let Some(event) = scenario_step.special_event {
                     self.run_event(event, scenario_step).await?;
                     continue;
                 }
-                self.edit_config(scenario_step, number == 0);
-                self.apply_step(scenario_step).await?;
+                self.apply_step_changes_to_config(scenario_step, number == 0);
+                self.run_scenario_step(scenario_step).await?;
             }
             self.log_event(|| "all faults are gone".to_owned());
-            let end = self.heal_and_converge().await?;
+            let end = self.remove_faults_and_converge().await?;
             self.log_event(|| format!("{end:?}; all of it is to go"));
             self.destroy_cluster().await?;
             Ok(end)
@@ -175,7 +175,7 @@ impl ScenarioRunner {
     }
 
     /// Replays a scenario with logging on, and returns the last lines of its log.
-    pub(super) fn replay_with_log(scenario: &Scenario) -> String {
+    pub(super) fn replay_and_return_log_tail(scenario: &Scenario) -> String {
         let mut runner = Self::new(scenario);
         runner.simulation().event_log = Some(Vec::new());
         let _ = runner.run_scenario(scenario);
@@ -184,7 +184,7 @@ impl ScenarioRunner {
         told[last..].join("\n")
     }
 
-    fn edit_config(&mut self, scenario_step: &ScenarioStep, first: bool) {
+    fn apply_step_changes_to_config(&mut self, scenario_step: &ScenarioStep, first: bool) {
         let config = &mut self.config;
         config.address_mistakes = AddressMistakes::default();
         if first {
@@ -192,7 +192,7 @@ impl ScenarioRunner {
         }
         let servers: ServerSet = config
             .servers
-            .symmetric_difference(&servers_from_mask(scenario_step.toggled_servers))
+            .symmetric_difference(&servers_from_mask(scenario_step.add_or_remove_server_mask))
             .copied()
             .collect();
         if scenario_step.adds_second_network {
@@ -205,32 +205,32 @@ impl ScenarioRunner {
         if !servers.is_empty() {
             config.servers = servers;
         }
-        config.members = config
+        config.member_servers = config
             .servers
-            .difference(&servers_from_mask(scenario_step.servers_without_member))
+            .difference(&servers_from_mask(scenario_step.servers_without_member_mask))
             .copied()
             .collect();
-        if config.members.is_empty() {
-            config.members.clone_from(&config.servers);
+        if config.member_servers.is_empty() {
+            config.member_servers.clone_from(&config.servers);
         }
-        config.member_settings.options += u32::from(scenario_step.changes_options);
+        config.member_settings.options_generation += u32::from(scenario_step.changes_options);
         if scenario_step.changes_options && scenario_step.new_options_are_invalid {
             self.simulation
                 .lock()
-                .invalid_options
-                .insert(config.member_settings.options);
+                .option_values_that_fail_start
+                .insert(config.member_settings.options_generation);
         }
-        for server in servers_from_mask(scenario_step.servers_with_new_peer_port).intersection(&config.servers) {
+        for server in servers_from_mask(scenario_step.new_peer_port_server_mask).intersection(&config.servers) {
             let port = config.peer_ports.entry(*server).or_default();
             *port = (*port + 1) % PEER_PORT_COUNT;
         }
         let known = self.state.member_servers();
-        for server in servers_from_mask(scenario_step.servers_with_new_address).intersection(&config.members) {
+        for server in servers_from_mask(scenario_step.new_address_server_mask).intersection(&config.member_servers) {
             if known.contains(server) {
-                self.simulation.lock().change_address(*server);
+                self.simulation.lock().give_server_new_address(*server);
             }
         }
-        if let Some((one, other)) = scenario_step.swapped_servers {
+        if let Some((one, other)) = scenario_step.servers_with_swapped_addresses {
             let simulation = self.simulation.lock();
             let holds =
                 |server| config.servers.contains(&server) && simulation.machines[server].installed_settings.is_some();
@@ -258,9 +258,14 @@ impl ScenarioRunner {
         let all_fit = installed.all(|(server, files)| {
             known.contains(&server)
                 && (files.minor_version == present || (files.minor_version == next && !simulation.is_k3s))
-                && !simulation.invalid_options.contains(&files.options)
+                && !simulation
+                    .option_values_that_fail_start
+                    .contains(&files.options_generation)
         });
-        if scenario_step.changes_version && all_fit && !scenario_step.renames_member_block && !self.state.has_deposed()
+        if scenario_step.changes_version
+            && all_fit
+            && !scenario_step.renames_member_block
+            && !self.state.has_deposed_member()
         {
             config.member_settings.minor_version = next;
         }
@@ -277,25 +282,30 @@ impl ScenarioRunner {
         installed.any(|files| files.minor_version != self.config.member_settings.minor_version)
     }
 
-    fn plan(&mut self, replace: &Replacements, parallelism: usize, destroy: bool) -> Result<TerraformRun, PlanRefusal> {
-        self.last_token += 1;
+    fn plan(
+        &mut self,
+        replace: &RequestedMemberReplacements,
+        parallelism: usize,
+        destroy: bool,
+    ) -> Result<TerraformRun, PlanRefusal> {
+        self.last_cluster_token += 1;
         let config = Some(&self.config).filter(|_| !destroy);
-        let how = (self.process_count, parallelism);
+        let how = (self.provider_process_count, parallelism);
         TerraformRun::plan(
             &mut self.simulation(),
             &self.state,
             config,
             replace,
-            self.last_token,
+            self.last_cluster_token,
             how,
         )
     }
 
-    async fn apply_step(&mut self, scenario_step: &ScenarioStep) -> Result<(), InvariantViolation> {
+    async fn run_scenario_step(&mut self, scenario_step: &ScenarioStep) -> Result<(), InvariantViolation> {
         let before = self.config.clone();
         self.log_event(|| format!("{before:?}"));
-        let replace = Replacements {
-            members: servers_from_mask(scenario_step.members_to_replace),
+        let replace = RequestedMemberReplacements {
+            members: servers_from_mask(scenario_step.members_to_replace_mask),
             create_before_destroy: scenario_step.create_before_destroy,
             renames_member_block: scenario_step.renames_member_block && !self.is_version_change_pending(),
         };
@@ -308,17 +318,22 @@ impl ScenarioRunner {
         let run = RefCell::new(run);
         // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from
         // making one each.
-        let makes_objects =
-            scenario_step.create_before_destroy || scenario_step.renames_member_block || self.state.has_deposed();
+        let makes_objects = scenario_step.create_before_destroy
+            || scenario_step.renames_member_block
+            || self.state.has_deposed_member();
         // The same lock keeps two runs from giving a new permit of k3s each.
-        let gives_permit = self.simulation().is_k3s && run.borrow().state.needs_new_permits();
+        let gives_permit = self.simulation().is_k3s && run.borrow().state.needs_new_bootstrap_permits();
         let second = match scenario_step.has_concurrent_run
             && !gives_permit
             && !makes_objects
             && self.state.has_untainted_cluster()
         {
             true => self
-                .plan(&Replacements::default(), scenario_step.parallelism, false)
+                .plan(
+                    &RequestedMemberReplacements::default(),
+                    scenario_step.parallelism,
+                    false,
+                )
                 .ok()
                 .map(RefCell::new),
             false => None,
@@ -326,8 +341,8 @@ impl ScenarioRunner {
         let killed = {
             let first = async {
                 let killed = async {
-                    match scenario_step.killed_at_step {
-                        Some(step) => tokio::time::sleep(time_of_step(step)).await,
+                    match scenario_step.kill_terraform_at_tick {
+                        Some(step) => tokio::time::sleep(duration_of_ticks(step)).await,
                         None => std::future::pending().await,
                     }
                 };
@@ -343,8 +358,8 @@ impl ScenarioRunner {
                 }
             };
             let stopped = async {
-                if let Some(step) = scenario_step.interrupted_at_step {
-                    tokio::time::sleep(time_of_step(step)).await;
+                if let Some(step) = scenario_step.interrupt_terraform_at_tick {
+                    tokio::time::sleep(duration_of_ticks(step)).await;
                     run.borrow_mut().interrupt();
                 }
             };
@@ -379,11 +394,11 @@ impl ScenarioRunner {
     }
 
     async fn inject_scheduled_faults(&self, scenario_step: &ScenarioStep) {
-        let mut faults = scenario_step.faults.clone();
+        let mut faults = scenario_step.faults_with_ticks.clone();
         faults.sort_by_key(|(when, _)| *when);
         let start = Instant::now();
         for (when, fault) in faults {
-            tokio::time::sleep_until(start + time_of_step(when)).await;
+            tokio::time::sleep_until(start + duration_of_ticks(when)).await;
             self.inject_fault(fault);
         }
     }
@@ -393,10 +408,10 @@ impl ScenarioRunner {
         self.config.address_mistakes = AddressMistakes::default();
         while self
             .simulation()
-            .invalid_options
-            .contains(&self.config.member_settings.options)
+            .option_values_that_fail_start
+            .contains(&self.config.member_settings.options_generation)
         {
-            self.config.member_settings.options += 1;
+            self.config.member_settings.options_generation += 1;
         }
     }
 
@@ -407,7 +422,7 @@ impl ScenarioRunner {
             biased;
             () = self.simulation.run_background_events() => None,
             over = over => Some(Ok(over)),
-            () = tokio::time::sleep(MAX_RUN_DURATION) => Some(Err("a run has no end".to_owned())),
+            () = tokio::time::sleep(HANGING_RUN_TIMEOUT) => Some(Err("a run has no end".to_owned())),
         };
         match self.simulation().first_violation.take() {
             Some(violation) => Err(violation),
@@ -422,22 +437,22 @@ impl ScenarioRunner {
         for _ in 0..4 {
             simulation.run_background_step()?;
         }
-        let killed = simulation.killed_processes.clone();
+        let killed = simulation.killed_provider_process_ids.clone();
         for of in &mut simulation.cluster_histories {
-            of.lock_holder = of.lock_holder.filter(|lock| !killed.contains(lock));
+            of.process_holding_lock = of.process_holding_lock.filter(|lock| !killed.contains(lock));
         }
         Ok(())
     }
 
     /// Whether a quorum of the voters has intact data, so that the provider alone can make the cluster available.
     fn quorum_has_intact_data(&self) -> bool {
-        self.has_quorum_where(|_| true)
+        self.has_quorum_of_machines_matching(|_| true)
     }
 
     /// Whether a quorum of the voters is running, and has the current addresses of the other servers.
     fn has_running_quorum(&self) -> bool {
-        let now = self.simulation().addresses(&(0..MAX_SERVERS).collect());
-        self.has_quorum_where(|machine| {
+        let now = self.simulation().current_addresses_of(&(0..MAX_SERVERS).collect());
+        self.has_quorum_of_machines_matching(|machine| {
             machine.is_running()
                 && machine
                     .hosts_entries
@@ -446,33 +461,37 @@ impl ScenarioRunner {
         })
     }
 
-    fn has_quorum_where(&self, counts: impl Fn(&Machine) -> bool) -> bool {
+    fn has_quorum_of_machines_matching(&self, counts: impl Fn(&Machine) -> bool) -> bool {
         let simulation = self.simulation();
         let mut led = simulation
             .cluster_histories
             .iter()
             .enumerate()
-            .filter(|(_, of)| of.ever_had_leader && !of.is_defunct);
+            .filter(|(_, of)| of.ever_had_leader && !of.is_lost_or_destroyed);
         led.next().is_some_and(|(history, of)| {
             let with_data = voters(of.member_list()).filter(|(id, one)| {
                 let machine = &simulation.machines[one.server];
                 counts(machine)
                     && machine
                         .intact_data()
-                        .is_some_and(|log| log.history_index == history && log.member_id == *id)
+                        .is_some_and(|log| log.cluster_index == history && log.member_id == *id)
             });
             with_data.count() >= quorum(voters(of.member_list()).count())
         })
     }
 
-    /// Runs an apply, kills Terraform after `steps` steps of simulated time, and returns the resulting Terraform state.
-    async fn run_and_kill(&self, run: TerraformRun, steps: usize) -> Result<TerraformState, InvariantViolation> {
+    /// Runs an apply, kills Terraform after `steps` ticks of simulated time, and returns the resulting Terraform state.
+    async fn run_terraform_and_kill_it(
+        &self,
+        run: TerraformRun,
+        steps: usize,
+    ) -> Result<TerraformState, InvariantViolation> {
         let run = RefCell::new(run);
         let cut = async {
             tokio::select! {
                 biased;
                 () = TerraformRun::run_all_calls(&run, &self.simulation) => {}
-                () = tokio::time::sleep(time_of_step(steps)) => {}
+                () = tokio::time::sleep(duration_of_ticks(steps)) => {}
             }
         };
         self.run_with_background_events(cut).await?;

@@ -1,8 +1,8 @@
 //! A model of Terraform and the blocks. It refreshes and plans like `blocks/resource/member/mod.rs`,
 //! `blocks/resource/cluster/mod.rs` and `plan.rs`. It makes the calls in any order that Terraform may choose.
 
-mod calls;
-mod checks;
+mod plan_checks;
+mod provider_calls;
 mod refresh;
 mod state;
 mod warnings;
@@ -10,16 +10,16 @@ mod warnings;
 use std::collections::BTreeMap;
 
 use super::call_outcome::{CallError, CallOutcome};
-use super::cluster::{self, AddressMistakes, ClusterCall, observe_bootstrapped};
+use super::cluster::{self, AddressMistakes, ClusterResourceCall, observe_bootstrapped};
 use super::etcd::Simulation;
 use super::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 use super::member::MemberPlan;
 use super::provider_process::ProviderProcess;
 use crate::membership::bootstrap_phase::BootstrapPhase;
-use crate::membership::joining::JoinRefusal;
+use crate::membership::join_and_restart_order::PriorAndPlannedClusterSize;
+use crate::membership::join_checks::JoinRefusal;
 use crate::membership::leaving::DeleteReason;
-use crate::membership::object_id::TerraformObjectId;
-use crate::membership::ordering::ClusterSize;
+use crate::membership::terraform_object_id::TerraformObjectId;
 
 pub(super) use state::TerraformState;
 use state::{ClusterState, MemberResourceState};
@@ -29,7 +29,7 @@ pub(super) struct Config {
     /// The value of `servers` in the cluster resource.
     pub servers: ServerSet,
     /// The servers in `for_each` of the member resource.
-    pub members: ServerSet,
+    pub member_servers: ServerSet,
     /// The settings that all members share. The peer port is set for each server in `peer_ports`.
     pub member_settings: MemberSettings,
     /// The port on which each member listens for peers. A server that is not in the map uses port 0.
@@ -47,8 +47,8 @@ impl Config {
     }
 
     pub(super) fn has_same_desired_state(&self, other: &Self) -> bool {
-        (&self.members, self.member_settings, self.all_peer_ports())
-            == (&other.members, other.member_settings, other.all_peer_ports())
+        (&self.member_servers, self.member_settings, self.all_peer_ports())
+            == (&other.member_servers, other.member_settings, other.all_peer_ports())
     }
 
     fn all_peer_ports(&self) -> PeerPorts {
@@ -61,7 +61,7 @@ impl Config {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replacements {
+pub(super) struct RequestedMemberReplacements {
     pub members: ServerSet,
     /// Whether the successors of the replaced members are created before the old objects are deleted.
     pub create_before_destroy: bool,
@@ -72,7 +72,7 @@ pub(super) struct Replacements {
 /// A call to the provider that Terraform has planned, and not started yet.
 enum PlannedCall {
     DeleteMember(MemberDelete),
-    Cluster(ClusterCall),
+    Cluster(ClusterResourceCall),
     ApplyMember(ServerId, Box<MemberPlan>, MemberResourceState),
 }
 
@@ -81,12 +81,12 @@ struct MemberDelete {
     server: ServerId,
     delete_reason: DeleteReason,
     cluster_servers: ServerSet,
-    object_id: TerraformObjectId,
+    terraform_object_id: TerraformObjectId,
     /// Whether the deleted object's resource block has left the configuration. Its delete and the create of a member in
     /// a block with another name then don't wait for each other.
-    is_orphan: bool,
+    block_was_removed_from_config: bool,
     /// Whether this process has created a newer Terraform object for the same member.
-    is_superseded: bool,
+    has_newer_terraform_object: bool,
 }
 
 /// A call to the provider that has returned, with the data that is needed to update Terraform's state.
@@ -117,7 +117,7 @@ pub(super) struct TerraformRun {
     pending_calls: Vec<PlannedCall>,
     active_calls: BTreeMap<usize, ActiveCall>,
     /// The replaced members whose successors are created before the old objects are deleted.
-    create_before_destroy: ServerSet,
+    create_before_destroy_members: ServerSet,
     last_call_id: usize,
     pub failed_calls: Vec<(Option<ServerId>, CallError)>,
 }
@@ -125,8 +125,8 @@ pub(super) struct TerraformRun {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PlanRefusal {
     AllServersReplaced,
-    VersionJumpTooLarge,
-    NeedsTwoApplies { running_minor: u64 },
+    SkipsMinorVersion,
+    UpgradeAndJoinNeedTwoApplies { running_minor: u64 },
     OutdatedState,
     JoinRefused(JoinRefusal),
 }
@@ -138,7 +138,7 @@ impl TerraformRun {
         simulation: &mut Simulation,
         state: &TerraformState,
         config: Option<&Config>,
-        replace: &Replacements,
+        replace: &RequestedMemberReplacements,
         token: u32,
         (processes, parallelism): (usize, usize),
     ) -> Result<Self, PlanRefusal> {
@@ -149,10 +149,16 @@ impl TerraformRun {
             .members
             .iter()
             .filter_map(|(server, one)| Some((simulation.machines[*server].data?, *server, one)));
-        simulation.member_owners = logs
-            .map(|(log, server, one)| ((log.history_index, log.member_id, server), one.object_id.clone()))
+        simulation.member_owners_in_terraform_state = logs
+            .map(|(log, server, one)| {
+                (
+                    (log.cluster_index, log.member_id, server),
+                    one.terraform_object_id.clone(),
+                )
+            })
             .collect();
-        let addresses = simulation.addresses(&config.map(|config| config.servers.clone()).unwrap_or_default());
+        let addresses =
+            simulation.current_addresses_of(&config.map(|config| config.servers.clone()).unwrap_or_default());
         let is_bootstrapped = state
             .cluster
             .as_ref()
@@ -162,8 +168,16 @@ impl TerraformRun {
             });
         if replace.renames_member_block {
             let before = std::mem::take(&mut state.members).into_iter();
-            let before = before.map(|(server, one)| (server, MemberResourceState { is_orphan: true, ..one }));
-            state.deposed.extend(before);
+            let before = before.map(|(server, one)| {
+                (
+                    server,
+                    MemberResourceState {
+                        block_was_removed_from_config: true,
+                        ..one
+                    },
+                )
+            });
+            state.deposed_members.extend(before);
         }
         state.check_plan(simulation, config, &replace.members)?;
         let first = token * 8;
@@ -179,7 +193,7 @@ impl TerraformRun {
             is_destroy_command: config.is_none() && simulation.rng.one_in(2),
             pending_calls: Vec::new(),
             active_calls: BTreeMap::new(),
-            create_before_destroy: Some(&replace.members)
+            create_before_destroy_members: Some(&replace.members)
                 .filter(|_| replace.create_before_destroy)
                 .cloned()
                 .unwrap_or_default(),
@@ -197,11 +211,11 @@ impl TerraformRun {
         let members = self.state.members.iter();
         let members = members
             .map(|(server, one)| PlannedCall::DeleteMember(one.plan_delete(*server, DeleteReason::PermanentRemoval)));
-        self.pending_calls = members.chain(self.state.deletes_of_deposed()).collect();
+        self.pending_calls = members.chain(self.state.planned_deletes_of_deposed_members()).collect();
         if let Some(cluster) = &self.state.cluster {
             let previous = cluster.to_prior_cluster(self.is_bootstrapped);
             self.pending_calls
-                .push(PlannedCall::Cluster(ClusterCall::Delete(previous)));
+                .push(PlannedCall::Cluster(ClusterResourceCall::Delete(previous)));
         }
     }
 
@@ -213,23 +227,24 @@ impl TerraformRun {
         token: u32,
     ) -> Result<(), PlanRefusal> {
         let after = self.plan_cluster(config, addresses, token)?;
-        self.pending_calls.extend(self.state.deletes_of_deposed());
+        self.pending_calls
+            .extend(self.state.planned_deletes_of_deposed_members());
         for (server, one) in &self.state.members {
-            let delete_reason = match (config.members.contains(server), replace.contains(server)) {
+            let delete_reason = match (config.member_servers.contains(server), replace.contains(server)) {
                 (false, _) => DeleteReason::PermanentRemoval,
-                (true, true) if !self.create_before_destroy.contains(server) => DeleteReason::Replacement,
+                (true, true) if !self.create_before_destroy_members.contains(server) => DeleteReason::Replacement,
                 (true, _) => continue,
             };
             self.pending_calls
                 .push(PlannedCall::DeleteMember(one.plan_delete(*server, delete_reason)));
         }
-        for server in &config.members {
+        for server in &config.member_servers {
             let prior = self.state.members.get(server).filter(|_| !replace.contains(server));
             let settings = config.settings_for(*server);
             let fresh = || TerraformObjectId::parse(&format!("{token}on{server}")).expect("one text");
-            let object_id = prior.map_or_else(fresh, |prior| prior.object_id.clone());
+            let terraform_object_id = prior.map_or_else(fresh, |prior| prior.terraform_object_id.clone());
             let planned = MemberResourceState {
-                object_id: object_id.clone(),
+                terraform_object_id: terraform_object_id.clone(),
                 cluster_servers: after.servers.clone(),
                 peer_ports: after.peer_ports.clone(),
                 addresses: after.addresses.clone(),
@@ -237,15 +252,15 @@ impl TerraformRun {
                 settings,
                 running_minor_version: config.member_settings.minor_version,
                 is_running: true,
-                is_verified: true,
-                has_unwritten_view: false,
+                peer_connections_are_verified: true,
+                has_unwritten_peer_addresses: false,
                 has_drift: false,
                 has_copied_data: false,
-                must_rejoin: false,
-                is_orphan: false,
-                peer_url_differs: false,
+                must_rejoin_without_data: false,
+                block_was_removed_from_config: false,
+                listed_peer_url_differs: false,
             };
-            let mut needs_verification = true;
+            let mut must_verify_peer_connections = true;
             if let Some(prior) = prior {
                 let same = prior.peer_ports == planned.peer_ports
                     && prior.initial_members == planned.initial_members
@@ -253,7 +268,7 @@ impl TerraformRun {
                 if same
                     && prior.settings == planned.settings
                     && prior.is_running
-                    && prior.is_verified
+                    && prior.peer_connections_are_verified
                     && !prior.has_drift
                 {
                     continue;
@@ -264,9 +279,10 @@ impl TerraformRun {
                     .abs_diff(prior.running_minor_version)
                     > 1
                 {
-                    return Err(PlanRefusal::VersionJumpTooLarge);
+                    return Err(PlanRefusal::SkipsMinorVersion);
                 }
-                needs_verification = !(prior.is_running && prior.is_verified) || prior.must_rejoin;
+                must_verify_peer_connections =
+                    !(prior.is_running && prior.peer_connections_are_verified) || prior.must_rejoin_without_data;
             }
             let up = MemberPlan {
                 server: *server,
@@ -275,12 +291,13 @@ impl TerraformRun {
                 initial_members: after.initial_members.clone(),
                 settings,
                 exists_in_state: prior.is_some(),
-                object_id,
-                needs_verification,
-                peer_url_differs: prior
-                    .is_some_and(|prior| prior.settings.peer_port != settings.peer_port || prior.peer_url_differs),
+                terraform_object_id,
+                must_verify_peer_connections,
+                listed_peer_url_may_differ: prior.is_some_and(|prior| {
+                    prior.settings.peer_port != settings.peer_port || prior.listed_peer_url_differs
+                }),
                 peer_addresses_changed: prior.is_some_and(|prior| prior.has_outdated_addresses(&after.addresses)),
-                cluster_size: ClusterSize {
+                prior_and_planned_cluster_size: PriorAndPlannedClusterSize {
                     prior_servers: prior.map_or(&after.servers, |prior| &prior.cluster_servers).len(),
                     planned_servers: after.servers.len(),
                 },
@@ -293,7 +310,7 @@ impl TerraformRun {
         Ok(())
     }
 
-    /// Plans the call for the cluster resource, like `blocks/resource/cluster/plan.rs`, and returns the cluster's
+    /// Plans the call for the cluster resource, like `blocks/resource/cluster/planned_attributes.rs`, and returns the cluster's
     /// planned state.
     fn plan_cluster(
         &mut self,
@@ -307,34 +324,42 @@ impl TerraformRun {
             peer_ports: config.all_peer_ports(),
             addresses,
             initial_members: config.servers.clone(),
-            bootstrap_phase: BootstrapPhase::PermitsIssued,
+            bootstrap_phase: BootstrapPhase::BootstrapPermitsIssued,
             tainted: false,
-            has_outdated_views: false,
-            is_recovering: false,
+            has_outdated_peer_addresses: false,
+            is_recovering_from_quorum_loss: false,
         };
         let before = self.state.cluster.clone();
         let Some(before) = before.clone().filter(|before| !before.tainted) else {
             self.token = token;
             // Terraform first deletes a resource whose create failed.
-            self.pending_calls.push(PlannedCall::Cluster(ClusterCall::Create {
-                peer_ports: config.all_peer_ports(),
-                tainted_cluster: before.map(|before| before.to_prior_cluster(self.is_bootstrapped)),
-            }));
+            self.pending_calls
+                .push(PlannedCall::Cluster(ClusterResourceCall::Create {
+                    peer_ports: config.all_peer_ports(),
+                    tainted_cluster_to_clean_up: before.map(|before| before.to_prior_cluster(self.is_bootstrapped)),
+                }));
             return Ok(fresh);
         };
-        if self.is_bootstrapped != Some(false) && !before.is_recovering && before.servers.is_disjoint(&config.servers) {
+        if self.is_bootstrapped != Some(false)
+            && !before.is_recovering_from_quorum_loss
+            && before.servers.is_disjoint(&config.servers)
+        {
             return Err(PlanRefusal::AllServersReplaced);
         }
         let moved = before.peer_ports != fresh.peer_ports || before.addresses != fresh.addresses;
         let changed = moved || config.address_mistakes != AddressMistakes::default();
         let bootstrapped = self.is_bootstrapped == Some(true);
-        let updates = changed || before.bootstrap_phase == BootstrapPhase::NeedsNewPermits || before.has_outdated_views;
+        let updates = changed
+            || before.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits
+            || before.has_outdated_peer_addresses;
         let after = ClusterState {
             token: before.token,
             initial_members: before.initial_members.clone(),
             bootstrap_phase: match before.bootstrap_phase {
-                BootstrapPhase::PermitsIssued | BootstrapPhase::NeedsNewPermits if !(bootstrapped && updates) => {
-                    BootstrapPhase::PermitsIssued
+                BootstrapPhase::BootstrapPermitsIssued | BootstrapPhase::NeedsNewBootstrapPermits
+                    if !(bootstrapped && updates) =>
+                {
+                    BootstrapPhase::BootstrapPermitsIssued
                 }
                 _ => BootstrapPhase::Bootstrapped,
             },
@@ -344,19 +369,20 @@ impl TerraformRun {
             let other_port =
                 |(server, port): &(&ServerId, &u8)| before.peer_ports.get(server).is_some_and(|other| other != *port);
             let moved = after.peer_ports.iter().filter(other_port).map(|(server, _)| *server);
-            self.pending_calls.push(PlannedCall::Cluster(ClusterCall::Update {
-                peer_ports: config.all_peer_ports(),
-                prior_state: before.to_prior_cluster(self.is_bootstrapped),
-                address_mistakes: config.address_mistakes.clone(),
-                servers_with_new_peer_port: moved.collect(),
-            }));
+            self.pending_calls
+                .push(PlannedCall::Cluster(ClusterResourceCall::Update {
+                    peer_ports: config.all_peer_ports(),
+                    prior_state: before.to_prior_cluster(self.is_bootstrapped),
+                    address_mistakes: config.address_mistakes.clone(),
+                    servers_with_new_peer_port: moved.collect(),
+                }));
         }
         Ok(after)
     }
 
     /// Removes from the plan all deletes and creates for the servers that have a deposed object.
-    pub(super) fn skip_deposed_members(&mut self) {
-        let deposed: ServerSet = self.state.deposed.iter().map(|(server, _)| *server).collect();
+    pub(super) fn drop_calls_for_deposed_members(&mut self) {
+        let deposed: ServerSet = self.state.deposed_members.iter().map(|(server, _)| *server).collect();
         self.pending_calls.retain(|planned| match planned {
             PlannedCall::DeleteMember(delete) => !deposed.contains(&delete.server),
             PlannedCall::ApplyMember(server, ..) => !deposed.contains(server),
@@ -364,7 +390,7 @@ impl TerraformRun {
         });
     }
 
-    pub(super) fn has_no_calls(&self) -> bool {
+    pub(super) fn has_no_pending_or_active_calls(&self) -> bool {
         self.pending_calls.is_empty() && self.active_calls.is_empty()
     }
 
@@ -377,7 +403,7 @@ impl TerraformRun {
     /// Kills Terraform, and returns its state, which has the results of the completed calls only.
     pub(super) fn kill(self, simulation: &mut Simulation) -> TerraformState {
         simulation
-            .killed_processes
+            .killed_provider_process_ids
             .extend(self.processes.iter().map(|process| process.id));
         self.state
     }
@@ -386,7 +412,7 @@ impl TerraformRun {
     /// and whether its object is an orphan.
     fn has_unfinished_delete(&self, which: impl Fn(ServerId, bool) -> bool) -> bool {
         let todo = self.pending_calls.iter().filter_map(|planned| match planned {
-            PlannedCall::DeleteMember(delete) => Some((delete.server, delete.is_orphan)),
+            PlannedCall::DeleteMember(delete) => Some((delete.server, delete.block_was_removed_from_config)),
             _ => None,
         });
         let active = self.active_calls.values().filter_map(|active_call| match active_call {
@@ -409,7 +435,9 @@ impl TerraformRun {
         };
         match planned {
             PlannedCall::DeleteMember(..) => true,
-            PlannedCall::Cluster(ClusterCall::Update { .. }) => !self.has_unfinished_delete(|_, orphan| !orphan),
+            PlannedCall::Cluster(ClusterResourceCall::Update { .. }) => {
+                !self.has_unfinished_delete(|_, orphan| !orphan)
+            }
             PlannedCall::Cluster(_) => !self.has_unfinished_delete(|_, _| true),
             PlannedCall::ApplyMember(server, ..) => {
                 !cluster() && !self.has_unfinished_delete(|of, orphan| of == *server && !orphan)
@@ -418,10 +446,11 @@ impl TerraformRun {
     }
 
     /// Skips the calls that wait for a failed delete.
-    fn skip_after_failed_delete(&mut self, delete: &MemberDelete) {
-        let updates = |planned: &PlannedCall| matches!(planned, PlannedCall::Cluster(ClusterCall::Update { .. }));
-        if !delete.is_orphan || !self.pending_calls.iter().any(updates) {
-            self.skip_dependent_calls(|server| server == delete.server && !delete.is_orphan);
+    fn skip_calls_waiting_on_failed_delete(&mut self, delete: &MemberDelete) {
+        let updates =
+            |planned: &PlannedCall| matches!(planned, PlannedCall::Cluster(ClusterResourceCall::Update { .. }));
+        if !delete.block_was_removed_from_config || !self.pending_calls.iter().any(updates) {
+            self.skip_dependent_calls(|server| server == delete.server && !delete.block_was_removed_from_config);
         }
     }
 
@@ -455,12 +484,12 @@ impl TerraformRun {
             CompletedCall::Cluster(_) => None,
         };
         match done {
-            CompletedCall::DeleteMember(delete) if healthy => {
-                self.state.remove_object(delete.server, &delete.object_id)
-            }
-            CompletedCall::DeleteMember(delete) => self.skip_after_failed_delete(&delete),
+            CompletedCall::DeleteMember(delete) if healthy => self
+                .state
+                .remove_terraform_object(delete.server, &delete.terraform_object_id),
+            CompletedCall::DeleteMember(delete) => self.skip_calls_waiting_on_failed_delete(&delete),
             CompletedCall::Cluster(made) => {
-                if made.cleaned_up_tainted {
+                if made.cleaned_up_tainted_cluster {
                     self.state.cluster = None;
                 }
                 if healthy || (made.wrote_to_servers && matches!(outcome, CallOutcome::Failed(_))) {
@@ -479,21 +508,23 @@ impl TerraformRun {
                                 cluster.bootstrap_phase
                             };
                         }
-                        if made.needs_new_permits {
-                            cluster.bootstrap_phase = BootstrapPhase::NeedsNewPermits;
+                        if made.needs_new_bootstrap_permits {
+                            cluster.bootstrap_phase = BootstrapPhase::NeedsNewBootstrapPermits;
                         }
-                        cluster.servers.extend(&made.servers_still_in_cluster);
+                        cluster.servers.extend(&made.removed_servers_not_cleaned_up);
                         let remaining = prior.iter().flat_map(|prior| &prior.peer_ports);
-                        let remaining = remaining.filter(|(server, _)| made.servers_still_in_cluster.contains(server));
+                        let remaining =
+                            remaining.filter(|(server, _)| made.removed_servers_not_cleaned_up.contains(server));
                         cluster
                             .peer_ports
                             .extend(remaining.map(|(server, port)| (*server, *port)));
                         let remaining = prior.iter().flat_map(|prior| &prior.addresses);
-                        let remaining = remaining.filter(|(server, _)| made.servers_still_in_cluster.contains(server));
+                        let remaining =
+                            remaining.filter(|(server, _)| made.removed_servers_not_cleaned_up.contains(server));
                         cluster
                             .addresses
                             .extend(remaining.map(|(server, address)| (*server, *address)));
-                        cluster.has_outdated_views = !made.servers_without_view.is_empty();
+                        cluster.has_outdated_peer_addresses = !made.servers_with_unwritten_peer_addresses.is_empty();
                         // Terraform taints a resource whose create failed, and creates it again.
                         cluster.tainted = !healthy && prior.is_none();
                     }
@@ -507,42 +538,49 @@ impl TerraformRun {
                 let views_only = prior.is_some_and(|prior| {
                     prior.settings == up.settings
                         && prior.is_running
-                        && prior.is_verified
-                        && (!prior.has_drift || prior.has_unwritten_view)
+                        && prior.peer_connections_are_verified
+                        && (!prior.has_drift || prior.has_unwritten_peer_addresses)
                 });
                 let deposed = self.state.newest_deposed_index(server);
-                let deposed = deposed.filter(|_| self.create_before_destroy.contains(&server));
+                let deposed = deposed.filter(|_| self.create_before_destroy_members.contains(&server));
                 match &outcome {
                     CallOutcome::Done => {
                         if let Some(log) = simulation.machines[server].data {
-                            let of = (log.history_index, log.member_id, server);
-                            simulation.member_owners.insert(of, planned.object_id.clone());
+                            let of = (log.cluster_index, log.member_id, server);
+                            simulation
+                                .member_owners_in_terraform_state
+                                .insert(of, planned.terraform_object_id.clone());
                         }
                         self.state.members.insert(server, planned);
                         if let Some(at) = deposed {
                             simulation.count_event("created before the delete");
-                            let delete = self.state.deposed[at]
+                            let delete = self.state.deposed_members[at]
                                 .1
                                 .plan_delete(server, DeleteReason::PermanentRemoval);
                             self.pending_calls.push(PlannedCall::DeleteMember(MemberDelete {
-                                is_superseded: true,
+                                has_newer_terraform_object: true,
                                 ..delete
                             }));
                         }
                     }
-                    CallOutcome::Interrupted { is_running: true } => {
-                        planned.is_verified = false;
+                    CallOutcome::Interrupted {
+                        member_is_running: true,
+                    } => {
+                        planned.peer_connections_are_verified = false;
                         self.state.members.insert(server, planned);
                     }
                     CallOutcome::Failed(CallError::Unreachable) if views_only && !simulation.machines[server].is_up => {
-                        planned.has_unwritten_view = true;
+                        planned.has_unwritten_peer_addresses = true;
                         self.state.members.insert(server, planned);
                         simulation.log_event(|| format!("s{server} can't be reached, and only its view is to change"));
                         return;
                     }
                     // Terraform keeps the object before it.
-                    CallOutcome::Failed(_) | CallOutcome::Interrupted { is_running: false } if deposed.is_some() => {
-                        let restored = deposed.map(|at| self.state.deposed.remove(at));
+                    CallOutcome::Failed(_)
+                    | CallOutcome::Interrupted {
+                        member_is_running: false,
+                    } if deposed.is_some() => {
+                        let restored = deposed.map(|at| self.state.deposed_members.remove(at));
                         self.state.members.extend(restored);
                     }
                     _ => {}

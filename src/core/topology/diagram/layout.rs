@@ -47,7 +47,7 @@ pub(super) struct NetworkBox<'a> {
 pub(super) struct Layout<'a> {
     pub(super) width: f64,
     /// The height of the area with the networks, without the legend below them.
-    pub(super) height: f64,
+    pub(super) height_without_legend: f64,
     pub(super) boxes: Vec<NetworkBox<'a>>,
 }
 
@@ -120,7 +120,7 @@ impl<'a> Layout<'a> {
         }
         Self {
             width: inner + 2.0 * PAGE_MARGIN,
-            height: first + columns_height + bottom_height,
+            height_without_legend: first + columns_height + bottom_height,
             boxes,
         }
     }

@@ -38,7 +38,7 @@ pub(super) fn draw(diagram: &Diagram) -> String {
         } else {
             "stroke:#b8500a"
         };
-        if diagram.has_down_endpoint(pair) {
+        if diagram.either_server_is_down(pair) {
             edge(
                 &mut text,
                 &pair.first_server,
@@ -49,7 +49,7 @@ pub(super) fn draw(diagram: &Diagram) -> String {
             );
             continue;
         }
-        match pair.dead_directions.as_slice() {
+        match pair.failing_directions.as_slice() {
             [] => edge(&mut text, &pair.first_server, "<-->", &rtt, &pair.second_server, style),
             [(from, to)] => {
                 edge(&mut text, to, "-->", &rtt, from, style);

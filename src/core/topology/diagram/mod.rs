@@ -12,9 +12,9 @@ mod svg;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::cluster::Topology;
-use super::links::relays_by_outbound_server;
 use super::names::ServerName;
+use super::ssh_links::relays_by_outbound_only_server;
+use super::validated_cluster::Topology;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagram {
@@ -56,7 +56,7 @@ pub struct Edge {
     /// The longer of both round trips, in ms, where it is known.
     pub rtt_ms: Option<f64>,
     /// The directions in which the connection fails, each as (from, to).
-    pub dead_directions: Vec<(String, String)>,
+    pub failing_directions: Vec<(String, String)>,
 }
 
 /// The observed state of the connection from one server to another.
@@ -67,14 +67,14 @@ pub struct ObservedConnection {
     pub to: String,
     /// The round trip from `from` to `to` in ms, if it was measured.
     pub rtt_ms: Option<f64>,
-    pub is_dead: bool,
+    pub is_failing: bool,
 }
 
 impl Diagram {
     /// The diagram of a topology as it is configured, without observed health or round trips.
     #[must_use]
     pub fn from_topology(topology: &Topology, title: &str) -> Self {
-        let relays = relays_by_outbound_server(topology);
+        let relays = relays_by_outbound_only_server(topology);
         let mut networks: BTreeMap<String, Vec<ServerNode>> = BTreeMap::new();
         for (name, server) in topology.servers() {
             networks
@@ -99,7 +99,7 @@ impl Diagram {
                 first_server: one.clone(),
                 second_server: other.clone(),
                 rtt_ms: None,
-                dead_directions: Vec::new(),
+                failing_directions: Vec::new(),
             })
         });
         Self {
@@ -125,8 +125,8 @@ impl Diagram {
             };
             let both: Vec<&ObservedConnection> = pairs.iter().filter(ends).collect();
             edge.rtt_ms = both.iter().filter_map(|pair| pair.rtt_ms).max_by(f64::total_cmp);
-            let dead = both.iter().filter(|pair| pair.is_dead);
-            edge.dead_directions = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
+            let dead = both.iter().filter(|pair| pair.is_failing);
+            edge.failing_directions = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
         }
         self
     }
@@ -161,7 +161,7 @@ impl Diagram {
 
     /// Whether the server at either end of the edge is down. The edge then fails for that reason alone, and is not
     /// shown as a separate problem.
-    fn has_down_endpoint(&self, edge: &Edge) -> bool {
+    fn either_server_is_down(&self, edge: &Edge) -> bool {
         let mut places = self.networks.values().flatten();
         places.any(|place| {
             place.health == Some(NodeHealth::Down)

@@ -6,7 +6,7 @@ use super::layout::{Layout, NetworkBox, PAGE_MARGIN, Rect, Side, TITLE_HEIGHT, c
 use super::{Diagram, Edge, NodeHealth, ServerNode};
 
 /// How many failed directions of connections are listed by name below the diagram.
-const MAX_LISTED_DEAD_DIRECTIONS: usize = 8;
+const MAX_LISTED_FAILING_DIRECTIONS: usize = 8;
 const TEXT_LINE_HEIGHT: f64 = 20.0;
 
 const STYLESHEET: &str = "\
@@ -22,10 +22,11 @@ const STYLESHEET: &str = "\
 
 pub(super) fn draw(diagram: &Diagram) -> String {
     let layout = Layout::from_diagram(diagram);
-    let present = diagram.edges.iter().filter(|edge| !diagram.has_down_endpoint(edge));
-    let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.dead_directions).collect();
-    let listed = dead.len().min(MAX_LISTED_DEAD_DIRECTIONS) + usize::from(dead.len() > MAX_LISTED_DEAD_DIRECTIONS);
-    let foot = layout.height + 34.0;
+    let present = diagram.edges.iter().filter(|edge| !diagram.either_server_is_down(edge));
+    let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.failing_directions).collect();
+    let listed =
+        dead.len().min(MAX_LISTED_FAILING_DIRECTIONS) + usize::from(dead.len() > MAX_LISTED_FAILING_DIRECTIONS);
+    let foot = layout.height_without_legend + 34.0;
     let height = foot + 12.0 + count_as_f64(listed) * TEXT_LINE_HEIGHT + PAGE_MARGIN;
     let width = layout.width.max(640.0);
     let title = escape_xml(&diagram.title);
@@ -43,8 +44,10 @@ pub(super) fn draw(diagram: &Diagram) -> String {
         .iter()
         .for_each(|network| draw_network_box(&mut svg, diagram, network));
     // Dead edges are drawn last, so that they lie above the others.
-    let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) =
-        diagram.edges.iter().partition(|edge| !edge.dead_directions.is_empty());
+    let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) = diagram
+        .edges
+        .iter()
+        .partition(|edge| !edge.failing_directions.is_empty());
     for edge in live.into_iter().chain(dead_edges) {
         draw_edge(&mut svg, diagram, &layout, edge);
     }
@@ -56,7 +59,7 @@ pub(super) fn draw(diagram: &Diagram) -> String {
     }
     draw_round_trip_labels(&mut svg, diagram, &layout);
     draw_legend(&mut svg, foot, !dead.is_empty());
-    for (at, (from, to)) in dead.iter().take(MAX_LISTED_DEAD_DIRECTIONS).enumerate() {
+    for (at, (from, to)) in dead.iter().take(MAX_LISTED_FAILING_DIRECTIONS).enumerate() {
         let y = foot + 12.0 + count_as_f64(at + 1) * TEXT_LINE_HEIGHT;
         let address = diagram
             .dialed_address(to, from)
@@ -68,9 +71,9 @@ pub(super) fn draw(diagram: &Diagram) -> String {
             "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">{text}</text>"
         );
     }
-    if dead.len() > MAX_LISTED_DEAD_DIRECTIONS {
-        let y = foot + 12.0 + count_as_f64(MAX_LISTED_DEAD_DIRECTIONS + 1) * TEXT_LINE_HEIGHT;
-        let more = dead.len() - MAX_LISTED_DEAD_DIRECTIONS;
+    if dead.len() > MAX_LISTED_FAILING_DIRECTIONS {
+        let y = foot + 12.0 + count_as_f64(MAX_LISTED_FAILING_DIRECTIONS + 1) * TEXT_LINE_HEIGHT;
+        let more = dead.len() - MAX_LISTED_FAILING_DIRECTIONS;
         let _ = writeln!(
             svg,
             "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">and {more} more directions are dead</text>"
@@ -153,7 +156,7 @@ fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
 }
 
 /// The point on a card at which lines to other networks begin, and the direction in which they leave.
-fn inner_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
+fn anchor_for_cross_network_edges(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
         Side::Left => ((area.x + area.width, y), (1.0, 0.0)),
@@ -164,7 +167,7 @@ fn inner_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
 }
 
 /// The point on a card's outer side at which lines within its network begin, and the direction in which they bulge.
-fn outer_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
+fn anchor_for_same_network_edges(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
     let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
     match side {
         Side::Left => ((area.x, y), (-1.0, 0.0)),
@@ -177,28 +180,31 @@ fn outer_anchor(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
 fn draw_edge(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>, edge: &Edge) {
     let inside = diagram.is_within_one_network(edge);
     let class = if inside { "lin" } else { "lout" };
-    if diagram.has_down_endpoint(edge) {
-        if let Some(path) = edge_path_data(layout, &edge.first_server, &edge.second_server, inside) {
+    if diagram.either_server_is_down(edge) {
+        if let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, inside) {
             let _ = writeln!(svg, "<path class=\"l gone\" d=\"{path}\"/>");
         }
         return;
     }
-    if edge.dead_directions.len() < 2
-        && let Some(path) = edge_path_data(layout, &edge.first_server, &edge.second_server, inside)
+    if edge.failing_directions.len() < 2
+        && let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, inside)
     {
         let _ = writeln!(svg, "<path class=\"l {class}\" d=\"{path}\"/>");
     }
-    for (from, to) in &edge.dead_directions {
-        if let Some(path) = edge_path_data(layout, from, to, inside) {
+    for (from, to) in &edge.failing_directions {
+        if let Some(path) = svg_path_for_edge(layout, from, to, inside) {
             let _ = writeln!(svg, "<path class=\"l dead\" marker-end=\"url(#x)\" d=\"{path}\"/>");
         }
     }
 }
 
-fn edge_path_data(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
+fn svg_path_for_edge(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
     let ((one_side, one), (other_side, other)) = (layout.find_card(from)?, layout.find_card(to)?);
     if inside {
-        let (((ax, ay), (dx, dy)), ((bx, by), _)) = (outer_anchor(one_side, one), outer_anchor(other_side, other));
+        let (((ax, ay), (dx, dy)), ((bx, by), _)) = (
+            anchor_for_same_network_edges(one_side, one),
+            anchor_for_same_network_edges(other_side, other),
+        );
         // The farther apart, the farther out, within the box.
         let apart = ((ax - bx).abs() + (ay - by).abs()) / 2.0;
         let bulge = (apart * 0.5).clamp(24.0, 44.0);
@@ -210,8 +216,10 @@ fn edge_path_data(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Op
             by + dy * bulge
         ));
     }
-    let (((ax, ay), (adx, ady)), ((bx, by), (bdx, bdy))) =
-        (inner_anchor(one_side, one), inner_anchor(other_side, other));
+    let (((ax, ay), (adx, ady)), ((bx, by), (bdx, bdy))) = (
+        anchor_for_cross_network_edges(one_side, one),
+        anchor_for_cross_network_edges(other_side, other),
+    );
     let pull = 60.0;
     Some(format!(
         "M{ax:.1} {ay:.1}C{:.1} {:.1} {:.1} {:.1} {bx:.1} {by:.1}",
@@ -228,7 +236,7 @@ fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'
         let ends = network
             .cards
             .iter()
-            .map(|(_, area)| inner_anchor(network.side, *area).0);
+            .map(|(_, area)| anchor_for_cross_network_edges(network.side, *area).0);
         let (x, y) = ends.fold((0.0, 0.0), |(x, y), (ax, ay)| (x + ax, y + ay));
         let cards = count_as_f64(network.cards.len()).max(1.0);
         (x / cards, y / cards)

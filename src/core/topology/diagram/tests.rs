@@ -21,7 +21,7 @@ fn topology(layout: &[usize]) -> Topology {
                     public_address: Some([203, 0, 113, number * 20 + last].into()),
                     egress_addresses: Vec::new(),
                     outbound_only: false,
-                    link_forwards_ssh: false,
+                    ssh_link_forwards_own_sshd: false,
                     peer_port: 2380,
                     client_port: 2379,
                 }
@@ -32,7 +32,7 @@ fn topology(layout: &[usize]) -> Topology {
     Topology::new(cluster, domain, Scheme::Https, servers.collect()).unwrap()
 }
 
-fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
+fn diagram_with_failures(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -> Diagram {
     let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let condition = |(at, name): (usize, &String)| {
         let condition = match (down.contains(&name.as_str()), at) {
@@ -56,7 +56,7 @@ fn observed_diagram(topology: &Topology, dead: &[(&str, &str)], down: &[&str]) -
             from: from.clone(),
             to: to.clone(),
             rtt_ms: Some(far).filter(|_| !lost),
-            is_dead: lost,
+            is_failing: lost,
         }
     });
     Diagram::from_topology(topology, "etcd cluster main").with_observations(&conditions, &pairs.collect::<Vec<_>>())
@@ -70,15 +70,15 @@ fn draws_three_servers_in_three_networks_as_configured() {
 }
 
 #[test]
-fn draws_five_servers_with_a_dead_direction() {
-    let diagram = observed_diagram(&topology(&[2, 2, 1]), &[("f1", "h2")], &[]);
+fn draws_five_servers_with_one_failing_direction() {
+    let diagram = diagram_with_failures(&topology(&[2, 2, 1]), &[("f1", "h2")], &[]);
     insta::assert_snapshot!("five-mermaid", diagram.to_mermaid());
     insta::assert_snapshot!("five-svg", diagram.to_svg());
 }
 
 #[test]
 fn draws_seven_servers_with_one_down() {
-    let diagram = observed_diagram(&topology(&[3, 2, 2]), &[], &["o2"]);
+    let diagram = diagram_with_failures(&topology(&[3, 2, 2]), &[], &["o2"]);
     insta::assert_snapshot!("seven-mermaid", diagram.to_mermaid());
     insta::assert_snapshot!("seven-svg", diagram.to_svg());
 }
@@ -99,7 +99,10 @@ fn no_two_cards_overlap_and_all_are_within_the_picture() {
         let areas: Vec<_> = drawn.boxes.iter().map(|network| network.area).collect();
         for (at, one) in areas.iter().enumerate() {
             assert!(one.x >= 0.0 && one.x + one.width <= drawn.width, "{layout:?}");
-            assert!(one.y >= 0.0 && one.y + one.height <= drawn.height, "{layout:?}");
+            assert!(
+                one.y >= 0.0 && one.y + one.height <= drawn.height_without_legend,
+                "{layout:?}"
+            );
             for other in &areas[at + 1..] {
                 let apart = one.x + one.width <= other.x
                     || other.x + other.width <= one.x

@@ -15,9 +15,9 @@ const BUFFER_BYTES: usize = 64 * 1024;
 pub(super) struct ChannelPump {
     channel: ssh2::Channel,
     /// The command that is being started; `None` once it runs (a tunnel needs none).
-    starting_command: Option<String>,
-    open_result: Option<oneshot::Sender<Result<(), String>>>,
-    outgoing: OutgoingBuffer,
+    command_awaiting_start: Option<String>,
+    open_result_sender: Option<oneshot::Sender<Result<(), String>>>,
+    buffer_to_server: OutgoingBuffer,
     stdout: IncomingBuffer,
     stderr: Option<IncomingBuffer>,
     is_closing: bool,
@@ -27,8 +27,8 @@ pub(super) struct ChannelPump {
 struct OutgoingBuffer {
     local_socket: Arc<IoThreadEnd>,
     buffer: Box<[u8]>,
-    pending_start: usize,
-    pending_end: usize,
+    unsent_start: usize,
+    unsent_end: usize,
     reached_eof: bool,
     eof_was_sent: bool,
     /// Whether the caller has dropped its stream, and not only shut down its writing side.
@@ -39,14 +39,14 @@ struct OutgoingBuffer {
 struct IncomingBuffer {
     local_socket: Arc<IoThreadEnd>,
     buffer: Box<[u8]>,
-    pending_start: usize,
-    pending_end: usize,
+    undelivered_start: usize,
+    undelivered_end: usize,
     reached_eof: bool,
 }
 
 /// The result of one step of a [`ChannelPump`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PumpResult {
+pub(super) struct PumpStepResult {
     /// Whether the step made progress, so that another step is worth trying.
     pub made_progress: bool,
     /// Whether the session's socket can't accept another packet.
@@ -74,14 +74,14 @@ pub(super) fn would_block(error: &ssh2::Error) -> bool {
 }
 
 /// Whether the error ends the session.
-pub(super) fn is_fatal(error: &ssh2::Error) -> bool {
+pub(super) fn is_fatal_for_session(error: &ssh2::Error) -> bool {
     matches!(error.code(), ssh2::ErrorCode::Session(code) if FATAL_ERROR_CODES.contains(&code))
 }
 
 impl ChannelPump {
     pub(super) fn new(
         channel: ssh2::Channel,
-        starting_command: Option<String>,
+        command_awaiting_start: Option<String>,
         local: IoThreadEnd,
         local_stderr: Option<IoThreadEnd>,
         opened: oneshot::Sender<Result<(), String>>,
@@ -90,14 +90,14 @@ impl ChannelPump {
         let local = Arc::new(local);
         let mut lane = Self {
             channel,
-            starting_command,
-            open_result: Some(opened),
+            command_awaiting_start,
+            open_result_sender: Some(opened),
             stdout: IncomingBuffer::new(Arc::clone(&local)),
-            outgoing: OutgoingBuffer {
+            buffer_to_server: OutgoingBuffer {
                 local_socket: local,
                 buffer: vec![0; BUFFER_BYTES].into(),
-                pending_start: 0,
-                pending_end: 0,
+                unsent_start: 0,
+                unsent_end: 0,
                 reached_eof: false,
                 eof_was_sent: false,
                 caller_dropped_stream: false,
@@ -105,14 +105,14 @@ impl ChannelPump {
             stderr: local_stderr.map(|local| IncomingBuffer::new(Arc::new(local))),
             is_closing: false,
         };
-        if lane.starting_command.is_none() {
+        if lane.command_awaiting_start.is_none() {
             lane.report_open_result(Ok(()));
         }
         lane
     }
 
     fn report_open_result(&mut self, result: Result<(), String>) {
-        if let Some(opened) = self.open_result.take() {
+        if let Some(opened) = self.open_result_sender.take() {
             // The caller may have given up.
             let _ = opened.send(result);
         }
@@ -120,20 +120,20 @@ impl ChannelPump {
 
     /// Copies a bounded number of bytes in both directions, without blocking. `room` returns whether the session's
     /// socket has space for a whole packet.
-    pub(super) fn step(
+    pub(super) fn copy_both_ways_once(
         &mut self,
         session: &ssh2::Session,
         room: &mut dyn FnMut() -> bool,
-    ) -> Result<PumpResult, FatalSessionError> {
-        let mut progress = PumpResult::default();
+    ) -> Result<PumpStepResult, FatalSessionError> {
+        let mut progress = PumpStepResult::default();
         if self.is_closing {
             self.close(session, &mut progress)?;
             return Ok(progress);
         }
-        if let Some(command) = &self.starting_command {
+        if let Some(command) = &self.command_awaiting_start {
             match self.channel.exec(command) {
                 Ok(()) => {
-                    self.starting_command = None;
+                    self.command_awaiting_start = None;
                     self.report_open_result(Ok(()));
                     progress.made_progress = true;
                 }
@@ -144,7 +144,9 @@ impl ChannelPump {
                     }
                     // The request is already sent, so data can follow it now.
                 }
-                Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+                Err(error) if is_fatal_for_session(&error) => {
+                    return Err(FatalSessionError(error.message().to_owned()));
+                }
                 Err(error) => {
                     self.report_open_result(Err(error.message().to_owned()));
                     self.is_closing = true;
@@ -153,20 +155,20 @@ impl ChannelPump {
                 }
             }
         }
-        self.send(session, room, &mut progress)?;
-        self.receive(session, &mut progress)?;
+        self.send_to_server(session, room, &mut progress)?;
+        self.receive_from_server(session, &mut progress)?;
         Ok(progress)
     }
 
-    fn send(
+    fn send_to_server(
         &mut self,
         session: &ssh2::Session,
         room: &mut dyn FnMut() -> bool,
-        progress: &mut PumpResult,
+        progress: &mut PumpStepResult,
     ) -> Result<(), FatalSessionError> {
-        let outgoing = &mut self.outgoing;
+        let outgoing = &mut self.buffer_to_server;
         outgoing.fill_from_socket(progress);
-        while outgoing.pending_start < outgoing.pending_end {
+        while outgoing.unsent_start < outgoing.unsent_end {
             // libssh2 must not be left with half a packet: anything but the same write again would then fail.
             if !room() {
                 progress.send_buffer_is_full = true;
@@ -174,10 +176,10 @@ impl ChannelPump {
             }
             match self
                 .channel
-                .write(&outgoing.buffer[outgoing.pending_start..outgoing.pending_end])
+                .write(&outgoing.buffer[outgoing.unsent_start..outgoing.unsent_end])
             {
                 Ok(written) => {
-                    outgoing.pending_start += written;
+                    outgoing.unsent_start += written;
                     progress.made_progress |= written > 0;
                 }
                 Err(error) if is_retryable_io_error(&error) => {
@@ -204,7 +206,11 @@ impl ChannelPump {
         Ok(())
     }
 
-    fn receive(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
+    fn receive_from_server(
+        &mut self,
+        session: &ssh2::Session,
+        progress: &mut PumpStepResult,
+    ) -> Result<(), FatalSessionError> {
         let mut result = self.stdout.copy_to_socket(&mut self.channel.stream(0), progress);
         if let (Ok(()), Some(stderr)) = (&result, &mut self.stderr) {
             result = stderr.copy_to_socket(&mut self.channel.stderr(), progress);
@@ -213,9 +219,10 @@ impl ChannelPump {
             return self.handle_io_error(session, progress);
         }
         progress.send_buffer_is_full |= is_blocked_on_write(session);
-        let complete = self.stdout.is_complete() && self.stderr.as_ref().is_none_or(IncomingBuffer::is_complete);
+        let complete = self.stdout.is_delivered_up_to_eof()
+            && self.stderr.as_ref().is_none_or(IncomingBuffer::is_delivered_up_to_eof);
         let command = self.stderr.is_some();
-        if complete && (command || self.outgoing.eof_was_sent) {
+        if complete && (command || self.buffer_to_server.eof_was_sent) {
             self.is_closing = true;
             progress.made_progress = true;
         }
@@ -224,9 +231,13 @@ impl ChannelPump {
 
     /// Handles a failed read or write: ends the connection if the whole session has failed, and otherwise closes only
     /// this channel.
-    fn handle_io_error(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
+    fn handle_io_error(
+        &mut self,
+        session: &ssh2::Session,
+        progress: &mut PumpStepResult,
+    ) -> Result<(), FatalSessionError> {
         // As an I/O error it has lost its code, but the session remembers.
-        if let Some(error) = ssh2::Error::last_session_error(session).filter(is_fatal) {
+        if let Some(error) = ssh2::Error::last_session_error(session).filter(is_fatal_for_session) {
             return Err(FatalSessionError(error.message().to_owned()));
         }
         self.is_closing = true;
@@ -234,11 +245,11 @@ impl ChannelPump {
         Ok(())
     }
 
-    fn close(&mut self, session: &ssh2::Session, progress: &mut PumpResult) -> Result<(), FatalSessionError> {
-        self.outgoing.shut_down_socket();
+    fn close(&mut self, session: &ssh2::Session, progress: &mut PumpStepResult) -> Result<(), FatalSessionError> {
+        self.buffer_to_server.shut_down_socket();
         match self.channel.close() {
             Err(error) if would_block(&error) => progress.send_buffer_is_full |= is_blocked_on_write(session),
-            Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+            Err(error) if is_fatal_for_session(&error) => return Err(FatalSessionError(error.message().to_owned())),
             Ok(()) | Err(_) => {
                 progress.channel_is_closed = true;
                 progress.made_progress = true;
@@ -248,18 +259,18 @@ impl ChannelPump {
     }
 
     /// Whether the server has not yet confirmed that the command started.
-    pub(super) fn is_starting(&self) -> bool {
-        self.starting_command.is_some()
+    pub(super) fn command_is_starting(&self) -> bool {
+        self.command_awaiting_start.is_some()
     }
 
     /// Whether this channel can make progress with bytes from the server. If no channel can, the session's socket is
     /// not polled for reading.
     pub(super) fn wants_incoming_data(&self) -> bool {
         self.is_closing
-            || self.starting_command.is_some()
-            || self.stdout.wants_more()
-            || self.stderr.as_ref().is_some_and(IncomingBuffer::wants_more)
-            || self.outgoing.pending_start < self.outgoing.pending_end
+            || self.command_awaiting_start.is_some()
+            || self.stdout.is_ready_for_more_data()
+            || self.stderr.as_ref().is_some_and(IncomingBuffer::is_ready_for_more_data)
+            || self.buffer_to_server.unsent_start < self.buffer_to_server.unsent_end
     }
 
     /// Adds the local sockets on which this channel is waiting to `polled`.
@@ -268,19 +279,20 @@ impl ChannelPump {
             return;
         }
         let mut flags = PollFlags::empty();
-        if self.outgoing.pending_start == self.outgoing.pending_end && !self.outgoing.reached_eof {
+        if self.buffer_to_server.unsent_start == self.buffer_to_server.unsent_end && !self.buffer_to_server.reached_eof
+        {
             flags |= PollFlags::IN;
         }
-        if self.stdout.pending_start < self.stdout.pending_end {
+        if self.stdout.undelivered_start < self.stdout.undelivered_end {
             flags |= PollFlags::OUT;
         }
         if !flags.is_empty() {
-            polled.push(PollFd::new(&self.outgoing.local_socket.socket, flags));
+            polled.push(PollFd::new(&self.buffer_to_server.local_socket.socket, flags));
         }
         if let Some(stderr) = self
             .stderr
             .as_ref()
-            .filter(|stderr| stderr.pending_start < stderr.pending_end)
+            .filter(|stderr| stderr.undelivered_start < stderr.undelivered_end)
         {
             polled.push(PollFd::new(&stderr.local_socket.socket, PollFlags::OUT));
         }
@@ -288,14 +300,14 @@ impl ChannelPump {
 }
 
 impl OutgoingBuffer {
-    fn fill_from_socket(&mut self, progress: &mut PumpResult) {
-        if self.pending_start < self.pending_end || self.reached_eof {
+    fn fill_from_socket(&mut self, progress: &mut PumpStepResult) {
+        if self.unsent_start < self.unsent_end || self.reached_eof {
             return;
         }
         match (&self.local_socket.socket).read(&mut self.buffer) {
             Ok(0) => self.mark_eof(),
             Ok(count) => {
-                (self.pending_start, self.pending_end) = (0, count);
+                (self.unsent_start, self.unsent_end) = (0, count);
                 progress.made_progress = true;
             }
             Err(error) if is_retryable_io_error(&error) => {}
@@ -322,24 +334,24 @@ impl IncomingBuffer {
         Self {
             local_socket,
             buffer: vec![0; BUFFER_BYTES].into(),
-            pending_start: 0,
-            pending_end: 0,
+            undelivered_start: 0,
+            undelivered_end: 0,
             reached_eof: false,
         }
     }
 
-    fn wants_more(&self) -> bool {
-        self.pending_start == self.pending_end && !self.reached_eof
+    fn is_ready_for_more_data(&self) -> bool {
+        self.undelivered_start == self.undelivered_end && !self.reached_eof
     }
 
-    fn is_complete(&self) -> bool {
-        self.reached_eof && self.pending_start == self.pending_end
+    fn is_delivered_up_to_eof(&self) -> bool {
+        self.reached_eof && self.undelivered_start == self.undelivered_end
     }
 
     /// Copies up to eight buffers of data from the channel to the local socket, without blocking.
-    fn copy_to_socket(&mut self, channel: &mut ssh2::Stream, progress: &mut PumpResult) -> io::Result<()> {
+    fn copy_to_socket(&mut self, channel: &mut ssh2::Stream, progress: &mut PumpStepResult) -> io::Result<()> {
         for _ in 0..8 {
-            if self.pending_start == self.pending_end {
+            if self.undelivered_start == self.undelivered_end {
                 if self.reached_eof {
                     return Ok(());
                 }
@@ -352,7 +364,7 @@ impl IncomingBuffer {
                         return Ok(());
                     }
                     Ok(count) => {
-                        (self.pending_start, self.pending_end) = (0, count);
+                        (self.undelivered_start, self.undelivered_end) = (0, count);
                         progress.made_progress = true;
                         progress.delivered_bytes += count;
                     }
@@ -360,14 +372,14 @@ impl IncomingBuffer {
                     Err(error) => return Err(error),
                 }
             }
-            match (&self.local_socket.socket).write(&self.buffer[self.pending_start..self.pending_end]) {
+            match (&self.local_socket.socket).write(&self.buffer[self.undelivered_start..self.undelivered_end]) {
                 Ok(count) => {
-                    self.pending_start += count;
+                    self.undelivered_start += count;
                     progress.made_progress = true;
                 }
                 Err(error) if is_retryable_io_error(&error) => return Ok(()),
                 // The caller has closed its end. Drop incoming data until the outgoing side notices too.
-                Err(_) => (self.pending_start, self.pending_end) = (0, 0),
+                Err(_) => (self.undelivered_start, self.undelivered_end) = (0, 0),
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The SSH transport implemented with libssh2. No code outside this directory uses the crate `ssh2`.
 
 mod channel_pump;
-mod reason;
-mod security_keys;
+mod fido_agent_keys;
+mod key_login_failure;
 mod session_loop;
 
 use std::time::Duration;
@@ -11,20 +11,20 @@ use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
 
 use super::transport::{AuthOutcome, IoThreadContext, RemainingAuthMethods, Transport, TransportError};
 use crate::host::algorithms::{CIPHERS, KEY_EXCHANGES, MACS};
-use crate::host::identity::Identity;
 use crate::host::known_hosts::HostKey;
+use crate::host::login_identity::LoginIdentity;
 use crate::host::platform::Socket;
 use crate::host::secret::Secret;
 use crate::host::target::Credential;
 use crate::input;
-use reason::KeyLoginFailure;
+use key_login_failure::KeyLoginFailure;
 use session_loop::SessionLoop;
 
 /// The libssh2 error code for a credential that the server refused (`libssh2.h`). The session is still usable.
-const AUTHENTICATION_FAILED: i32 = -18;
-const PUBLIC_KEY_UNVERIFIED: i32 = -19;
+const ERROR_AUTHENTICATION_FAILED: i32 = -18;
+const ERROR_PUBLIC_KEY_UNVERIFIED: i32 = -19;
 /// The libssh2 error code for a handshake that found no common algorithm, or ended before the algorithms were compared.
-const KEY_EXCHANGE_FAILURE: i32 = -5;
+const ERROR_KEY_EXCHANGE_FAILURE: i32 = -5;
 
 /// The accepted algorithms of each kind, for libssh2. Host key algorithms are not included, since their order depends
 /// on the server.
@@ -55,7 +55,7 @@ impl Transport for Libssh2 {
         self.0.host_key().map(|(blob, _)| blob)
     }
 
-    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[Identity]) -> Vec<AuthOutcome> {
+    fn try_credential(&self, user: &str, credential: &Credential, refused_keys: &[LoginIdentity]) -> Vec<AuthOutcome> {
         match credential {
             Credential::Agent {
                 socket,
@@ -80,8 +80,8 @@ impl Transport for Libssh2 {
 
     fn remaining_auth_methods(&self, user: &str) -> RemainingAuthMethods {
         match self.0.auth_methods(user) {
-            _ if self.0.authenticated() => RemainingAuthMethods::NotNeeded,
-            Ok(methods) => RemainingAuthMethods::Listed(methods.to_owned()),
+            _ if self.0.authenticated() => RemainingAuthMethods::NoAuthenticationNeeded,
+            Ok(methods) => RemainingAuthMethods::CommaSeparatedMethods(methods.to_owned()),
             Err(_) => RemainingAuthMethods::ConnectionClosed,
         }
     }
@@ -95,7 +95,7 @@ impl From<ssh2::Error> for TransportError {
     fn from(error: ssh2::Error) -> Self {
         match error.code() {
             ErrorCode::Session(-9 | -30) => Self::TimedOut,
-            ErrorCode::Session(KEY_EXCHANGE_FAILURE) => Self::KeyExchangeFailed(error.message().to_owned()),
+            ErrorCode::Session(ERROR_KEY_EXCHANGE_FAILURE) => Self::KeyExchangeFailed(error.message().to_owned()),
             _ => Self::ConnectionBroken(error.message().to_owned()),
         }
     }
@@ -105,14 +105,18 @@ fn classify_auth_result(method: &str, result: Result<(), ssh2::Error>) -> AuthOu
     match result {
         Ok(()) => AuthOutcome::LoggedIn,
         Err(error) => match error.code() {
-            ErrorCode::Session(PUBLIC_KEY_UNVERIFIED) => match reason::classify_key_failure(error.message()) {
-                KeyLoginFailure::SignatureSent => AuthOutcome::KeyKnownButInsufficient(method.to_owned()),
-                KeyLoginFailure::SigningFailed => AuthOutcome::Refused(format!(
-                    "{method}: the server accepts the key, but the key produced no signature"
-                )),
-                KeyLoginFailure::NoResponse => AuthOutcome::DisconnectedAtKey(method.to_owned()),
-            },
-            ErrorCode::Session(AUTHENTICATION_FAILED) => {
+            ErrorCode::Session(ERROR_PUBLIC_KEY_UNVERIFIED) => {
+                match key_login_failure::classify_key_failure(error.message()) {
+                    KeyLoginFailure::RejectedAfterSignature => {
+                        AuthOutcome::KeyAcceptedButLoginIncomplete(method.to_owned())
+                    }
+                    KeyLoginFailure::SigningFailed => AuthOutcome::Refused(format!(
+                        "{method}: the server accepts the key, but the key produced no signature"
+                    )),
+                    KeyLoginFailure::NoResponse => AuthOutcome::DisconnectedWhileOfferingKey(method.to_owned()),
+                }
+            }
+            ErrorCode::Session(ERROR_AUTHENTICATION_FAILED) => {
                 AuthOutcome::Refused(format!("{method}: refused by the server"))
             }
             ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => AuthOutcome::TransportFailed(error.into()),
@@ -134,7 +138,7 @@ fn try_certificates_and_key(
         attempts.push(try_private_key(session, user, key, passphrase, certificate));
         if !matches!(
             attempts.last(),
-            Some(AuthOutcome::Refused(_) | AuthOutcome::KeyKnownButInsufficient(_))
+            Some(AuthOutcome::Refused(_) | AuthOutcome::KeyAcceptedButLoginIncomplete(_))
         ) {
             break;
         }
@@ -154,16 +158,16 @@ fn try_private_key(
             "private key: it has PuTTY's format. Convert it: puttygen KEY.ppk -O private-openssh-new -o KEY".to_owned(),
         );
     }
-    if Identity::from_private_key(key.expose()).is_some_and(|identity| identity.is_security_key()) {
+    if LoginIdentity::from_private_key(key.expose()).is_some_and(|identity| identity.is_fido_key()) {
         return AuthOutcome::UnusableCredential(
             "private key: the key needs its hardware security key. Run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
         );
     }
-    if let Some(flaw) = input::diagnose_key_text(key.expose()) {
+    if let Some(flaw) = input::find_common_mistake_in_key_text(key.expose()) {
         return AuthOutcome::UnusableCredential(format!("private key: {flaw}"));
     }
-    if passphrase.is_none() && Identity::is_encrypted(key.expose()) {
+    if passphrase.is_none() && LoginIdentity::private_key_needs_passphrase(key.expose()) {
         return AuthOutcome::UnusableCredential(
             "private key: the key needs a passphrase. Set `private_key_passphrase`, or run `ssh-add` for the key, with `agent` not set to false"
                 .to_owned(),
@@ -190,8 +194,8 @@ fn try_agent_keys(
     session: &Session,
     user: &str,
     socket: Option<&std::path::Path>,
-    (first, only): (&[Identity], Option<&[Identity]>),
-    refused_keys: &[Identity],
+    (first, only): (&[LoginIdentity], Option<&[LoginIdentity]>),
+    refused_keys: &[LoginIdentity],
 ) -> Vec<AuthOutcome> {
     let identities = || {
         let mut agent = session.agent()?;
@@ -222,7 +226,7 @@ fn try_agent_keys(
         let why = match only {
             None => "agent: it has no keys".to_owned(),
             Some(only) => {
-                let named: Vec<String> = only.iter().map(Identity::fingerprint).collect();
+                let named: Vec<String> = only.iter().map(LoginIdentity::fingerprint).collect();
                 format!("agent: it does not have the named key ({})", named.join(", "))
             }
         };
@@ -230,9 +234,14 @@ fn try_agent_keys(
     }
     let place = |blob: &[u8]| first.iter().position(|one| one.matches_key_or_certificate(blob));
     offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
-    offered.retain(|identity| !refused_keys.iter().any(|one| one.matches_blob(identity.blob())));
-    let is_at_hand =
-        |one: &&Identity| refused_keys.contains(one) || identities.iter().any(|other| one.matches_blob(other.blob()));
+    offered.retain(|identity| {
+        !refused_keys
+            .iter()
+            .any(|one| one.equals_wire_format_key(identity.blob()))
+    });
+    let is_at_hand = |one: &&LoginIdentity| {
+        refused_keys.contains(one) || identities.iter().any(|other| one.equals_wire_format_key(other.blob()))
+    };
     let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
     let mut attempts: Vec<AuthOutcome> = apart
         .map(|_| {
@@ -247,14 +256,14 @@ fn try_agent_keys(
     for identity in offered {
         let result = classify_auth_result(
             &format!("agent's key \"{}\"", identity.comment()),
-            match HostKey::from_blob(identity.blob()).is_some_and(|key| key.is_security_key()) {
-                true => security_keys::log_in(session, user, socket, identity),
+            match HostKey::from_wire_format(identity.blob()).is_some_and(|key| key.is_fido_key()) {
+                true => fido_agent_keys::log_in(session, user, socket, identity),
                 false => agent.userauth(user, identity),
             },
         );
         let last = matches!(
             result,
-            AuthOutcome::LoggedIn | AuthOutcome::DisconnectedAtKey(_) | AuthOutcome::TransportFailed(_)
+            AuthOutcome::LoggedIn | AuthOutcome::DisconnectedWhileOfferingKey(_) | AuthOutcome::TransportFailed(_)
         );
         attempts.push(result);
         if last {

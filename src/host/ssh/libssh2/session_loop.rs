@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
 
-use super::channel_pump::{ChannelPump, FatalSessionError, is_fatal, would_block};
+use super::channel_pump::{ChannelPump, FatalSessionError, is_fatal_for_session, would_block};
 use crate::host::platform::Socket;
 use crate::host::ssh::{ChannelDestination, ConnectionStatus, IoThreadContext, OpenChannelRequest, SessionSocket};
 
@@ -41,7 +41,7 @@ enum SpareChannel {
 
 /// The result of one pass over all channels.
 #[derive(Default)]
-struct PassResult {
+struct ChannelPassResult {
     made_progress: bool,
     send_buffer_is_full: bool,
 }
@@ -90,7 +90,7 @@ impl SessionLoop {
         self.status.record_close_reason(reason);
         for command in self.pending_requests.drain(..).chain(self.channel_requests.try_iter()) {
             let _ = command
-                .open_result
+                .open_result_sender
                 .send(Err(self.status.close_reason().unwrap_or_default().to_owned()));
         }
         // A courtesy; the peer notices the end of the connection anyway.
@@ -122,14 +122,14 @@ impl SessionLoop {
         }
     }
 
-    fn pump_all_channels(&mut self) -> Result<PassResult, FatalSessionError> {
-        let mut round = PassResult::default();
+    fn pump_all_channels(&mut self) -> Result<ChannelPassResult, FatalSessionError> {
+        let mut round = ChannelPassResult::default();
         self.open_pending_channels(&mut round)?;
         let (session, session_socket) = (&self.session, &self.session_socket);
         let mut finished = Vec::new();
         for (index, lane) in self.pumps.iter_mut().enumerate() {
-            let progress = lane.step(session, &mut || session_socket.can_send_whole_packet())?;
-            self.status.record_delivered(progress.delivered_bytes);
+            let progress = lane.copy_both_ways_once(session, &mut || session_socket.can_send_whole_packet())?;
+            self.status.count_delivered_bytes(progress.delivered_bytes);
             round.made_progress |= progress.made_progress;
             round.send_buffer_is_full |= progress.send_buffer_is_full;
             if progress.channel_is_closed {
@@ -159,7 +159,7 @@ impl SessionLoop {
 
     /// Opens the spare channel and the requested channels, in order. libssh2 opens one channel at a time, so each must
     /// complete before the next begins.
-    fn open_pending_channels(&mut self, round: &mut PassResult) -> Result<(), FatalSessionError> {
+    fn open_pending_channels(&mut self, round: &mut ChannelPassResult) -> Result<(), FatalSessionError> {
         if matches!(self.spare_channel, SpareChannel::Opening) {
             match self.session.channel_session() {
                 Ok(channel) => self.spare_channel = SpareChannel::Ready(channel),
@@ -167,7 +167,9 @@ impl SessionLoop {
                     round.send_buffer_is_full |= self.is_blocked_on_write();
                     return Ok(());
                 }
-                Err(error) if is_fatal(&error) => return Err(FatalSessionError(error.message().to_owned())),
+                Err(error) if is_fatal_for_session(&error) => {
+                    return Err(FatalSessionError(error.message().to_owned()));
+                }
                 Err(_) => self.spare_channel = SpareChannel::Refused,
             }
             round.made_progress = true;
@@ -176,7 +178,7 @@ impl SessionLoop {
             // Commands also start one at a time: libssh2 loses a channel's response if it reads another channel's
             // first.
             if matches!(command.destination, ChannelDestination::Command(_))
-                && self.pumps.iter().any(ChannelPump::is_starting)
+                && self.pumps.iter().any(ChannelPump::command_is_starting)
             {
                 return Ok(());
             }
@@ -197,7 +199,7 @@ impl SessionLoop {
                     round.send_buffer_is_full |= self.is_blocked_on_write();
                     return Ok(());
                 }
-                if is_fatal(error) {
+                if is_fatal_for_session(error) {
                     return Err(FatalSessionError(error.message().to_owned()));
                 }
             }
@@ -217,11 +219,11 @@ impl SessionLoop {
                         starting,
                         local,
                         local_stderr,
-                        command.open_result,
+                        command.open_result_sender,
                     ));
                 }
                 Err(error) => {
-                    let _ = command.open_result.send(Err(error.message().to_owned()));
+                    let _ = command.open_result_sender.send(Err(error.message().to_owned()));
                 }
             }
         }
@@ -270,7 +272,7 @@ impl SessionLoop {
         let mut polled = vec![
             PollFd::new(&self.session_socket.socket, flags),
             PollFd::new(&self.wakeup_socket, PollFlags::IN),
-            PollFd::new(&self.session_socket.data_arrived_signal, PollFlags::IN),
+            PollFd::new(&self.session_socket.data_arrival_signal_socket, PollFlags::IN),
         ];
         for lane in &self.pumps {
             lane.add_poll_fds(&mut polled);
@@ -294,7 +296,7 @@ impl SessionLoop {
             self.last_received_at = Instant::now();
         }
         // Neither blocks, and only that there was a byte counts.
-        for mut waker in [&self.wakeup_socket, &self.session_socket.data_arrived_signal] {
+        for mut waker in [&self.wakeup_socket, &self.session_socket.data_arrival_signal_socket] {
             let _ = waker.read(&mut [0; 64]);
         }
         if of_socket.contains(PollFlags::IN) {

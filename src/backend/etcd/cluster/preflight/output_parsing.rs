@@ -3,11 +3,11 @@
 
 use super::DIAL_TIMEOUT_SECS;
 use crate::core::membership::preflight::ProbeOutput;
-use crate::core::membership::preflight::network::ConnectAttempt;
-use crate::core::topology::{DialResult, measurements};
-use crate::host::Output;
+use crate::core::membership::preflight::network_probe::ConnectAttemptResult;
+use crate::core::topology::{DialResult, reported_durations};
+use crate::host::ScriptOutput;
 
-impl ProbeOutput for Output {
+impl ProbeOutput for ScriptOutput {
     fn value(&self, key: &str) -> Option<&str> {
         self.value(key)
     }
@@ -17,27 +17,27 @@ impl ProbeOutput for Output {
     }
 
     fn parse_seconds_as_ms(&self, text: &str) -> Option<f64> {
-        measurements::parse_seconds_as_ms(text)
+        reported_durations::parse_seconds_as_ms(text)
     }
 
     fn parse_milliseconds(&self, text: &str) -> Option<f64> {
-        measurements::parse_milliseconds(text)
+        reported_durations::parse_milliseconds(text)
     }
 
-    fn parse_connect_attempt(&self, exit: &str) -> Option<ConnectAttempt> {
+    fn parse_connect_attempt(&self, exit: &str) -> Option<ConnectAttemptResult> {
         DialResult::parse(exit, DIAL_TIMEOUT_SECS)
             .as_ref()
             .map(to_connect_attempt)
     }
 }
 
-pub(super) fn to_connect_attempt(dialed: &DialResult) -> ConnectAttempt {
+pub(super) fn to_connect_attempt(dialed: &DialResult) -> ConnectAttemptResult {
     match dialed {
-        DialResult::Open(_) => ConnectAttempt::Open(dialed.shortest_round_trip_ms()),
-        DialResult::Refused => ConnectAttempt::Refused(dialed.to_string()),
-        DialResult::NoDialTool => ConnectAttempt::NotTested(dialed.to_string()),
+        DialResult::Open(_) => ConnectAttemptResult::Open(dialed.shortest_round_trip_ms()),
+        DialResult::Refused => ConnectAttemptResult::Refused(dialed.to_string()),
+        DialResult::NeitherBashNorNcInstalled => ConnectAttemptResult::NotTested(dialed.to_string()),
         DialResult::TimedOut(_) | DialResult::NoRoute | DialResult::Failed(_) => {
-            ConnectAttempt::Failed(dialed.to_string())
+            ConnectAttemptResult::Failed(dialed.to_string())
         }
     }
 }

@@ -3,18 +3,18 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
 use super::*;
-use crate::core::membership::preflight::{BulkTransfer, parse_probe_results};
+use crate::core::membership::preflight::{LargeMessageTransfer, parse_probe_results};
 use crate::core::topology::DialResult;
-use crate::host::{PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS, test_shells};
+use crate::host::{PRIVILEGE_FUNCTIONS, VALUE_REPORTING_SHELL_FUNCTIONS, installed_shells_for_tests};
 
-fn dialed_pair(to: &str, outcome: DialOutcome) -> DialedPair {
-    DialedPair {
+fn dialed_pair(to: &str, outcome: DialOutcome) -> PeerPortDialTest {
+    PeerPortDialTest {
         from: "a1".to_owned(),
         to: to.to_owned(),
-        address: "203.0.113.21:2380".to_owned(),
+        dialed_endpoint: "203.0.113.21:2380".to_owned(),
         port: 2380,
         uses_ssh_link: false,
-        may_be_at_different_sites: false,
+        private_ip_may_be_at_other_site: false,
         expected_sources: vec!["203.0.113.11".parse().unwrap()],
         outcome,
     }
@@ -22,9 +22,9 @@ fn dialed_pair(to: &str, outcome: DialOutcome) -> DialedPair {
 
 fn outcome_from_output(said: &str, to: &str) -> DialOutcome {
     let mut pair = dialed_pair(to, DialOutcome::NotTested(String::new()));
-    network::record_dial_outcome(
+    network_probe::record_dial_outcome(
         &mut pair,
-        &Output::from_reported_lines(said),
+        &ScriptOutput::from_reported_lines(said),
         Some("x86_64"),
         None,
         true,
@@ -50,9 +50,9 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(dir.path(), Some(65534), Some(65534)).expect("root may");
     }
-    for shell in test_shells() {
+    for shell in installed_shells_for_tests() {
         let text = format!(
-            "LC_ALL=C; disk_of='{}'\n{REPORT_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}measure_disk",
+            "LC_ALL=C; disk_of='{}'\n{VALUE_REPORTING_SHELL_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}measure_disk",
             data.display(),
             include_str!("../../../../core/membership/preflight/disk.sh")
         );
@@ -69,7 +69,7 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
             "{shell:?}: {said} {ran:?}"
         );
         assert!(said.contains("disk_free_kib="), "{shell:?}: {said}");
-        let disk = parse_probe_results(&Output::from_reported_lines(&said))
+        let disk = parse_probe_results(&ScriptOutput::from_reported_lines(&said))
             .disk
             .expect("a disk");
         assert!(
@@ -90,11 +90,11 @@ fn the_disk_probe_works_in_every_shell_and_leaves_no_files() {
 
 /// Serves one connection with the shell script that `text` renders, which acts as a preflight listener or as an
 /// unrelated program. Returns the port.
-fn spawn_responder(text: impl Fn(u16) -> String) -> u16 {
-    spawn_responder_on(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
+fn serve_one_connection_with_script(text: impl Fn(u16) -> String) -> u16 {
+    serve_one_connection_on(TcpListener::bind("127.0.0.1:0").expect("a port"), text)
 }
 
-fn spawn_responder_on(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
+fn serve_one_connection_on(listener: TcpListener, text: impl Fn(u16) -> String) -> u16 {
     let port = listener.local_addr().expect("an address").port();
     let text = text(port);
     std::thread::spawn(move || {
@@ -111,8 +111,13 @@ fn spawn_responder_on(listener: TcpListener, text: impl Fn(u16) -> String) -> u1
     port
 }
 
-fn responder_script_for(name: &'static str) -> impl Fn(u16) -> String {
-    move |port| format!("PREFLIGHT_NONCE=n1 {}", network::responder_script(name, port))
+fn listener_script_for_server(name: &'static str) -> impl Fn(u16) -> String {
+    move |port| {
+        format!(
+            "PREFLIGHT_NONCE=n1 {}",
+            network_probe::test_listener_response_script(name, port)
+        )
+    }
 }
 
 /// Anyone can connect to the listener's port. It sends nothing without the nonce, and only a limited amount with it.
@@ -120,7 +125,7 @@ fn responder_script_for(name: &'static str) -> impl Fn(u16) -> String {
 fn the_listener_needs_the_nonce_and_limits_its_response() {
     use std::io::{Read as _, Write as _};
     for (line, most) in [("n2 0 1000", 0), ("n1 0 9999999", 0), ("n1 0 x", 0), ("n1 0 100", 300)] {
-        let port = spawn_responder(responder_script_for("b1"));
+        let port = serve_one_connection_with_script(listener_script_for_server("b1"));
         let mut socket = std::net::TcpStream::connect(("127.0.0.1", port)).expect("it listens");
         writeln!(socket, "{line}").expect("it is sent");
         socket.shutdown(std::net::Shutdown::Write).expect("it is closed");
@@ -136,29 +141,30 @@ fn the_listener_needs_the_nonce_and_limits_its_response() {
 
 #[test]
 fn a_probe_tells_the_right_listener_from_other_responders() {
-    let without_ss = move |port: u16| responder_script_for("g1")(port).replace("command -v ss ", "command -v no-ss ");
+    let without_ss =
+        move |port: u16| listener_script_for_server("g1")(port).replace("command -v ss ", "command -v no-ss ");
     let closed = {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.local_addr().expect("an address").port()
     };
     let ports = [
-        ("b1", spawn_responder(responder_script_for("b1"))),
-        ("c1", spawn_responder(responder_script_for("d1"))),
+        ("b1", serve_one_connection_with_script(listener_script_for_server("b1"))),
+        ("c1", serve_one_connection_with_script(listener_script_for_server("d1"))),
         (
             "e1",
-            spawn_responder(|_| "echo HTTP/1.1 400 Bad Request; sleep 1".to_owned()),
+            serve_one_connection_with_script(|_| "echo HTTP/1.1 400 Bad Request; sleep 1".to_owned()),
         ),
         ("f1", closed),
-        ("g1", spawn_responder(without_ss)),
+        ("g1", serve_one_connection_with_script(without_ss)),
     ];
     let targets: Vec<String> = ports
         .iter()
         .map(|(name, port)| format!("{name} 127.0.0.1 {port}"))
         .collect();
     let text = format!(
-        "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{REPORT_FUNCTIONS}{}\nwait",
+        "LC_ALL=C; probes='{}' seconds=5 nonce=n1\n{VALUE_REPORTING_SHELL_FUNCTIONS}{}\nwait",
         targets.join(" "),
-        network::PROBE_SCRIPT
+        network_probe::DIAL_TEST_LISTENERS_SCRIPT
     );
     let ran = Command::new("sh")
         .arg("-euc")
@@ -172,11 +178,11 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
             panic!("{said}");
         };
         // How large it is depends on how long the handshake took.
-        let complete = |bulk: Option<BulkTransfer>| {
+        let complete = |bulk: Option<LargeMessageTransfer>| {
             bulk.is_some_and(|bulk| bulk.sent_bytes > 0 && bulk.sent_bytes == bulk.arrived_bytes)
         };
         assert!(
-            complete(trip.outbound_transfer) && complete(trip.return_transfer),
+            complete(trip.large_message_to_peer) && complete(trip.large_message_from_peer),
             "{said}"
         );
         assert_eq!(trip.source_address, Some("127.0.0.1".parse().unwrap()), "{said}");
@@ -197,10 +203,10 @@ fn a_probe_reads_only_its_own_socket() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let older = std::net::TcpStream::connect(listener.local_addr().expect("an address"));
     let _older = (older.expect("a connection"), listener.accept().expect("its other end"));
-    let port = spawn_responder_on(listener, responder_script_for("b1"));
+    let port = serve_one_connection_on(listener, listener_script_for_server("b1"));
     let text = format!(
-        "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{REPORT_FUNCTIONS}{}\nwait",
-        network::PROBE_SCRIPT
+        "LC_ALL=C; probes='b1 127.0.0.1 {port}' seconds=5 nonce=n1\n{VALUE_REPORTING_SHELL_FUNCTIONS}{}\nwait",
+        network_probe::DIAL_TEST_LISTENERS_SCRIPT
     );
     let ran = Command::new("sh")
         .arg("-euc")
@@ -218,7 +224,13 @@ fn a_restarting_member_is_not_reported_as_a_closed_port() {
     let plain = |dialed: DialResult, machine: Option<&str>| {
         let mut pair = dialed_pair("b1", DialOutcome::UnknownServiceResponded);
         let attempt = Some(output_parsing::to_connect_attempt(&dialed));
-        network::record_dial_outcome(&mut pair, &Output::from_reported_lines(""), machine, attempt, true);
+        network_probe::record_dial_outcome(
+            &mut pair,
+            &ScriptOutput::from_reported_lines(""),
+            machine,
+            attempt,
+            true,
+        );
         pair.outcome
     };
     assert!(matches!(plain(DialResult::Refused, None), DialOutcome::NotTested(_)));
@@ -230,5 +242,8 @@ fn a_restarting_member_is_not_reported_as_a_closed_port() {
         plain(DialResult::TimedOut(5), None),
         DialOutcome::PortClosed(_)
     ));
-    assert!(matches!(plain(DialResult::NoDialTool, None), DialOutcome::NotTested(_)));
+    assert!(matches!(
+        plain(DialResult::NeitherBashNorNcInstalled, None),
+        DialOutcome::NotTested(_)
+    ));
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::etcd::{binary, restore};
-use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, REPORT_FUNCTIONS};
+use crate::etcd::{binary_version, restore};
+use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, VALUE_REPORTING_SHELL_FUNCTIONS};
 
 const UNPRIVILEGED_UID: Option<u32> = Some(65534);
 
@@ -46,10 +46,10 @@ impl UserOwnedDataDir {
     fn run_script(&self, given: &str, script: &str) -> Output {
         let data = self.data_dir();
         let text = format!(
-            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{REPORT_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
+            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{VALUE_REPORTING_SHELL_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
             self.temp_dir.path().display(),
             data.display(),
-            binary::BINARY_VERSION_FUNCTIONS
+            binary_version::BINARY_VERSION_FUNCTIONS
         );
         let ran = Command::new("sh").arg("-euc").arg(text).output();
         ran.expect("the shell runs")
@@ -89,7 +89,7 @@ fn reading_the_wal_follows_no_symlink_and_opens_no_pipe() {
     assert_eq!(stdout_text(&taken.run_script("", script)), "old-entries=yes\n");
 }
 
-const RESTORE_VARIABLES: &str =
+const RESTORE_SCRIPT_VARIABLES: &str =
     "name=a1 peer_url=https://a1:2380 initial_cluster=a1=https://a1:2380 token=the-token bump=";
 
 /// If the restore tool is the attacker's, or the directory is swapped while it runs, the token is written only where
@@ -107,7 +107,7 @@ fn root_writes_no_token_through_a_swapped_directory() {
         roots.display()
     );
     let tool = taken.write_executable("etcdutl", &swap);
-    let given = format!("{RESTORE_VARIABLES} tool={}", tool.display());
+    let given = format!("{RESTORE_SCRIPT_VARIABLES} tool={}", tool.display());
     let script = format!("{}restore_data {}", restore::RESTORE_DATA_FUNCTION, snapshot.display());
     let ran = taken.run_script(&given, &script);
     assert!(!ran.status.success(), "{ran:?}");
@@ -135,14 +135,14 @@ fn restored_data_is_moved_only_to_its_exact_path() {
     own(&data.join("restoring/member"));
     symlink(&roots, data.join("member")).expect("made");
     let ran = taken.run_script(
-        RESTORE_VARIABLES,
+        RESTORE_SCRIPT_VARIABLES,
         &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
     );
     assert!(!ran.status.success(), "{ran:?}");
     assert_eq!(fs::read_dir(&roots).expect("readable").count(), 0);
     fs::remove_file(data.join("member")).expect("removed");
     let ran = taken.run_script(
-        RESTORE_VARIABLES,
+        RESTORE_SCRIPT_VARIABLES,
         &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
     );
     assert!(ran.status.success(), "{ran:?}");

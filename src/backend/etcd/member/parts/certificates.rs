@@ -6,22 +6,22 @@ use super::RemovalCommand;
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::ambient::clock;
 use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::CertificateFiles;
+use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::file::CertificateFiles;
-use crate::backend::etcd::member::file::DesiredFile;
-use crate::backend::etcd::member::model::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{CaModel, ClusterCas};
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::topology::{Domain, Topology, ViewError};
+use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
-    CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, has_other_lifetime,
-    needs_renewal, parse,
+    CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse, renewal_reason,
+    was_issued_for_other_lifetime,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -29,27 +29,27 @@ use crate::etcd::version::Version;
 pub(super) struct CertificatesPart;
 
 impl MemberPart for CertificatesPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
         vec![
-            MEMBER.cluster().as_str(),
-            MEMBER.renew_before().as_str(),
-            MEMBER.peer_ca_private_key_wo().as_str(),
-            MEMBER.client_ca_private_key_wo().as_str(),
+            MEMBER.cluster().attribute_name(),
+            MEMBER.renew_before().attribute_name(),
+            MEMBER.peer_ca_private_key_wo().attribute_name(),
+            MEMBER.client_ca_private_key_wo().attribute_name(),
         ]
     }
 
-    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
         let keys = names.iter().take(4).map(|name| format!("{name}.key"));
         let files = names.iter().map(|name| format!("{name}.crt")).chain(keys);
         files.map(|file| pki_path(layout, &file)).collect()
     }
 
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences {
-            drift: detect_certificate_drift(on.decoded, on.observed),
-            files: on
-                .apply_inputs
+            drift: detect_certificate_drift(on.decoded_member, on.observed),
+            desired_files: on
+                .apply_only_inputs
                 .map(|apply| apply.certificates.files.clone())
                 .unwrap_or_default(),
             ..PartDifferences::default()
@@ -59,13 +59,18 @@ impl MemberPart for CertificatesPart {
     /// Restarts the member only if a CA certificate differs: etcd reads its own certificates at each handshake, but
     /// those of the CAs only when it starts.
     fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
-        (kind == DriftKind::CaCertificateDiffers).then_some(RestartReason::TrustedCas)
+        (kind == DriftKind::CaCertificateDiffers).then_some(RestartReason::TrustedCasChanged)
     }
 
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
-        let [before, after] =
-            [before, after].map(|one| one.member.cluster.certificate_authorities.as_ref().map(ca_files));
-        (before != after).then_some(RestartReason::TrustedCas)
+        let [before, after] = [before, after].map(|one| {
+            one.member
+                .cluster
+                .certificate_authorities
+                .as_ref()
+                .map(ca_file_stems_and_pems)
+        });
+        (before != after).then_some(RestartReason::TrustedCasChanged)
     }
 
     fn removal_command(&self) -> Option<RemovalCommand> {
@@ -96,16 +101,16 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
     };
     let now = clock::now();
     let mut certificates = CertificateFiles::default();
-    for (file, certificate) in ca_files(cas) {
-        let before = observed.certificates.get(file);
+    for (file, certificate) in ca_file_stems_and_pems(cas) {
+        let before = observed.certificate_pems_by_name.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
         certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
         certificates
             .files
             .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
-    for leaf in desired_leaves(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.attribute_key, leaf.file_stem, leaf.issuing_ca(cas));
+    for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
+        let (kind, file, authority) = (leaf.expiry_attribute_key, leaf.file_stem, leaf.issuing_ca(cas));
         let ca = || match leaf.uses_client_ca() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
@@ -113,42 +118,49 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
         // A different lifetime is no reason to fail if the CA's key is missing.
         let lasts_otherwise = || {
             let both = observed
-                .certificates
+                .certificate_pems_by_name
                 .get(file)
                 .and_then(|pem| parse(pem).ok())
                 .zip(parse(&authority.certificate).ok());
-            both.is_some_and(|(there, issuer)| has_other_lifetime(&there, leaf.request.lifetime, &issuer))
+            both.is_some_and(|(there, issuer)| was_issued_for_other_lifetime(&there, leaf.request.lifetime, &issuer))
                 && ca().is_ok()
         };
         // Without the old key, a rotation's first step leaves the renewal to its second.
-        let window = match authority.trusted_pem() != authority.certificate && ca().is_err() {
+        let window = match authority.trusted_certificates_pem() != authority.certificate && ca().is_err() {
             true => Duration::ZERO,
-            false => member.renewal_window(),
+            false => member.certificate_renewal_window(),
         };
         if let Ok(end) = leaf.expiry_or_drift(layout, authority, observed, now, window)?
             && !lasts_otherwise()
         {
-            certificates.expiry_by_kind.insert(kind, end);
-            let there = observed.certificates.get(file).cloned();
-            certificates.leaf_pems.extend(there.map(|pem| (file.to_owned(), pem)));
+            certificates.expiry_by_certificate_kind.insert(kind, end);
+            let there = observed.certificate_pems_by_name.get(file).cloned();
+            certificates
+                .leaf_pems_by_file_name
+                .extend(there.map(|pem| (file.to_owned(), pem)));
             continue;
         }
         let issued = ca()?.issue(&leaf.request, now)?;
-        let ended = observed.certificates.get(file).and_then(|pem| parse(pem).ok());
+        let ended = observed
+            .certificate_pems_by_name
+            .get(file)
+            .and_then(|pem| parse(pem).ok());
         let ended = ended.is_some_and(|there| there.not_after <= now);
         certificates
-            .expiry_by_kind
+            .expiry_by_certificate_kind
             .insert(kind, parse(&issued.cert_pem)?.not_after);
-        certificates.leaf_pems.insert(file.to_owned(), issued.cert_pem.clone());
+        certificates
+            .leaf_pems_by_file_name
+            .insert(file.to_owned(), issued.cert_pem.clone());
         // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
         // in that moment is tried again.
         for (ending, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
             let file = DesiredFile {
-                mode: leaf.mode,
+                mode: leaf.file_mode,
                 ..pki_file(layout, &format!("{file}.{ending}"), contents)
             };
             certificates
-                .replacements_for_expired
+                .files_replacing_expired_certs
                 .extend(ended.then(|| file.clone()));
             certificates.files.push(file);
         }
@@ -166,14 +178,14 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     } = decoded;
     let (Some(cas), Ok(leaves)) = (
         &member.cluster.certificate_authorities,
-        desired_leaves(member, topology, version, &[]),
+        desired_leaf_certificates(member, topology, version, &[]),
     ) else {
         return Drift::default();
     };
     let now = clock::now();
     let mut found = Drift::default();
-    for (file, certificate) in ca_files(cas) {
-        let kind = match observed.certificates.get(file) {
+    for (file, certificate) in ca_file_stems_and_pems(cas) {
+        let kind = match observed.certificate_pems_by_name.get(file) {
             None => DriftKind::CertificateMissing,
             Some(before) if before.as_str() != certificate => DriftKind::CaCertificateDiffers,
             Some(_) => continue,
@@ -182,69 +194,72 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     }
     for leaf in leaves {
         let ca = leaf.issuing_ca(cas);
-        if let Ok(Err((path, difference))) = leaf.expiry_or_drift(layout, ca, observed, now, member.renewal_window()) {
+        if let Ok(Err((path, difference))) =
+            leaf.expiry_or_drift(layout, ca, observed, now, member.certificate_renewal_window())
+        {
             found.insert(path, difference);
         }
     }
     found
 }
 
-fn ca_files(cas: &ClusterCas) -> [(&'static str, &str); 2] {
+fn ca_file_stems_and_pems(cas: &ClusterCas) -> [(&'static str, &str); 2] {
     [
-        ("peer-ca", cas.peer.trusted_pem()),
-        ("client-ca", cas.client.trusted_pem()),
+        ("peer-ca", cas.peer.trusted_certificates_pem()),
+        ("client-ca", cas.client.trusted_certificates_pem()),
     ]
 }
 
-struct DesiredLeaf {
+struct DesiredLeafCertificate {
     /// The certificate's key in the attribute `certificate_expiry`.
-    attribute_key: &'static str,
+    expiry_attribute_key: &'static str,
     /// The certificate's file name, without extension.
     file_stem: &'static str,
-    mode: u32,
+    file_mode: u32,
     request: LeafRequest,
 }
 
-fn desired_leaves(
+fn desired_leaf_certificates(
     member: &MemberModel,
     topology: &Topology,
     version: &Version,
     hosts: &[String],
-) -> Result<[DesiredLeaf; 4], ViewError> {
+) -> Result<[DesiredLeafCertificate; 4], PeerAddressError> {
     let (name, server) = topology.find_server(&member.server)?;
     let domain: &Domain = topology.domain();
     let lifetime = member
         .cluster
         .certificate_lifetime()
         .unwrap_or(LIFETIME_UNTIL_CA_EXPIRES);
-    let leaf = |attribute_key, file_stem, request: LeafRequest| DesiredLeaf {
-        attribute_key,
+    let leaf = |expiry_attribute_key, file_stem, request: LeafRequest| DesiredLeafCertificate {
+        expiry_attribute_key,
         file_stem,
-        mode: 0o640,
+        file_mode: 0o640,
         request: request.with_lifetime(lifetime),
     };
     Ok([
         leaf(
-            CERTIFICATES.peer().as_str(),
+            CERTIFICATES.peer().attribute_name(),
             "peer",
-            LeafRequest::for_incoming_peers(server, domain, version.minor()).with_extra_hosts(hosts),
+            LeafRequest::for_incoming_peers(server, domain, version.nearest_known_minor())
+                .with_extra_names_and_addresses(hosts),
         ),
         leaf(
-            CERTIFICATES.peer_client().as_str(),
+            CERTIFICATES.peer_client().attribute_name(),
             "peer-client",
             LeafRequest::for_outgoing_peers(name),
         ),
         leaf(
-            CERTIFICATES.client().as_str(),
+            CERTIFICATES.client().attribute_name(),
             "server",
             LeafRequest::for_serving_clients(server, domain)
-                .with_extra_hosts(&member.cluster.extra_certificate_names()),
+                .with_extra_names_and_addresses(&member.cluster.extra_certificate_names()),
         ),
         // Only root on the server can read it. A refresh or a delete borrows it, since they have no CA keys.
-        DesiredLeaf {
-            mode: 0o600,
+        DesiredLeafCertificate {
+            file_mode: 0o600,
             ..leaf(
-                CERTIFICATES.operator().as_str(),
+                CERTIFICATES.operator().attribute_name(),
                 "operator",
                 LeafRequest::for_client(ETCD_ROOT_USER),
             )
@@ -261,16 +276,20 @@ pub(crate) fn leaf_requests_with_issuers(
     member: &MemberModel,
     topology: &Topology,
     version: &Version,
-) -> Result<Vec<(LeafRequest, Option<String>)>, ViewError> {
+) -> Result<Vec<(LeafRequest, Option<String>)>, PeerAddressError> {
     let cas = member.cluster.certificate_authorities.as_ref();
-    let leaves = desired_leaves(member, topology, version, &[])?.into_iter();
-    let certificate = |leaf: &DesiredLeaf| cas.map(|all| leaf.issuing_ca(all).certificate.clone());
+    let leaves = desired_leaf_certificates(member, topology, version, &[])?.into_iter();
+    let certificate = |leaf: &DesiredLeafCertificate| cas.map(|all| leaf.issuing_ca(all).certificate.clone());
     Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
 }
 
-impl DesiredLeaf {
+impl DesiredLeafCertificate {
     fn uses_client_ca(&self) -> bool {
-        [CERTIFICATES.client().as_str(), CERTIFICATES.operator().as_str()].contains(&self.attribute_key)
+        [
+            CERTIFICATES.client().attribute_name(),
+            CERTIFICATES.operator().attribute_name(),
+        ]
+        .contains(&self.expiry_attribute_key)
     }
 
     fn issuing_ca<'a>(&self, cas: &'a ClusterCas) -> &'a CaModel {
@@ -292,7 +311,7 @@ impl DesiredLeaf {
             pki_path(layout, &format!("{}.key", self.file_stem)),
             pki_path(layout, &format!("{}.crt", self.file_stem)),
         );
-        let Some(pem) = observed.certificates.get(self.file_stem) else {
+        let Some(pem) = observed.certificate_pems_by_name.get(self.file_stem) else {
             return Ok(Err((certificate, DriftKind::CertificateMissing.into())));
         };
         if !observed.file_checksums.contains_key(&key) {
@@ -305,7 +324,7 @@ impl DesiredLeaf {
             );
             return Ok(Err((certificate, difference)));
         };
-        Ok(match needs_renewal(&info, &self.request, &trusted, now, window) {
+        Ok(match renewal_reason(&info, &self.request, &trusted, now, window) {
             None => Ok(info.not_after),
             Some(reason) => Err((
                 certificate,

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use super::{MemberPart, PartContext, PartDifferences};
 use super::{RemovalCommand, revocations};
 use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::derived_settings::METRICS_URLS_OPTION;
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::file::DesiredFile;
-use crate::backend::etcd::member::model::METRICS_OPTION;
-use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::core::topology::{Server, ServerName, Topology, timing};
+use crate::core::topology::{Server, ServerName, Topology, raft_timing};
 use crate::etcd::config::{GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig, needs_restart, render};
 use crate::etcd::layout::Layout;
 use crate::etcd::version::{MinorVersion, Version};
@@ -22,35 +22,35 @@ use crate::fleet::members::survey::Survey;
 pub(super) struct ConfigurationPart;
 
 impl MemberPart for ConfigurationPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
         vec![
-            MEMBER.cluster().as_str(),
-            MEMBER.server().as_str(),
-            MEMBER.version().as_str(),
-            MEMBER.data_dir().as_str(),
-            MEMBER.config().as_str(),
-            MEMBER.metrics().as_str(),
+            MEMBER.cluster().attribute_name(),
+            MEMBER.server().attribute_name(),
+            MEMBER.version().attribute_name(),
+            MEMBER.data_dir().attribute_name(),
+            MEMBER.config().attribute_name(),
+            MEMBER.metrics().attribute_name(),
         ]
     }
 
-    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         vec![layout.config_file().to_string()]
     }
 
     /// Compares the file only in an apply. A refresh shows it in the attribute `configuration` instead.
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        if on.apply_inputs.is_none() {
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        if on.apply_only_inputs.is_none() {
             return Ok(PartDifferences::default());
         }
-        let text = render_configs(on.decoded)?.normal;
+        let text = render_configs(on.decoded_member)?.for_normal_start;
         Ok(PartDifferences {
             restart_reason: on
                 .observed
-                .configuration
+                .config_file_contents
                 .as_deref()
                 .and_then(|before| config_restart_reason(before, &text)),
-            files: vec![DesiredFile {
-                path: on.decoded.layout.config_file().to_string(),
+            desired_files: vec![DesiredFile {
+                path: on.decoded_member.layout.config_file().to_string(),
                 mode: 0o640,
                 contents: text.into(),
             }],
@@ -72,7 +72,7 @@ impl MemberPart for ConfigurationPart {
 }
 
 fn config_restart_reason(before: &str, after: &str) -> Option<RestartReason> {
-    needs_restart::is_restart_needed(before, after).then_some(RestartReason::Configuration)
+    needs_restart::is_restart_needed(before, after).then_some(RestartReason::ConfigurationChanged)
 }
 
 /// The auto-compaction options for a cluster that was bootstrapped empty, unless the user sets one of them. Without
@@ -85,9 +85,9 @@ pub(crate) const DEFAULT_COMPACTION_OPTIONS: [(&str, &str); 2] = [
 /// A member's two configuration files: one for normal starts, and one for the bootstrap.
 pub(crate) struct RenderedConfigs {
     /// The file for normal starts, with this server's own `initial-cluster` and the cluster state `existing`.
-    pub normal: String,
+    pub for_normal_start: String,
     /// The file for the bootstrap, with the members' names in `initial-cluster` and the cluster state `new`.
-    pub bootstrap: String,
+    pub for_bootstrap: String,
 }
 
 /// Renders a member's configuration files.
@@ -103,19 +103,19 @@ pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs,
         version,
     } = decoded;
     let (name, server) = topology.find_server(&member.server)?;
-    let standing = normal_config(member, topology, layout, name, server)?;
+    let standing = config_for_normal_start(member, topology, layout, name, server)?;
     let founding = MemberConfig {
-        initial_cluster: topology.initial_cluster_with_names(),
+        initial_cluster: topology.initial_cluster_with_stable_names(),
         initial_cluster_state: InitialClusterState::New,
         ..standing.clone()
     };
     Ok(RenderedConfigs {
-        normal: render(&standing, version).map_err(DesiredFilesError::InvalidConfig)?,
-        bootstrap: render(&founding, version).map_err(DesiredFilesError::InvalidConfig)?,
+        for_normal_start: render(&standing, version).map_err(DesiredFilesError::InvalidConfig)?,
+        for_bootstrap: render(&founding, version).map_err(DesiredFilesError::InvalidConfig)?,
     })
 }
 
-fn normal_config(
+fn config_for_normal_start(
     member: &MemberModel,
     topology: &Topology,
     layout: &Layout,
@@ -132,7 +132,8 @@ fn normal_config(
         extra_options.extend(DEFAULT_COMPACTION_OPTIONS.map(|(option, value)| (option.to_owned(), value.to_owned())));
     }
     // Most adopted members were started by flags, and their clients may need the gateway.
-    let is_3_4 = Version::parse(&member.version).is_ok_and(|version| version.minor() == MinorVersion::V3_4);
+    let is_3_4 =
+        Version::parse(&member.version).is_ok_and(|version| version.nearest_known_minor() == MinorVersion::V3_4);
     if is_3_4 && member.cluster.adopted_from.is_some() {
         extra_options
             .entry(GRPC_GATEWAY_OPTION.into())
@@ -140,7 +141,7 @@ fn normal_config(
     }
     if let Some(desired) = member.metrics {
         extra_options.insert(
-            METRICS_OPTION.into(),
+            METRICS_URLS_OPTION.into(),
             format!("http://{}", desired.listen_address(server)),
         );
     }
@@ -156,7 +157,7 @@ fn normal_config(
             .into_iter()
             .map(|address| listen_url(topology, address, server.client_port))
             .collect(),
-        initial_advertise_peer_urls: vec![topology.peer_url(name)?],
+        initial_advertise_peer_urls: vec![topology.stable_peer_url(name)?],
         advertise_client_urls: vec![
             member
                 .cluster
@@ -164,20 +165,20 @@ fn normal_config(
                 .unwrap_or_default()
                 .client_url(topology, server),
         ],
-        initial_cluster: topology.peer_address_view(name)?.initial_cluster,
+        initial_cluster: topology.peer_addresses_used_by(name)?.initial_cluster_with_addresses,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),
         crl_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.crl_file())),
-        peer_tls: tls.then(|| layout.peer_tls()),
-        client_tls: tls.then(|| layout.client_tls()),
+        peer_tls: tls.then(|| layout.peer_tls_files()),
+        client_tls: tls.then(|| layout.client_tls_files()),
         heartbeat_interval_ms: member
             .cluster
             .heartbeat_interval
-            .unwrap_or(timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
+            .unwrap_or(raft_timing::ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
         election_timeout_ms: member
             .cluster
             .election_timeout
-            .unwrap_or(timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
+            .unwrap_or(raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         extra_options,
     })
 }
@@ -207,7 +208,7 @@ pub(in crate::backend::etcd::member) fn join_config_file(
     peers.sort();
     let config = MemberConfig {
         initial_cluster: peers.join(","),
-        ..normal_config(member, topology, layout, name, viewer)?
+        ..config_for_normal_start(member, topology, layout, name, viewer)?
     };
     let contents = render(&config, version).map_err(DesiredFilesError::InvalidConfig)?;
     Ok(DesiredFile {

@@ -13,14 +13,14 @@ use crate::etcd::layout::Layout;
 pub(super) struct BinaryPart;
 
 impl MemberPart for BinaryPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
-        vec![MEMBER.version().as_str(), MEMBER.binary().as_str()]
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![MEMBER.version().attribute_name(), MEMBER.binary().attribute_name()]
     }
 
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let (DecodedMember { member, version, .. }, observed) = (on.decoded, on.observed);
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let (DecodedMember { member, version, .. }, observed) = (on.decoded_member, on.observed);
         let executable = binary::executable_path(member, version, observed)?;
-        let Some(apply) = on.apply_inputs else {
+        let Some(apply) = on.apply_only_inputs else {
             return Ok(PartDifferences::from_drift(detect_binary_drift(
                 on,
                 executable.as_str(),
@@ -31,11 +31,13 @@ impl MemberPart for BinaryPart {
             .running_version
             .as_ref()
             .is_some_and(|runs| *runs != version.to_string());
-        let other_binary = observed.unexpected_executable(executable.as_str()).is_some()
-            || apply.expected_binary.running_binary_differs(observed);
+        let other_binary = observed
+            .running_executable_if_not_desired(executable.as_str())
+            .is_some()
+            || apply.expected_binary.running_binary_has_wrong_checksum(observed);
         Ok(PartDifferences {
             needs_install_steps: apply.expected_binary.needs_install(version, observed),
-            restart_reason: (other_version.then_some(RestartReason::Version))
+            restart_reason: (other_version.then_some(RestartReason::VersionChanged))
                 .or(other_binary.then_some(RestartReason::RunningBinaryDiffers)),
             ..PartDifferences::default()
         })
@@ -53,26 +55,33 @@ impl MemberPart for BinaryPart {
         let (before, after) = (&before.member, &after.member);
         match before.running_version == after.running_version {
             true => (before.binary != after.binary).then_some(RestartReason::BinaryReinstalled),
-            false => Some(RestartReason::Version),
+            false => Some(RestartReason::VersionChanged),
         }
     }
 }
 
-fn detect_binary_drift(PartContext { decoded, observed, .. }: PartContext<'_>, executable: &str) -> Drift {
+fn detect_binary_drift(
+    PartContext {
+        decoded_member,
+        observed,
+        ..
+    }: PartContext<'_>,
+    executable: &str,
+) -> Drift {
     let mut found = Drift::default();
-    let sums = decoded
+    let sums = decoded_member
         .member
         .binary_sha256
         .as_ref()
         .zip(observed.binary_checksum.as_ref());
     let program = match observed.binary_version.as_deref() {
-        _ if observed.non_root_writable_path.is_some() => Some(DriftKind::BinaryWritableByNonRoot.into()),
+        _ if observed.binary_path_writable_by_non_root.is_some() => Some(DriftKind::BinaryWritableByNonRoot.into()),
         None => Some(DriftKind::BinaryMissing.into()),
         Some("") => Some(DriftEntry::with_detail(
             DriftKind::BinaryDiffers,
             "the file is not an etcd binary",
         )),
-        Some(version) if version != decoded.version.to_string() => Some(DriftEntry::with_detail(
+        Some(version) if version != decoded_member.version.to_string() => Some(DriftEntry::with_detail(
             DriftKind::BinaryDiffers,
             format!("the binary is etcd {version}"),
         )),
@@ -85,7 +94,7 @@ fn detect_binary_drift(PartContext { decoded, observed, .. }: PartContext<'_>, e
     if let Some(program) = program {
         found.insert(executable, program);
     }
-    if observed.service == MemberServiceState::Running {
+    if observed.service_state == MemberServiceState::Running {
         let sums = observed
             .running_binary_checksum
             .as_ref()
@@ -97,7 +106,7 @@ fn detect_binary_drift(PartContext { decoded, observed, .. }: PartContext<'_>, e
                 DriftEntry::with_detail(DriftKind::RunningProcessDiffers, text),
             );
         }
-        if let Some(other) = observed.unexpected_executable(executable) {
+        if let Some(other) = observed.running_executable_if_not_desired(executable) {
             found.insert(
                 PROCESS_DRIFT_KEY,
                 DriftEntry::with_detail(

@@ -3,41 +3,41 @@
 use super::RemovalCommand;
 use super::revocations::CERTIFICATE_FILE_STEMS;
 use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::file::DesiredFile;
-use crate::backend::etcd::member::model::MemberModel;
-use crate::backend::etcd::member::{DecodedMember, file};
+use crate::backend::etcd::member::{DecodedMember, desired_file};
 use crate::config::schema::member::MEMBER;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
-use crate::etcd::textfile_metrics::{METRICS_DIR, member_file, render_member_metrics};
+use crate::etcd::textfile_metrics::{METRICS_DIR, member_metrics_file, render_member_metrics};
 use crate::host::{PRIVILEGE_FUNCTIONS, Script};
 
 pub(super) struct MetricsPart;
 
 impl MemberPart for MetricsPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
-        vec![MEMBER.metrics().as_str(), MEMBER.snapshots().as_str()]
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![MEMBER.metrics().attribute_name(), MEMBER.snapshots().attribute_name()]
     }
 
-    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![member_file(layout.cluster())]
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        vec![member_metrics_file(layout.cluster())]
     }
 
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         let desired = desired_metrics_file(on);
-        let mut found = PartDifferences::from_drift(file::detect_file_drift(desired.as_slice(), on.observed));
+        let mut found = PartDifferences::from_drift(desired_file::detect_file_drift(desired.as_slice(), on.observed));
         found.needs_install_steps |= desired.is_none()
             && on
                 .observed
                 .file_checksums
-                .contains_key(&member_file(on.decoded.layout.cluster()));
+                .contains_key(&member_metrics_file(on.decoded_member.layout.cluster()));
         Ok(found)
     }
 
     /// Writes the member's metrics file, or without `metrics` removes all of the cluster's files from that directory.
     fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        let layout = &on.decoded.layout;
+        let layout = &on.decoded_member.layout;
         let script = script
             .set("metrics", METRICS_DIR)
             .include(PRIVILEGE_FUNCTIONS)
@@ -60,10 +60,12 @@ impl MemberPart for MetricsPart {
 /// Returns the member's file for the node exporter, or `None` without `metrics`. In an apply, its expiry times are
 /// those of the certificates that are about to be written.
 fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
-    let DecodedMember { member, layout, .. } = on.decoded;
+    let DecodedMember { member, layout, .. } = on.decoded_member;
     let certificates = on
-        .apply_inputs
-        .map_or(&on.observed.certificates, |apply| &apply.certificates.leaf_pems);
+        .apply_only_inputs
+        .map_or(&on.observed.certificate_pems_by_name, |apply| {
+            &apply.certificates.leaf_pems_by_file_name
+        });
     member.metrics?;
     let ends = CERTIFICATE_FILE_STEMS
         .into_iter()
@@ -74,7 +76,7 @@ fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
         Some(_) => &["server"],
     };
     Some(DesiredFile {
-        path: member_file(layout.cluster()),
+        path: member_metrics_file(layout.cluster()),
         mode: 0o644,
         contents: render_member_metrics(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),
     })

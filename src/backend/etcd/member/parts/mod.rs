@@ -1,61 +1,60 @@
 //! The parts that a member has on its server, one in each file. A refresh, a plan, an apply and a removal all go
 //! through [`MEMBER_PARTS`], so they agree on what differs, and on what restarts the member.
 
-mod bootstrap;
+mod bootstrap_config;
 pub(crate) mod certificates;
 pub(crate) mod configuration;
 mod etcd_binary;
-pub(crate) mod leader_timer;
+pub(crate) mod leadership_return_timer;
 mod metrics;
-pub(crate) mod old_service;
-pub(crate) mod reconnect;
+pub(crate) mod pre_adoption_service;
+pub(crate) mod reconnect_service;
 pub(crate) mod revocations;
-pub(super) mod snapshots;
+pub(super) mod scheduled_snapshots;
+pub(super) mod service_unit;
 mod sysctl;
-pub(super) mod unit;
 
 use std::collections::BTreeSet;
 
 use super::DecodedMember;
 use super::binary::ExpectedBinary;
+use super::derived_settings::MemberModel;
+use super::desired_file::DesiredFile;
 use super::drift_entry::{Drift, DriftKind};
 use super::errors::MemberApplyError;
-use super::file::DesiredFile;
-use super::model::MemberModel;
 use super::observation::ObservedMemberServer;
 use crate::core::membership::restart_reason::RestartReason;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::restore::snapshot_upload_dir;
-use crate::fleet::scripts::REMOVE_MEMBER_FUNCTIONS;
+use crate::fleet::shell_fragments::REMOVE_MEMBER_FUNCTIONS;
 use crate::host::Script;
 
 /// All parts of a member, in the order of their writes, which decides what a power cut leaves. An apply first writes
-/// the [`PartDifferences::files`] of all parts, and then runs the steps of each [`InstallStage`]. So the configuration
-/// and the guard are on the disk before the certificates, and a timer starts only after those.
+/// the [`PartDifferences::desired_files`] of all parts, and then runs the steps of each [`InstallStage`]. So the
+/// configuration and the guard are on the disk before the certificates, and a timer starts only after those.
 pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
     &etcd_binary::BinaryPart,
     &configuration::ConfigurationPart,
-    &unit::ServiceUnitPart,
-    &bootstrap::BootstrapConfigPart,
+    &service_unit::ServiceUnitPart,
+    &bootstrap_config::BootstrapConfigPart,
     &certificates::CertificatesPart,
     &revocations::RevocationsPart,
-    &old_service::OldServicePart,
+    &pre_adoption_service::OldServicePart,
     &sysctl::SysctlPart,
     &metrics::MetricsPart,
-    &snapshots::SnapshotsPart,
-    &leader_timer::LeaderTimerPart,
-    &reconnect::ReconnectServicePart,
+    &scheduled_snapshots::SnapshotsPart,
+    &leadership_return_timer::LeaderTimerPart,
+    &reconnect_service::ReconnectServicePart,
 ];
 
-/// One component of a member's installation on its server, such as its configuration file, certificates or service
-/// unit.
+/// A piece of a member's installation on its server, such as its configuration file, certificates or service unit.
 pub(super) trait MemberPart: Sync {
     /// Returns the attributes of `etcd_member` that this part depends on.
-    fn source_attributes(&self) -> Vec<&'static str>;
+    fn terraform_attributes_used(&self) -> Vec<&'static str>;
 
     /// Returns the files whose checksums this part compares, whether or not the member should have them.
-    fn compared_file_paths(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
+    fn file_paths_to_checksum(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
         Vec::new()
     }
 
@@ -66,7 +65,7 @@ pub(super) trait MemberPart: Sync {
     }
 
     /// Compares this part on the server with its desired state.
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
 
     /// Returns why repairing this entry of `drift` restarts the member, or `None` if it does not.
     fn restart_reason_for_drift(&self, _: &Layout, _key: &str, _: DriftKind) -> Option<RestartReason> {
@@ -79,7 +78,7 @@ pub(super) trait MemberPart: Sync {
     }
 
     fn install_stage(&self) -> InstallStage {
-        InstallStage::BeforePermit
+        InstallStage::BeforeStartPermit
     }
 
     /// Extends a script with the steps that install this part. Called only if the part [needs
@@ -98,17 +97,17 @@ pub(super) trait MemberPart: Sync {
 /// What a part is compared and installed with: the decoded member, and the observation of its server.
 #[derive(Clone, Copy)]
 pub(super) struct PartContext<'a> {
-    pub decoded: &'a DecodedMember,
+    pub decoded_member: &'a DecodedMember,
     pub observed: &'a ObservedMemberServer,
     /// The inputs that only an apply has. `None` in a refresh.
-    pub apply_inputs: Option<ApplyInputs<'a>>,
+    pub apply_only_inputs: Option<ApplyOnlyInputs<'a>>,
 }
 
 /// The inputs of a part that an apply has, and a refresh lacks.
 #[derive(Clone, Copy)]
-pub(super) struct ApplyInputs<'a> {
+pub(super) struct ApplyOnlyInputs<'a> {
     pub expected_binary: &'a ExpectedBinary,
-    pub certificates: &'a super::file::CertificateFiles,
+    pub certificates: &'a super::desired_file::CertificateFiles,
 }
 
 /// How a part on the server differs from its desired state.
@@ -118,7 +117,7 @@ pub(super) struct PartDifferences {
     /// included.
     pub drift: Drift,
     /// The part's desired files. An apply writes those that differ.
-    pub files: Vec<DesiredFile>,
+    pub desired_files: Vec<DesiredFile>,
     pub needs_install_steps: bool,
     /// A reason for a restart that does not follow from `drift`.
     pub restart_reason: Option<RestartReason>,
@@ -126,10 +125,10 @@ pub(super) struct PartDifferences {
 
 impl PartDifferences {
     /// Returns the differences of a part that consists only of these files.
-    fn from_files(files: Vec<DesiredFile>, observed: &ObservedMemberServer) -> Self {
+    fn from_files(desired_files: Vec<DesiredFile>, observed: &ObservedMemberServer) -> Self {
         Self {
-            drift: super::file::detect_file_drift(&files, observed),
-            files,
+            drift: super::desired_file::detect_file_drift(&desired_files, observed),
+            desired_files,
             ..Self::default()
         }
     }
@@ -148,7 +147,7 @@ impl PartDifferences {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum InstallStage {
     /// Before the member gets its joining permit or its restored data, so before anything allows it to start.
-    BeforePermit,
+    BeforeStartPermit,
     BeforeStart,
     /// After the member has been started, while etcd elects a leader.
     AfterStart,
@@ -164,7 +163,10 @@ pub(super) enum RemovalCommand {
 }
 
 /// Returns why a plan restarts a member: first the reasons from its changes, then those from the drift in its state.
-pub(crate) fn planned_restart_reasons(before: &DecodedMember, after: &DecodedMember) -> [BTreeSet<RestartReason>; 2] {
+pub(crate) fn restart_reasons_of_changes_and_drift(
+    before: &DecodedMember,
+    after: &DecodedMember,
+) -> [BTreeSet<RestartReason>; 2] {
     let drift = before.member.drift.iter().flatten();
     let drift = drift.filter_map(|(key, value)| Some((key.as_str(), DriftKind::from_drift_value(value)?)));
     let of_changes = MEMBER_PARTS
@@ -186,7 +188,7 @@ pub(super) fn restart_reasons_for_drift<'a>(
 }
 
 /// Adds the shell function `remove_member`, and the steps of the parts that it calls.
-pub(crate) fn add_removal_functions(script: Script, cluster: &ClusterName) -> Script {
+pub(crate) fn add_removal_shell_functions(script: Script, cluster: &ClusterName) -> Script {
     let (mut before_stop, mut after_data) = (Vec::new(), Vec::new());
     for removal in MEMBER_PARTS.iter().filter_map(|part| part.removal_command()) {
         match removal {
@@ -204,6 +206,9 @@ pub(crate) fn add_removal_functions(script: Script, cluster: &ClusterName) -> Sc
 
 /// Returns the attributes of `etcd_member` that any part depends on.
 #[cfg(test)]
-pub(crate) fn all_source_attributes() -> BTreeSet<&'static str> {
-    MEMBER_PARTS.iter().flat_map(|part| part.source_attributes()).collect()
+pub(crate) fn all_terraform_attributes_used() -> BTreeSet<&'static str> {
+    MEMBER_PARTS
+        .iter()
+        .flat_map(|part| part.terraform_attributes_used())
+        .collect()
 }

@@ -3,23 +3,23 @@
 
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::file::DesiredFile;
-use crate::backend::etcd::member::model::MemberModel;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::restart_reason::RestartReason;
-use crate::etcd::certificates::revocation_list;
+use crate::etcd::certificates::build_crl_der;
 use crate::etcd::layout::Layout;
 
 /// Each certificate of a member: its key in `certificate_serials`, and its file name without extension.
 pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
-    (CERTIFICATES.peer().as_str(), "peer"),
-    (CERTIFICATES.peer_client().as_str(), "peer-client"),
-    (CERTIFICATES.client().as_str(), "server"),
-    (CERTIFICATES.operator().as_str(), "operator"),
+    (CERTIFICATES.peer().attribute_name(), "peer"),
+    (CERTIFICATES.peer_client().attribute_name(), "peer-client"),
+    (CERTIFICATES.client().attribute_name(), "server"),
+    (CERTIFICATES.operator().attribute_name(), "operator"),
 ];
 
 /// Whether the member gets a certificate revocation list: TLS is enabled, and a certificate is revoked.
@@ -30,29 +30,33 @@ pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
 pub(super) struct RevocationsPart;
 
 impl MemberPart for RevocationsPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
-        vec![MEMBER.cluster().as_str()]
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![MEMBER.cluster().attribute_name()]
     }
 
-    fn compared_file_paths(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
         vec![layout.crl_file().to_string()]
     }
 
-    fn compare(
+    fn compare_with_desired(
         &self,
-        PartContext { decoded, observed, .. }: PartContext<'_>,
+        PartContext {
+            decoded_member,
+            observed,
+            ..
+        }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
-        let (cluster, mut found) = (&decoded.member.cluster, PartDifferences::default());
-        if !needs_revocation_list(&decoded.member) {
+        let (cluster, mut found) = (&decoded_member.member.cluster, PartDifferences::default());
+        if !needs_revocation_list(&decoded_member.member) {
             return Ok(found);
         }
         let list = DesiredFile {
-            path: decoded.layout.crl_file().to_string(),
+            path: decoded_member.layout.crl_file().to_string(),
             mode: 0o640,
-            contents: revocation_list(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
+            contents: build_crl_der(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
         };
         if let Some(kind) = list.drift_kind(observed) {
-            let text = if kind == DriftKind::Missing {
+            let text = if kind == DriftKind::FileMissing {
                 "is missing"
             } else {
                 "differs"
@@ -62,7 +66,7 @@ impl MemberPart for RevocationsPart {
                 DriftEntry::with_detail(DriftKind::RevocationListDiffers, text),
             );
         }
-        found.files.push(list);
+        found.desired_files.push(list);
         Ok(found)
     }
 
@@ -78,7 +82,7 @@ impl MemberPart for RevocationsPart {
 
 /// Returns the `revoked = […]` lines for the cluster's `tls` that revoke every certificate of this member's server in
 /// the state. `None` if there is none.
-pub(crate) fn revoke_all_snippet(member: &MemberModel) -> Option<String> {
+pub(crate) fn hcl_to_revoke_member_certificates(member: &MemberModel) -> Option<String> {
     let present = member
         .certificate_serials
         .iter()

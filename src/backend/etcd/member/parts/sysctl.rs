@@ -3,26 +3,26 @@
 use super::{MemberPart, PartContext, PartDifferences, RemovalCommand};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
-use crate::fleet::scripts::TCP_RETRIES_FUNCTIONS;
+use crate::fleet::shell_fragments::TCP_RETRIES_FUNCTIONS;
 use crate::host::Script;
 
 pub(super) struct SysctlPart;
 
 impl MemberPart for SysctlPart {
-    fn source_attributes(&self) -> Vec<&'static str> {
-        vec![MEMBER.tcp_retries2().as_str()]
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![MEMBER.tcp_retries2().attribute_name()]
     }
 
     /// Reports no drift, since a refresh shows the server's value in the attribute `tcp_retries2`.
-    fn compare(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences {
-            needs_install_steps: on.decoded.member.tcp_retries2 != on.observed.tcp_retries2,
+            needs_install_steps: on.decoded_member.member.tcp_retries2 != on.observed.tcp_retries2,
             ..PartDifferences::default()
         })
     }
 
     fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        let member = &on.decoded.member;
+        let member = &on.decoded_member.member;
         let script = script
             .set("cluster", &member.cluster.name)
             .include(TCP_RETRIES_FUNCTIONS);

@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::backend::k3s::server::model::{K3sServerModel, infer_user_config, render_config};
+use crate::backend::k3s::server::config_files::{K3sServerModel, infer_user_config, render_config};
 use crate::config::model::k3s;
-use crate::core::topology::{AddressTranslation, Topology, VirtualAddressPool};
+use crate::core::topology::{K3sAddressTranslation, Topology, VirtualAddressPool};
 use crate::plugin::path::Path;
 use crate::plugin::value::from_value;
 
@@ -68,8 +68,8 @@ fn the_k3s_config_file_matches_its_snapshot() {
         ("tls-san", "k3s.example.org"),
         ("flannel-backend", "vxlan"),
     ]);
-    let pool = VirtualAddressPool::parse(k3s::DEFAULT_ADDRESS_POOL).unwrap();
-    let all = AddressTranslation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
+    let pool = VirtualAddressPool::parse(k3s::DEFAULT_VIRTUAL_ADDRESS_POOL).unwrap();
+    let all = K3sAddressTranslation::new(&topology, pool, &BTreeMap::new(), &[]).unwrap();
     insta::assert_snapshot!(render_config(&server, &topology, Some(&all)).unwrap());
 }
 
@@ -112,7 +112,7 @@ fn dual_stack_ranges_are_refused_unless_k3s_has_them() {
     let with = |ranges: &str| {
         let (server, topology) = server_with_config(&[("cluster-cidr", ranges)]);
         super::super::DecodedK3sServer {
-            etcd_cluster: server.cluster.as_etcd_cluster(),
+            embedded_etcd_as_cluster_model: server.cluster.embedded_etcd_as_cluster_model(),
             server,
             topology,
             address_translation: None,

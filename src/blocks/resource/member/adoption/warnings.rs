@@ -4,31 +4,34 @@
 use std::net::SocketAddr;
 
 use crate::config::schema::member::MEMBER;
-use crate::etcd::layout::data_dir_outside_package;
+use crate::etcd::layout::data_dir_apart_from_other_installs;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
-    /// The old service has options that `config` lacks, so the adoption drops them. `config_lines` has them as lines
-    /// for `config`, each after a line break.
-    AdoptionOptionsLeftOut { server: &'a str, config_lines: String },
+    /// The old service has options that `config` lacks, so the adoption drops them. `suggested_config_lines` has them
+    /// as lines for `config`, each after a line break.
+    AdoptionOptionsLeftOut {
+        server: &'a str,
+        suggested_config_lines: String,
+    },
     AdoptionOpensPorts {
         server: &'a str,
         listeners: Vec<SocketAddr>,
     },
-    /// The member's data is within a directory of another etcd installation. `data_is_there` is true if the member
-    /// already runs with that data directory, and false before its adoption.
+    /// The member's data is within a directory of another etcd installation. `data_is_already_in_dir` is true if the
+    /// member already runs with that data directory, and false before its adoption.
     #[strum(serialize = "data-of-other-installation")]
     DataInOtherInstallationDir {
         server: &'a str,
         cluster: &'a str,
         directory: &'a str,
-        belongs_to_package: bool,
-        data_is_there: bool,
+        dir_belongs_to_os_package: bool,
+        data_is_already_in_dir: bool,
     },
     #[strum(serialize = "binary-of-package")]
-    BinaryBelongsToPackage { server: &'a str },
+    BinaryBelongsToOsPackage { server: &'a str },
     AdoptionClosesListeners {
         server: &'a str,
         closed_listeners: Vec<SocketAddr>,
@@ -37,7 +40,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "adoption-first-steps")]
     AdoptionNeedsPreparation {
         /// The old and the new data directory, if the adoption moves the data.
-        data_dir_move: Option<(&'a str, &'a str)>,
+        old_and_new_data_dir: Option<(&'a str, &'a str)>,
         server: &'a str,
         dropped_unit_settings: &'a [String],
     },
@@ -47,9 +50,12 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            Warning::AdoptionOptionsLeftOut { server, config_lines } => {
+            Warning::AdoptionOptionsLeftOut {
+                server,
+                suggested_config_lines,
+            } => {
                 let detail = format!(
-                    "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{config_lines}"
+                    "The etcd on server {server} runs with these options, and `config` lacks them. To keep them, add them before you apply:\n{suggested_config_lines}"
                 );
                 Diagnostic::warning(
                     code,
@@ -75,10 +81,10 @@ impl From<Warning<'_>> for Diagnostic {
                 server,
                 cluster,
                 directory,
-                belongs_to_package,
-                data_is_there,
+                dir_belongs_to_os_package,
+                data_is_already_in_dir,
             } => {
-                let (danger, other_way) = match belongs_to_package {
+                let (danger, other_way) = match dir_belongs_to_os_package {
                     true => (
                         "An upgrade of the system's etcd package can lock the member out of it, and a purge deletes it. Until the data has \
                               moved, hold the package back, and don't purge it",
@@ -90,11 +96,11 @@ impl From<Warning<'_>> for Diagnostic {
                      reload systemd.",
                     ),
                 };
-                let way = match data_is_there {
+                let way = match data_is_already_in_dir {
                     true => format!(
                         "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
                          and `terraform apply`. A single-member cluster needs a second server first.",
-                        data_dir_outside_package(cluster)
+                        data_dir_apart_from_other_installs(cluster)
                     ),
                     false => "Leave `data_dir` out, so that the adoption renames the data. If a mount point keeps the data there, the plans after \
                               the adoption say how to move it.".to_owned(),
@@ -108,7 +114,7 @@ impl From<Warning<'_>> for Diagnostic {
                 )
                 .at(MEMBER.data_dir())
             }
-            Warning::BinaryBelongsToPackage { server } => {
+            Warning::BinaryBelongsToOsPackage { server } => {
                 let detail = format!(
                     "On server {server}, `binary.host_path` names the etcd of the system's package. An upgrade of the package replaces it with \
                      another version, and after a removal the member can't start. Leave `binary` out for the official release, or set it to a copy \
@@ -141,14 +147,14 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::AdoptionNeedsPreparation {
                 server,
-                data_dir_move,
+                old_and_new_data_dir,
                 dropped_unit_settings,
             } => {
                 let mut steps = vec![
                     "Take a snapshot with `etcdctl snapshot save`, and copy it off the server.".to_owned(),
                     "Stop Puppet, Chef, Salt or any other tool from managing etcd there. If it resets the owner or mode of a directory, the member exits.".to_owned(),
                 ];
-                steps.extend(data_dir_move.map(|(from, to)| {
+                steps.extend(old_and_new_data_dir.map(|(from, to)| {
                     format!(
                         "Change backups and other jobs that read {from} to {to}. The old directory will have no data."
                     )

@@ -1,10 +1,10 @@
 use super::*;
 use crate::backend::etcd::member::observation::{self, ObservedMemberServer};
 use crate::etcd::version::Version;
-use crate::host::Output;
+use crate::host::ScriptOutput;
 
 fn observation_with_checksums(there: &str, runs: Option<&str>) -> ObservedMemberServer {
-    let response = Output::new("", String::new(), 0, "mark-");
+    let response = ScriptOutput::new("", String::new(), 0, "mark-");
     ObservedMemberServer {
         binary_version: Some("3.6.14".into()),
         binary_checksum: Some(there.into()),
@@ -30,20 +30,20 @@ fn a_changed_binary_is_reinstalled_and_its_process_restarted() {
     let left = member_block("3.6.14", Value::Null, Some("right"));
     let program = from_state_and_plan(&left, &left);
     let fine = observation_with_checksums("right", Some("right"));
-    assert!(!program.needs_install(&version(), &fine) && !program.running_binary_differs(&fine));
+    assert!(!program.needs_install(&version(), &fine) && !program.running_binary_has_wrong_checksum(&fine));
     // The file was changed under a process, and the process was started from it.
     let only_file = observation_with_checksums("wrong", Some("right"));
-    assert!(program.needs_install(&version(), &only_file) && !program.running_binary_differs(&only_file));
+    assert!(program.needs_install(&version(), &only_file) && !program.running_binary_has_wrong_checksum(&only_file));
     let both = observation_with_checksums("wrong", Some("wrong"));
-    assert!(program.needs_install(&version(), &both) && program.running_binary_differs(&both));
-    program.record_installed();
+    assert!(program.needs_install(&version(), &both) && program.running_binary_has_wrong_checksum(&both));
+    program.mark_installed_by_this_run();
     let mended = observation_with_checksums("right", Some("wrong"));
-    assert!(!program.needs_install(&version(), &mended) && program.running_binary_differs(&mended));
+    assert!(!program.needs_install(&version(), &mended) && program.running_binary_has_wrong_checksum(&mended));
     // The next run finds the process as it was, however this one ended.
-    assert!(from_state_and_plan(&left, &left).running_binary_differs(&mended));
+    assert!(from_state_and_plan(&left, &left).running_binary_has_wrong_checksum(&mended));
     // A binary that this run installed is right, regardless of the state.
     let other = observation_with_checksums("other", Some("other"));
-    assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
+    assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
 }
 
 #[test]
@@ -60,14 +60,14 @@ fn the_checksum_of_another_version_or_source_is_not_compared() {
         (Value::Null, left.clone()),
     ] {
         let program = from_state_and_plan(&prior, &planned);
-        assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
+        assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
     }
     let own = Value::object([("host_path", "/opt/etcd".into())]);
     let own = member_block("3.6.14", own, Some("right"));
     let program = from_state_and_plan(&own, &own);
-    assert!(!program.needs_install(&version(), &other) && !program.running_binary_differs(&other));
+    assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
     assert!(
-        program.running_binary_differs(&observation_with_checksums("other", Some("right"))),
+        program.running_binary_has_wrong_checksum(&observation_with_checksums("other", Some("right"))),
         "it is run from there"
     );
     // A binary from a new source is installed once.

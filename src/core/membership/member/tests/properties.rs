@@ -11,12 +11,12 @@ use super::*;
 #[derive(Debug)]
 struct MemberSimulation {
     member: MemberFixture,
-    list_status: MemberListStatus,
+    member_list_status: MemberListStatus,
     other_voters: usize,
     healthy_other_voters: usize,
     other_initial_members_started: usize,
     has_caught_up: bool,
-    bootstrap_count: usize,
+    times_bootstrapped: usize,
     is_leader: bool,
     listed_peer_urls: ListedPeerUrls,
 }
@@ -25,59 +25,64 @@ impl MemberSimulation {
     fn cluster_has_quorum(&self) -> bool {
         self.healthy_other_voters > 0
             && self.healthy_other_voters
-                >= quorum(self.other_voters + usize::from(self.list_status == MemberListStatus::Voter))
+                >= quorum(self.other_voters + usize::from(self.member_list_status == MemberListStatus::Voter))
     }
 
-    fn perform(&mut self, step: &Step) -> Result<(), TestCaseError> {
+    fn perform_step_and_check_invariants(&mut self, step: &Step) -> Result<(), TestCaseError> {
         let live_cluster = self.cluster_has_quorum();
         let observed = &mut self.member;
         match step {
-            Step::Perform(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
+            Step::PerformOperation(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
                 unreachable!("no version changes here")
             }
-            Step::InstallAndStart(StartMode::WithOldFiles) => {
+            Step::InstallAndStart(StartMode::ResumeWithOldFiles) => {
                 prop_assert!(
                     !live_cluster
-                        && observed.data == DataDirState::MemberData
-                        && observed.service != MemberServiceState::Running
+                        && observed.data_dir_state == DataDirState::MemberData
+                        && observed.service_state != MemberServiceState::Running
                 );
-                observed.service = MemberServiceState::Running;
+                observed.service_state = MemberServiceState::Running;
                 observed.restart_needed = !observed.files_are_up_to_date;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
             Step::InstallAndStart(start) => {
                 observed.files_are_up_to_date = true;
                 (observed.certificate_has_expired, observed.ca_has_expired) = (false, false);
                 match start {
                     StartMode::Bootstrap => {
-                        prop_assert!(observed.bootstrap_permit_token.is_some() && observed.data == DataDirState::Empty);
-                        self.bootstrap_count += 1;
-                        observed.bootstrap_permit_token = None;
-                        observed.data = DataDirState::MemberData;
-                        self.list_status = MemberListStatus::Voter;
+                        prop_assert!(
+                            observed.cluster_token_in_bootstrap_permit.is_some()
+                                && observed.data_dir_state == DataDirState::Empty
+                        );
+                        self.times_bootstrapped += 1;
+                        observed.cluster_token_in_bootstrap_permit = None;
+                        observed.data_dir_state = DataDirState::MemberData;
+                        self.member_list_status = MemberListStatus::Voter;
                         self.has_caught_up = true;
                     }
                     StartMode::Join => {
                         prop_assert!(
-                            self.list_status == MemberListStatus::Unstarted,
+                            self.member_list_status == MemberListStatus::AddedButNeverStarted,
                             "only a member that was added again joins"
                         );
-                        observed.data = DataDirState::MemberData;
-                        self.list_status = MemberListStatus::Learner;
+                        observed.data_dir_state = DataDirState::MemberData;
+                        self.member_list_status = MemberListStatus::Learner;
                     }
                     StartMode::ResumeWithData => {
-                        prop_assert!(observed.data == DataDirState::MemberData);
+                        prop_assert!(observed.data_dir_state == DataDirState::MemberData);
                         prop_assert!(
-                            self.list_status != MemberListStatus::NotListed || !live_cluster,
+                            self.member_list_status != MemberListStatus::NotListed || !live_cluster,
                             "who was taken out does not come back"
                         );
-                        if self.list_status == MemberListStatus::Unstarted {
-                            self.list_status = MemberListStatus::Learner;
+                        if self.member_list_status == MemberListStatus::AddedButNeverStarted {
+                            self.member_list_status = MemberListStatus::Learner;
                         }
                     }
                     StartMode::Restart => {
                         prop_assert!(
-                            observed.service == MemberServiceState::Running && observed.restart_needed && live_cluster
+                            observed.service_state == MemberServiceState::Running
+                                && observed.restart_needed
+                                && live_cluster
                         );
                         prop_assert!(
                             self.listed_peer_urls != ListedPeerUrls::OnlyOld,
@@ -86,7 +91,7 @@ impl MemberSimulation {
                         let voters = self.other_voters + 1;
                         let alone = voters <= 2 && self.healthy_other_voters == self.other_voters;
                         prop_assert!(
-                            self.list_status != MemberListStatus::Voter
+                            self.member_list_status != MemberListStatus::Voter
                                 || self.healthy_other_voters >= quorum(voters)
                                 || alone,
                             "a quorum stays healthy without it"
@@ -97,44 +102,44 @@ impl MemberSimulation {
                         );
                         observed.reported_role = None;
                     }
-                    StartMode::RestartForRaftSnapshot => unreachable!("no world has old entries"),
-                    StartMode::WithOldFiles => unreachable!("it is above"),
+                    StartMode::RestartToWriteRaftSnapshot => unreachable!("no world has old entries"),
+                    StartMode::ResumeWithOldFiles => unreachable!("it is above"),
                     StartMode::KeepRunning => {}
                 }
                 if *start != StartMode::KeepRunning {
-                    observed.service = MemberServiceState::Running;
+                    observed.service_state = MemberServiceState::Running;
                     observed.restart_needed = false;
                     self.is_leader &= *start == StartMode::Restart;
                 }
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
-            Step::Perform(Operation::RenewCertificates) => {
-                prop_assert!(observed.service == MemberServiceState::Running && observed.restart_needed);
+            Step::PerformOperation(Operation::RenewExpiredCertificates) => {
+                prop_assert!(observed.service_state == MemberServiceState::Running && observed.restart_needed);
                 observed.certificate_has_expired = false;
             }
-            Step::Perform(Operation::StopForExpiredCa) => {
-                prop_assert!(observed.ca_has_expired && observed.service == MemberServiceState::Running);
-                observed.service = MemberServiceState::Stopped;
+            Step::PerformOperation(Operation::StopForExpiredCa) => {
+                prop_assert!(observed.ca_has_expired && observed.service_state == MemberServiceState::Running);
+                observed.service_state = MemberServiceState::Stopped;
             }
             Step::ObserveCluster => {
                 prop_assert!(
                     !observed.certificate_has_expired
-                        || observed.service != MemberServiceState::Running
-                        || observed.adoption.is_some(),
+                        || observed.service_state != MemberServiceState::Running
+                        || observed.adoption_stage.is_some(),
                     "members that can't be asked are asked"
                 );
-                observed.cluster = Some(if live_cluster {
+                observed.observed_cluster = Some(if live_cluster {
                     ObservedCluster::HasLeader(ClusterWithLeader {
-                        own_status: self.list_status,
+                        own_member_list_status: self.member_list_status,
                         other_voters: self.other_voters,
                         healthy_other_voters: self.healthy_other_voters,
                         this_member_leads: self.is_leader,
-                        minor_version_range: (self.other_voters > 0).then_some((6, 6)),
-                        other_learner: None,
-                        has_abandoned_voter: false,
-                        no_peer_url_names_a_server: false,
-                        unstarted_voter_id: None,
-                        listed_peer_urls: self.listed_peer_urls,
+                        other_members_minor_version_range: (self.other_voters > 0).then_some((6, 6)),
+                        other_learner_state: None,
+                        has_abandoned_initial_voter: false,
+                        no_peer_has_stable_name_url: false,
+                        manually_added_unstarted_voter_id: None,
+                        own_listed_peer_urls: self.listed_peer_urls,
                     })
                 } else {
                     ObservedCluster::NoQuorum
@@ -143,49 +148,51 @@ impl MemberSimulation {
             Step::LetOthersRestartFirst => {
                 prop_assert!(self.is_leader);
                 observed.others_await_restart = false;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
             Step::MoveLeader => {
                 prop_assert!(self.is_leader && self.healthy_other_voters > 0);
                 // The first attempt fails.
                 self.is_leader = observed.leader_move_attempts == 0;
                 observed.leader_move_attempts += 1;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
-            Step::MoveDataAside => {
-                prop_assert!(live_cluster && self.list_status == MemberListStatus::NotListed);
-                observed.data = DataDirState::Empty;
-                observed.cluster = None;
+            Step::MoveRemovedMemberDataAside => {
+                prop_assert!(live_cluster && self.member_list_status == MemberListStatus::NotListed);
+                observed.data_dir_state = DataDirState::Empty;
+                observed.observed_cluster = None;
             }
-            Step::PromoteOtherLearner | Step::RemoveLeftoverMember => unreachable!("no world has another learner"),
-            Step::RemoveOldMember => {
-                prop_assert!(observed.data == DataDirState::Empty);
-                let voter = self.list_status == MemberListStatus::Voter;
+            Step::PromoteOtherLearner | Step::RemoveAbandonedVoterOrLearner => {
+                unreachable!("no world has another learner")
+            }
+            Step::RemoveMemberThatLostData => {
+                prop_assert!(observed.data_dir_state == DataDirState::Empty);
+                let voter = self.member_list_status == MemberListStatus::Voter;
                 prop_assert!(
                     !voter || self.healthy_other_voters >= quorum(self.other_voters),
                     "a quorum of the others remains"
                 );
-                self.list_status = MemberListStatus::NotListed;
-                observed.cluster = None;
+                self.member_list_status = MemberListStatus::NotListed;
+                observed.observed_cluster = None;
             }
-            Step::Perform(Operation::AddLearner) => {
-                prop_assert!(self.list_status == MemberListStatus::NotListed && live_cluster);
-                self.list_status = MemberListStatus::Unstarted;
+            Step::PerformOperation(Operation::AddLearner) => {
+                prop_assert!(self.member_list_status == MemberListStatus::NotListed && live_cluster);
+                self.member_list_status = MemberListStatus::AddedButNeverStarted;
                 self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
             Step::PromoteToVoter => {
-                prop_assert!(self.list_status == MemberListStatus::Learner);
+                prop_assert!(self.member_list_status == MemberListStatus::Learner);
                 self.has_caught_up = true;
-                self.list_status = MemberListStatus::Voter;
+                self.member_list_status = MemberListStatus::Voter;
                 observed.reported_role = None;
             }
-            Step::Perform(Operation::AdoptFromForeignService) => {
+            Step::PerformOperation(Operation::AdoptFromForeignService) => {
                 let voters = self.other_voters + 1;
                 let alone = voters <= 2 && self.healthy_other_voters == self.other_voters;
                 prop_assert!(
-                    observed.adoption == Some(AdoptionStage::HandoverBegun)
-                        || self.list_status != MemberListStatus::Voter
+                    observed.adoption_stage == Some(AdoptionStage::ServiceHandoverBegun)
+                        || self.member_list_status != MemberListStatus::Voter
                         || self.healthy_other_voters >= quorum(voters)
                         || alone,
                     "a quorum stays healthy without it"
@@ -194,54 +201,60 @@ impl MemberSimulation {
                     !self.is_leader
                         || self.healthy_other_voters == 0
                         || observed.leader_move_attempts == 3
-                        || observed.adoption == Some(AdoptionStage::HandoverBegun),
+                        || observed.adoption_stage == Some(AdoptionStage::ServiceHandoverBegun),
                     "the leader hands over first"
                 );
-                observed.adoption = Some(AdoptionStage::UpdatingPeerUrl);
-                (observed.data, observed.service) = (DataDirState::MemberData, MemberServiceState::Running);
+                observed.adoption_stage = Some(AdoptionStage::UpdatingPeerUrl);
+                (observed.data_dir_state, observed.service_state) =
+                    (DataDirState::MemberData, MemberServiceState::Running);
                 observed.cluster_token = Some("t".to_owned());
-                (observed.cluster, observed.reported_role, observed.port_in_use) = (None, None, None);
+                (observed.observed_cluster, observed.reported_role, observed.port_in_use) = (None, None, None);
                 self.is_leader = false;
             }
-            Step::Perform(Operation::RevertAdoption) => prop_assert!(false, "it goes back, and has not exited"),
-            Step::Perform(Operation::SetStablePeerUrl) => {
-                prop_assert!(
-                    observed.adoption == Some(AdoptionStage::UpdatingPeerUrl)
-                        && observed.service == MemberServiceState::Running
-                );
-                observed.adoption = None;
-                observed.cluster = None;
+            Step::PerformOperation(Operation::RevertAdoption) => {
+                prop_assert!(false, "it goes back, and has not exited")
             }
-            Step::Perform(Operation::AddPeerUrl) => {
+            Step::PerformOperation(Operation::SetStableNamePeerUrl) => {
+                prop_assert!(
+                    observed.adoption_stage == Some(AdoptionStage::UpdatingPeerUrl)
+                        && observed.service_state == MemberServiceState::Running
+                );
+                observed.adoption_stage = None;
+                observed.observed_cluster = None;
+            }
+            Step::PerformOperation(Operation::AddPeerUrl) => {
                 prop_assert!(live_cluster && self.listed_peer_urls == ListedPeerUrls::OnlyOld);
                 self.listed_peer_urls = ListedPeerUrls::DesiredAndOld;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
-            Step::Perform(Operation::RemoveOldPeerUrls) => {
+            Step::PerformOperation(Operation::RemoveOldPeerUrls) => {
                 prop_assert!(live_cluster && self.listed_peer_urls == ListedPeerUrls::DesiredAndOld);
-                prop_assert!(observed.service == MemberServiceState::Running && !observed.restart_needed);
+                prop_assert!(observed.service_state == MemberServiceState::Running && !observed.restart_needed);
                 self.listed_peer_urls = ListedPeerUrls::OnlyDesired;
-                observed.cluster = None;
+                observed.observed_cluster = None;
             }
-            Step::Perform(Operation::RedialMovedPeers) => {
-                prop_assert!(observed.service == MemberServiceState::Running, "without a restart");
+            Step::PerformOperation(Operation::RedialPeersAtNewAddresses) => {
+                prop_assert!(
+                    observed.service_state == MemberServiceState::Running,
+                    "without a restart"
+                );
                 observed.peer_addresses_changed = false;
             }
-            Step::Perform(Operation::CountStartedInitialMembers) => {
+            Step::PerformOperation(Operation::CountStartedInitialMembers) => {
                 observed.initial_members_started = Some(self.other_initial_members_started + 1)
             }
             Step::AwaitHealth => {
-                let voter = self.list_status != MemberListStatus::Learner;
+                let voter = self.member_list_status != MemberListStatus::Learner;
                 observed.reported_role = Some(if voter {
                     ReportedRole::Voter
                 } else {
                     ReportedRole::Learner
                 });
             }
-            Step::Perform(Operation::QueryDataOwnership | Operation::WriteClusterToken) => {
+            Step::PerformOperation(Operation::QueryDataOwnership | Operation::WriteClusterToken) => {
                 prop_assert!(false, "no IDs are read here, and no token is damaged");
             }
-            Step::LeaveRunning | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_) => {}
+            Step::FinishWithoutAwaitingQuorum | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_) => {}
         }
         Ok(())
     }
@@ -250,28 +263,30 @@ impl MemberSimulation {
     fn reset_run_memory(&mut self) {
         self.member.initial_members_started = None;
         self.member.reported_role = None;
-        self.member.cluster = None;
+        self.member.observed_cluster = None;
         self.member.leader_move_attempts = 0;
     }
 }
 
 /// Adjusts a fixture's token, permit, data and service to what a server has in its stage of adoption.
 fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
-    match observed.adoption {
+    match observed.adoption_stage {
         None => observed,
         Some(
-            AdoptionStage::ForeignServiceRunning | AdoptionStage::ForeignServiceStopped | AdoptionStage::NotImported,
+            AdoptionStage::ForeignServiceRunning
+            | AdoptionStage::ForeignServiceStopped
+            | AdoptionStage::ForeignMemberNotImported,
         ) => MemberFixture {
             cluster_token: None,
-            bootstrap_permit_token: None,
-            service: MemberServiceState::Stopped,
+            cluster_token_in_bootstrap_permit: None,
+            service_state: MemberServiceState::Stopped,
             ..observed
         },
         Some(stage) => MemberFixture {
             cluster_token: Some("t".to_owned()),
-            bootstrap_permit_token: None,
-            data: DataDirState::MemberData,
-            service: if stage == AdoptionStage::UpdatingPeerUrl {
+            cluster_token_in_bootstrap_permit: None,
+            data_dir_state: DataDirState::MemberData,
+            service_state: if stage == AdoptionStage::UpdatingPeerUrl {
                 MemberServiceState::Running
             } else {
                 MemberServiceState::Stopped
@@ -293,7 +308,7 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
     let port = prop_oneof![5 => Just(None), 1 => Just(Some((2380, "nginx".to_owned())))];
     let listed = prop_oneof![
         Just(MemberListStatus::NotListed),
-        Just(MemberListStatus::Unstarted),
+        Just(MemberListStatus::AddedButNeverStarted),
         Just(MemberListStatus::Voter),
         Just(MemberListStatus::Learner)
     ];
@@ -307,27 +322,34 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
     );
     let observed = (token.clone(), token, data, service, flags, port).prop_map(
         |(
-            bootstrap_permit_token,
+            cluster_token_in_bootstrap_permit,
             token,
             data,
             service,
-            (permit_matches_peer_urls, files_are_up_to_date, restart_needed, peer_addresses_changed, expired, ended),
+            (
+                bootstrap_permit_matches_peer_urls,
+                files_are_up_to_date,
+                restart_needed,
+                peer_addresses_changed,
+                expired,
+                ended,
+            ),
             port_in_use,
         )| {
             MemberFixture {
-                bootstrap_permit_token,
-                permit_matches_peer_urls,
+                cluster_token_in_bootstrap_permit,
+                bootstrap_permit_matches_peer_urls,
                 cluster_token: token,
-                data,
+                data_dir_state: data,
                 data_is_from_snapshot: false,
-                service,
+                service_state: service,
                 files_are_up_to_date,
                 restart_needed: restart_needed && !files_are_up_to_date,
                 certificate_has_expired: expired && !ended && restart_needed && !files_are_up_to_date,
                 ca_has_expired: ended && restart_needed && !files_are_up_to_date,
                 peer_addresses_changed,
                 port_in_use,
-                ..with_bootstrap_permit()
+                ..fixture_with_bootstrap_permit()
             }
         },
     );
@@ -335,8 +357,8 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
         8 => Just(None),
         1 => Just(Some(AdoptionStage::ForeignServiceRunning)),
         1 => Just(Some(AdoptionStage::ForeignServiceStopped)),
-        1 => Just(Some(AdoptionStage::NotImported)),
-        1 => Just(Some(AdoptionStage::HandoverBegun)),
+        1 => Just(Some(AdoptionStage::ForeignMemberNotImported)),
+        1 => Just(Some(AdoptionStage::ServiceHandoverBegun)),
         1 => Just(Some(AdoptionStage::UpdatingPeerUrl)),
     ];
     (
@@ -356,15 +378,15 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
                 is_leader: leads && listed == MemberListStatus::Voter,
                 member: align_with_adoption_stage(MemberFixture {
                     others_await_restart,
-                    adoption,
+                    adoption_stage: adoption,
                     ..observed
                 }),
-                list_status: listed,
+                member_list_status: listed,
                 other_voters,
                 healthy_other_voters: healthy.min(other_voters),
                 other_initial_members_started: elsewhere,
                 has_caught_up: false,
-                bootstrap_count: 0,
+                times_bootstrapped: 0,
             },
         )
 }
@@ -372,7 +394,7 @@ fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
 fn is_final_step(step: &Step) -> bool {
     matches!(
         step,
-        Step::LeaveRunning | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_)
+        Step::FinishWithoutAwaitingQuorum | Step::VerifyPeerConnections | Step::Done | Step::Refuse(_)
     )
 }
 
@@ -396,7 +418,7 @@ proptest! {
         for _ in 0..64 {
             let step = next_step(&simulation.member, &desired);
             if is_final_step(&step) {
-                prop_assert!(simulation.bootstrap_count <= 1);
+                prop_assert!(simulation.times_bootstrapped <= 1);
                 if !matches!(step, Step::Refuse(_)) {
                     simulation.reset_run_memory();
                     for _ in 0..8 {
@@ -409,16 +431,16 @@ proptest! {
                             return Ok(());
                         }
                         prop_assert!(!listed_peer_url_may_differ || simulation.listed_peer_urls == ListedPeerUrls::OnlyDesired || !simulation.cluster_has_quorum(), "{:?} is left", simulation.listed_peer_urls);
-                        let members = matches!(again, Step::Perform(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
+                        let members = matches!(again, Step::PerformOperation(Operation::CountStartedInitialMembers) | Step::AwaitHealth | Step::ObserveCluster);
                         let late = again == Step::PromoteToVoter;
                         prop_assert!(members || late || !verify_peer_connections, "a second run changes something: {again:?}");
-                        simulation.perform(&again)?;
+                        simulation.perform_step_and_check_invariants(&again)?;
                     }
                     prop_assert!(false, "the second run has no end");
                 }
                 return Ok(());
             }
-            simulation.perform(&step)?;
+            simulation.perform_step_and_check_invariants(&step)?;
             if let Some(steps) = left.as_mut() {
                 *steps -= 1;
                 if *steps == 0 {
@@ -434,27 +456,27 @@ proptest! {
     #[test]
     fn a_member_with_copied_data_is_never_started(mut simulation in any_simulation(), is_initial_member in any::<bool>(), verify_peer_connections in any::<bool>(), listed_peer_url_may_differ in any::<bool>()) {
         let desired = DesiredMember { is_initial_member, verify_peer_connections, listed_peer_url_may_differ, ..desired_initial_member() };
-        simulation.member.data = DataDirState::MemberData;
-        simulation.member.bootstrap_permit_token = None;
+        simulation.member.data_dir_state = DataDirState::MemberData;
+        simulation.member.cluster_token_in_bootstrap_permit = None;
         for _ in 0..16 {
             // A copy is known as soon as the cluster was observed, or the member was queried.
-            simulation.member.has_copied_data = simulation.member.cluster.is_some() || simulation.member.reported_role.is_some();
+            simulation.member.has_copied_data = simulation.member.observed_cluster.is_some() || simulation.member.reported_role.is_some();
             let step = next_step(&simulation.member, &desired);
-            let starts = matches!(step, Step::InstallAndStart(start) if start != StartMode::KeepRunning) || step == Step::Perform(Operation::AdoptFromForeignService);
-            prop_assert!(!starts || simulation.member.adoption == Some(AdoptionStage::HandoverBegun), "it is started: {step:?}");
+            let starts = matches!(step, Step::InstallAndStart(start) if start != StartMode::KeepRunning) || step == Step::PerformOperation(Operation::AdoptFromForeignService);
+            prop_assert!(!starts || simulation.member.adoption_stage == Some(AdoptionStage::ServiceHandoverBegun), "it is started: {step:?}");
             prop_assert!(!matches!(step, Step::MoveLeader | Step::VerifyPeerConnections | Step::PromoteToVoter), "{step:?}");
             if is_final_step(&step) || starts {
                 break;
             }
-            simulation.perform(&step)?;
+            simulation.perform_step_and_check_invariants(&step)?;
         }
     }
 
     #[test]
     fn foreign_data_is_never_touched(simulation in any_simulation(), is_initial_member in any::<bool>()) {
         let desired = DesiredMember { is_initial_member, ..desired_initial_member() };
-        let observed = MemberFixture { adoption: None, ..simulation.member };
-        if observed.data == DataDirState::ForeignFiles || (observed.data == DataDirState::MemberData && observed.cluster_token.as_deref() != Some("t")) {
+        let observed = MemberFixture { adoption_stage: None, ..simulation.member };
+        if observed.data_dir_state == DataDirState::ForeignFiles || (observed.data_dir_state == DataDirState::MemberData && observed.cluster_token.as_deref() != Some("t")) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));
         }
     }

@@ -5,22 +5,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 
-use super::{AddressMistakes, ClusterResource, crash_during_script, private_ip, server_contents, server_names};
+use super::{
+    AddressMistakes, ClusterResource, cluster_files_on_machine, crash_during_script, private_ip, server_names,
+};
 use crate::membership::k3s::ObservedServer;
-use crate::membership::k3s::data_ownership::servers_with_recognized_data;
+use crate::membership::k3s::data_ownership::servers_identified_by_etcd_ca;
 use crate::membership::member_list::MemberList;
-use crate::membership::preflight::{self, DialOutcome, DialedPair, PreflightMeasurements};
-use crate::membership::rerouting::NewPathTest;
-use crate::membership::server_location::{self, LocationError};
+use crate::membership::peer_address_change::NewPeerAddressTest;
+use crate::membership::preflight::{self, DialOutcome, PeerPortDialTest, PreflightMeasurements};
+use crate::membership::server_location::{self, WrongMachineError};
+use crate::reconcile::backend_traits::EtcdAdmin;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cleanup::{CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure};
 use crate::reconcile::cluster::{
-    Backend, BootstrapPermit, ClusterChange, ObservationsByServer, ObservedClusterServer, ObservedFleet,
+    Backend, BootstrapPermit, ClusterChange, ObservationsByServer, ObservedClusterServer, ObservedClusterServers,
 };
-use crate::reconcile::limits::CallLimits;
-use crate::reconcile::ports::EtcdAdmin;
-use crate::reconcile::simulation::etcd::{Simulation, Survey};
-use crate::reconcile::simulation::leave::HeldLock;
+use crate::reconcile::simulation::etcd::{MemberSurvey, Simulation};
 use crate::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
+use crate::reconcile::simulation::member_removal::HeldClusterLock;
 use crate::reconcile::simulation::provider_process::server_name;
 
 /// The simulated backend for one create or update of a cluster, with the cluster's desired servers and ports.
@@ -31,7 +33,7 @@ pub(super) struct SimulatedClusterBackend<'a> {
     pub address_mistakes: &'a AddressMistakes,
     pub change: &'a ClusterChange,
     /// Whether an observed server had a client certificate that the provider can borrow to query etcd.
-    pub has_borrowed_certificate: AtomicBool,
+    pub has_borrowed_client_certificate: AtomicBool,
 }
 
 #[async_trait]
@@ -40,31 +42,36 @@ impl CleanupBackend for SimulatedClusterBackend<'_> {
         self.cluster.is_bootstrapped().await
     }
 
-    async fn clean_up(
+    async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
         members: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        self.cluster.clean_up(names, members).await
+        self.cluster.remove_cluster_files(names, members).await
     }
 }
 
 #[async_trait]
 impl EtcdAdmin for SimulatedClusterBackend<'_> {
-    type Survey = Survey;
-    type Lock = HeldLock;
+    type MemberSurvey = MemberSurvey;
+    type Lock = HeldClusterLock;
     type Error = String;
 
-    async fn survey(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<MemberSurvey>, String> {
         self.cluster.simulation.simulate_latency().await;
         let previous = self
             .cluster
             .prior_state
-            .filter(|_| self.has_borrowed_certificate.load(Ordering::Relaxed));
-        Ok(previous.and_then(|previous| self.cluster.simulation.lock().survey(&previous.servers, ServerId::MAX)))
+            .filter(|_| self.has_borrowed_client_certificate.load(Ordering::Relaxed));
+        Ok(previous.and_then(|previous| {
+            self.cluster
+                .simulation
+                .lock()
+                .survey_members(&previous.servers, ServerId::MAX)
+        }))
     }
 
-    fn member_list(&self, survey: &Survey) -> MemberList {
+    fn member_list(&self, survey: &MemberSurvey) -> MemberList {
         survey.to_member_list(
             self.cluster
                 .prior_state
@@ -72,7 +79,11 @@ impl EtcdAdmin for SimulatedClusterBackend<'_> {
         )
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &CallLimits) -> Result<HeldLock, String> {
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &MemberSurvey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<HeldClusterLock, String> {
         let lock = self
             .cluster
             .simulation
@@ -90,18 +101,18 @@ impl SimulatedClusterBackend<'_> {
                 return Ok(ObservedClusterServer::default());
             }
             let machine = &simulation.machines[server];
-            let mut contents = server_contents(machine, self.peer_ports);
+            let mut cluster_files = cluster_files_on_machine(machine, self.peer_ports);
             if machine.is_peer_port_taken
                 && (!machine.is_running() || self.change.servers_with_new_peer_port.contains(&server_name(server)))
             {
-                contents.ports_in_use.push((2380, "nginx".to_owned()));
+                cluster_files.ports_in_use.push((2380, "nginx".to_owned()));
             }
             Ok(ObservedClusterServer {
-                contents,
+                cluster_files,
                 member_is_running: machine.is_running(),
                 machine: server_location::MachineIdentity {
                     system_id: Some(format!("machine {server}")),
-                    member_name: machine.installed_settings.map(|_| server_name(server)),
+                    installed_member_name: machine.installed_settings.map(|_| server_name(server)),
                     other_cluster_token: None,
                     interface_addresses: BTreeSet::from([private_ip(server)]),
                 },
@@ -119,20 +130,24 @@ impl SimulatedClusterBackend<'_> {
     }
 }
 
-/// Simulates `backend/k3s/cluster/data_ownership.rs`: marks the servers whose data belongs to this cluster, as shown by its
-/// CA. Each simulated cluster has its own CA.
-fn recognize_own_k3s_data(simulation: &Simulation, token: u32, servers: &mut BTreeMap<String, ObservedServer>) {
+/// Simulates `backend/k3s/cluster/data_ownership.rs`: marks the servers whose data belongs to this cluster, as shown by
+/// its CA. Each simulated cluster has its own CA.
+fn identify_k3s_servers_by_etcd_ca(
+    simulation: &Simulation,
+    token: u32,
+    servers: &mut BTreeMap<String, ObservedServer>,
+) {
     let cas: BTreeMap<String, String> = simulation
         .machines
         .iter()
         .enumerate()
-        .filter_map(|(server, machine)| Some((server_name(server), machine.data?.history_index.to_string())))
+        .filter_map(|(server, machine)| Some((server_name(server), machine.data?.cluster_index.to_string())))
         .collect();
     let reached = servers.iter().filter_map(|(name, observation)| match observation {
         ObservedServer::Reachable(contents) => Some((name.as_str(), (contents, cas.get(name).map(String::as_str)))),
         ObservedServer::Unreachable(_) => None,
     });
-    let own = servers_with_recognized_data(&token.to_string(), servers.len(), &reached.collect());
+    let own = servers_identified_by_etcd_ca(&token.to_string(), servers.len(), &reached.collect());
     for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
         if let Some(ObservedServer::Reachable(contents)) = servers.get_mut(&name) {
             contents.cluster_id = Some(token.to_string());
@@ -142,15 +157,15 @@ fn recognize_own_k3s_data(simulation: &Simulation, token: u32, servers: &mut BTr
 
 #[async_trait]
 impl Backend for SimulatedClusterBackend<'_> {
-    type Observations = ObservedFleet;
+    type RawServerObservations = ObservedClusterServers;
     type Snapshot = ();
 
     async fn read_snapshot(&self) -> Result<Option<()>, String> {
         Ok(self.cluster.simulation.lock().bootstraps_from_snapshot.then_some(()))
     }
 
-    async fn observe(&self, leave: &BTreeSet<String>) -> ObservedFleet {
-        let each = |names| self.observe_servers(names, &self.address_mistakes.pointing_at_empty_machine);
+    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> ObservedClusterServers {
+        let each = |names| self.observe_servers(names, &self.address_mistakes.servers_pointing_at_empty_machine);
         let staying = server_names(self.servers);
         let (staying, removed_servers) = tokio::join!(each(&staying), each(leave));
         let mut k3s_servers = self.cluster.simulation.lock().observe_k3s_servers(self.servers);
@@ -158,30 +173,30 @@ impl Backend for SimulatedClusterBackend<'_> {
             k3s_servers.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
         }
         if self.cluster.prior_state.is_some() {
-            recognize_own_k3s_data(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s_servers);
+            identify_k3s_servers_by_etcd_ca(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s_servers);
         }
         let lends = staying
             .values()
             .chain(removed_servers.values())
             .flatten()
-            .any(|observation| observation.machine.member_name.is_some());
-        self.has_borrowed_certificate.store(lends, Ordering::Relaxed);
-        ObservedFleet {
+            .any(|observation| observation.machine.installed_member_name.is_some());
+        self.has_borrowed_client_certificate.store(lends, Ordering::Relaxed);
+        ObservedClusterServers {
             desired_servers: staying,
             removed_servers,
             k3s_servers,
         }
     }
 
-    fn observed_fleet(&self, observations: &ObservedFleet) -> ObservedFleet {
+    fn parse_server_observations(&self, observations: &ObservedClusterServers) -> ObservedClusterServers {
         observations.clone()
     }
 
-    async fn find_misdirected_addresses(
+    async fn find_addresses_of_wrong_members(
         &self,
-        _: &Self::Observations,
+        _: &Self::RawServerObservations,
         _: &ObservationsByServer,
-    ) -> BTreeMap<String, Vec<LocationError>> {
+    ) -> BTreeMap<String, Vec<WrongMachineError>> {
         BTreeMap::new()
     }
 
@@ -189,43 +204,51 @@ impl Backend for SimulatedClusterBackend<'_> {
         self.observe_servers(names, &ServerSet::new()).await
     }
 
-    /// Returns only the paths to [`AddressMistakes::blocked_at_new_address`]. After any other change of an address, the
-    /// old path no longer works.
-    async fn probe_new_paths(&self, _: &ObservedFleet, _: &BTreeSet<String>) -> Vec<NewPathTest> {
+    /// Returns only the paths to [`AddressMistakes::servers_blocked_at_new_address`]. After any other change of an
+    /// address, the old path no longer works.
+    async fn test_new_peer_addresses(
+        &self,
+        _: &ObservedClusterServers,
+        _: &BTreeSet<String>,
+    ) -> Vec<NewPeerAddressTest> {
         self.cluster.simulation.simulate_latency().await;
         let simulation = self.cluster.simulation.lock();
         let pairs = self.servers.iter().flat_map(|from| {
             self.address_mistakes
-                .blocked_at_new_address
+                .servers_blocked_at_new_address
                 .iter()
                 .map(move |to| (*from, *to))
         });
         let working = pairs.filter(|(from, to)| {
             from != to && simulation.machines[*to].is_running() && simulation.are_connected(*from, *to)
         });
-        let path = |(from, to)| NewPathTest {
-            pair: DialedPair {
+        let path = |(from, to)| NewPeerAddressTest {
+            dial_test: PeerPortDialTest {
                 from: server_name(from),
                 to: server_name(to),
-                address: private_ip(to).to_string(),
+                dialed_endpoint: private_ip(to).to_string(),
                 port: 2380,
-                may_be_at_different_sites: false,
+                private_ip_may_be_at_other_site: false,
                 uses_ssh_link: false,
                 expected_sources: Vec::new(),
                 outcome: DialOutcome::PortClosed("no answer".to_owned()),
             },
-            listens_only_after_restart: false,
+            target_listens_only_after_restart: false,
         };
         working.map(path).collect()
     }
 
-    async fn preflight(&self, observations: &ObservedFleet, fresh: &BTreeSet<String>) -> PreflightMeasurements {
+    async fn collect_preflight_measurements(
+        &self,
+        observations: &ObservedClusterServers,
+        fresh: &BTreeSet<String>,
+    ) -> PreflightMeasurements {
         self.cluster.simulation.simulate_latency().await;
         let tried = |name: &&String| fresh.contains(*name) || self.change.servers_with_new_peer_port.contains(*name);
         let servers = observations.desired_servers.iter().filter(|(name, _)| tried(name));
         let servers = servers.filter_map(|(name, observation)| {
             let found = preflight::ServerMeasurements {
-                ports_in_use: observation.as_ref().ok()?.contents.ports_in_use.clone(),
+                ports_in_use: observation.as_ref().ok()?.cluster_files.ports_in_use.clone(),
                 ..preflight::ServerMeasurements::default()
             };
             Some((name.clone(), found))
@@ -236,25 +259,25 @@ impl Backend for SimulatedClusterBackend<'_> {
         }
     }
 
-    async fn remove_old_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
+    async fn remove_replaced_machines_member(&self, survey: &MemberSurvey, id: u64) -> Result<(), String> {
         self.cluster.simulation.simulate_latency().await;
         let (mut simulation, id) = (self.cluster.simulation.lock(), u32::try_from(id).unwrap_or(u32::MAX));
-        let locked = simulation.has_lock(survey.history_index, self.cluster.process.id);
-        if let Err(violation) = simulation.check_removal_invariants(survey.history_index, id, survey, locked) {
+        let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.cluster.process.id);
+        if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, locked) {
             simulation.record_violation(violation);
         }
         simulation.count_event("previous member retired");
         simulation
-            .remove_member(survey.history_index, id)
+            .remove_member(survey.cluster_index, id)
             .then_some(())
             .ok_or_else(String::new)
     }
 
-    async fn stop_preflight_listeners(&self, _: &ObservedFleet) {}
+    async fn stop_preflight_listeners(&self, _: &ObservedClusterServers) {}
 
     async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
         let bring = |server: ServerId, simulation: &mut Simulation| {
-            simulation.machines[server].has_snapshot = true;
+            simulation.machines[server].has_uploaded_snapshot = true;
             Ok(())
         };
         let brought = self
@@ -268,9 +291,9 @@ impl Backend for SimulatedClusterBackend<'_> {
     }
 
     /// Simulates the script that writes the view and the bootstrap permit on each server.
-    async fn write_views_and_permits(
+    async fn write_peer_addresses_and_permits(
         &self,
-        observations: Option<&ObservedFleet>,
+        observations: Option<&ObservedClusterServers>,
         permit: Option<BootstrapPermit<'_, ()>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let token = self.cluster.token;
@@ -278,29 +301,29 @@ impl Backend for SimulatedClusterBackend<'_> {
             let mut simulation = self.cluster.simulation.lock();
             let previous = self.cluster.prior_state.map(|previous| &previous.servers);
             if let Err(violation) =
-                simulation.check_view_write_invariants(self.change, observations, permit.is_some(), previous)
+                simulation.check_peer_address_write_invariants(self.change, observations, permit.is_some(), previous)
             {
                 simulation.record_violation(violation);
             }
-            if !self.address_mistakes.blocked_at_new_address.is_empty()
-                || !self.address_mistakes.pointing_at_empty_machine.is_empty()
+            if !self.address_mistakes.servers_blocked_at_new_address.is_empty()
+                || !self.address_mistakes.servers_pointing_at_empty_machine.is_empty()
             {
                 simulation.record_violation(format!("views are written with {:?}", self.address_mistakes));
             }
         }
         let write = |server: ServerId, simulation: &mut Simulation| {
-            let mut view = simulation.addresses(self.servers);
+            let mut view = simulation.current_addresses_of(self.servers);
             if let Some(previous) = self
                 .cluster
                 .prior_state
-                .filter(|previous| permit.is_none() && !previous.is_recovering)
+                .filter(|previous| permit.is_none() && !previous.is_recovering_from_quorum_loss)
             {
                 let known = &previous.servers | self.servers;
                 view.extend(
                     simulation.machines[server]
                         .hosts_entries
                         .iter()
-                        .filter(|(other, _)| simulation.keeps_hosts_file_entry(**other, &known)),
+                        .filter(|(other, _)| simulation.keeps_unknown_servers_hosts_entry(**other, &known)),
                 );
             }
             let machine = &mut simulation.machines[server];
@@ -339,9 +362,9 @@ impl Backend for SimulatedClusterBackend<'_> {
                 }
                 let machine = &mut simulation.machines[server];
                 machine.bootstraps_from_snapshot = permit.snapshot.is_some();
-                machine.bootstrap_peers.clear();
+                machine.peers_in_bootstrap_config.clear();
                 machine.has_bootstrapped_marker = false;
-                machine.bootstrap_permit = Some(token);
+                machine.cluster_token_in_bootstrap_permit = Some(token);
                 machine.bootstrap_permit_peers.clone_from(self.peer_ports);
             }
             Ok(())

@@ -7,9 +7,11 @@ use crate::reconcile::simulation::machine::{AddressesByServer, ServerId};
 
 impl Simulation {
     /// Returns the current addresses of these servers.
-    pub(crate) fn addresses(&self, servers: &BTreeSet<ServerId>) -> AddressesByServer {
+    pub(crate) fn current_addresses_of(&self, servers: &BTreeSet<ServerId>) -> AddressesByServer {
         let servers = servers.iter().copied();
-        servers.map(|server| (server, self.machines[server].address)).collect()
+        servers
+            .map(|server| (server, self.machines[server].address_generation))
+            .collect()
     }
 
     /// Whether `member` is running, but does not listen on the address that the server `from` dials.
@@ -21,15 +23,15 @@ impl Simulation {
     }
 
     /// Gives a server a new address, which makes the other running members' connections to it stale.
-    pub(crate) fn change_address(&mut self, server: ServerId) {
+    pub(crate) fn give_server_new_address(&mut self, server: ServerId) {
         self.count_event("another address");
-        self.machines[server].address += 1;
+        self.machines[server].address_generation += 1;
         let others = self.machines.iter_mut().enumerate();
         for (_, machine) in others.filter(|(other, machine)| *other != server && machine.is_running()) {
-            machine.stale_peers.insert(server);
+            machine.peers_with_stale_connections.insert(server);
         }
-        self.fault_count += 1;
-        self.has_unsettled_changes = true;
+        self.injected_fault_count += 1;
+        self.members_have_events_to_process = true;
     }
 
     /// Makes the etcd on a server reconnect to its peers. Only the connections to peers with an outdated address in its
@@ -37,7 +39,7 @@ impl Simulation {
     pub(crate) fn reconnect_to_peers(&mut self, server: ServerId) {
         let now: AddressesByServer = (0..)
             .zip(&self.machines)
-            .map(|(other, machine)| (other, machine.address))
+            .map(|(other, machine)| (other, machine.address_generation))
             .collect();
         let machine = &mut self.machines[server];
         let is_old = |other: &ServerId| {
@@ -46,6 +48,6 @@ impl Simulation {
                 .get(other)
                 .is_some_and(|address| *address != now[other])
         };
-        machine.stale_peers = now.keys().copied().filter(is_old).collect();
+        machine.peers_with_stale_connections = now.keys().copied().filter(is_old).collect();
     }
 }

@@ -1,7 +1,7 @@
 //! What k3s does by itself: it bootstraps alone, adds itself as a learner, and promotes learners.
 
 use super::*;
-use crate::membership::k3s::{DatastoreState, ObservedServer, ServerContents};
+use crate::membership::k3s::{DatastoreState, K3sStateOnServer, ObservedServer};
 use crate::reconcile::simulation::machine::ServerSet;
 use crate::reconcile::simulation::provider_process::server_name;
 
@@ -10,32 +10,37 @@ impl Simulation {
     /// the error is the resulting state of the service.
     pub(super) fn start_k3s(&mut self, server: ServerId, files: MemberSettings) -> Result<(), ProcessState> {
         let machine = &mut self.machines[server];
-        let (history, id, log_length) = if machine.has_k3s_tombstone {
-            (machine.bootstrap_permit, machine.join_permit) = (None, None);
-            return Err(ProcessState::Failed);
+        let (history, id, log_length) = if machine.k3s_marked_member_as_removed {
+            (
+                machine.cluster_token_in_bootstrap_permit,
+                machine.member_list_in_join_permit,
+            ) = (None, None);
+            return Err(ProcessState::FailedWithoutRestart);
         } else if machine.data.is_some() {
             return Ok(());
-        } else if let Some(token) = machine.bootstrap_permit.take() {
+        } else if let Some(token) = machine.cluster_token_in_bootstrap_permit.take() {
             self.count_event("k3s founded");
             self.cluster_histories
                 .push(ClusterHistory::new(token, &[(server, files.peer_port)].into()));
             (self.cluster_histories.len() - 1, initial_member_id(server), 1)
-        } else if machine.join_permit.is_some() {
+        } else if machine.member_list_in_join_permit.is_some() {
             // If it can't join, systemd starts it again.
-            let (history, id) = self.self_join_as_learner(server, files).ok_or(ProcessState::Crashed)?;
+            let (history, id) = self
+                .self_join_as_learner(server, files)
+                .ok_or(ProcessState::CrashedAwaitingRestart)?;
             self.count_event("k3s joined");
             (history, id, 0)
         } else {
-            return Err(ProcessState::Failed);
+            return Err(ProcessState::FailedWithoutRestart);
         };
         self.machines[server].data = Some(MemberData {
             has_corrupt_value: self.is_leader_data_corrupt(history),
-            history_index: history,
+            cluster_index: history,
             member_id: id,
             log_length,
             storage_minor_version: files.minor_version,
             file_state: DataFileState::Readable,
-            has_v3_5_entries: false,
+            has_etcd_3_5_log_entries: false,
         });
         Ok(())
     }
@@ -55,7 +60,8 @@ impl Simulation {
     /// Simulates `k3s_server/stop_joining.sh`: removes the server's join permit, and stops k3s if it has no data yet.
     pub(crate) fn cancel_k3s_join(&mut self, server: ServerId) {
         let machine = &mut self.machines[server];
-        if self.is_k3s && machine.is_up && machine.join_permit.take().is_some() && machine.data.is_none() {
+        if self.is_k3s && machine.is_up && machine.member_list_in_join_permit.take().is_some() && machine.data.is_none()
+        {
             machine.set_process_state(ProcessState::Stopped);
         }
     }
@@ -74,7 +80,7 @@ impl Simulation {
         {
             self.count_event("k3s promoted");
             // It takes no turn for that.
-            self.fault_count += 1;
+            self.injected_fault_count += 1;
         }
     }
 
@@ -84,18 +90,18 @@ impl Simulation {
         if !machine.is_up {
             return ObservedServer::Unreachable("down".to_owned());
         }
-        ObservedServer::Reachable(ServerContents {
+        ObservedServer::Reachable(K3sStateOnServer {
             cluster_id: machine.token.map(|token| token.to_string()),
-            has_bootstrap_permit: machine.bootstrap_permit.is_some(),
+            has_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.is_some(),
             has_bootstrapped_marker: machine.has_bootstrapped_marker,
-            unmounted_mount_point: machine.missing_mount(),
-            data: match machine.data {
-                Some(_) if machine.has_k3s_tombstone => DatastoreState::RemovedMemberData,
+            unmounted_mount_point: machine.unmounted_data_mount_point(),
+            datastore_state: match machine.data {
+                Some(_) if machine.k3s_marked_member_as_removed => DatastoreState::RemovedMemberData,
                 Some(_) => DatastoreState::EtcdData,
                 None => DatastoreState::Empty,
             },
-            is_running: machine.is_running() || machine.process_state == ProcessState::Crashed,
-            ..ServerContents::default()
+            is_running: machine.is_running() || machine.process_state == ProcessState::CrashedAwaitingRestart,
+            ..K3sStateOnServer::default()
         })
     }
 

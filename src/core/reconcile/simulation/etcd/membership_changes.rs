@@ -1,6 +1,6 @@
 //! How the simulated etcd changes its member list or its leader.
 
-use super::super::history::{MemberEntry, MemberId, peer_url_bit, voters};
+use super::super::cluster_history::{MemberEntry, MemberId, peer_port_bit, voters};
 use super::super::machine::ServerId;
 use super::Simulation;
 use crate::membership::quorum;
@@ -26,12 +26,12 @@ impl Simulation {
         let id = self.next_member_id;
         let listed = MemberEntry {
             server,
-            peer_url_mask: peer_url_bit(port),
+            peer_port_bit_mask: peer_port_bit(port),
             is_voter: false,
             has_started: false,
-            has_pre_adoption_url: false,
+            has_pre_adoption_peer_url: false,
         };
-        self.commit(history, |list| {
+        self.commit_member_list_change(history, |list| {
             list.insert(id, listed);
         })
     }
@@ -43,7 +43,7 @@ impl Simulation {
             .running_members(history)
             .any(|(_, _, log)| log.member_id == id && log.log_length + 1 >= length);
         caught_up
-            && self.commit(history, |list| {
+            && self.commit_member_list_change(history, |list| {
                 if let Some(own) = list.get_mut(&id) {
                     own.is_voter = true;
                 }
@@ -69,12 +69,12 @@ impl Simulation {
                 return false;
             }
         }
-        let removed = self.commit(history, |list| {
+        let removed = self.commit_member_list_change(history, |list| {
             list.remove(&id);
         });
         if removed && self.cluster_histories[history].leader == Some(id) {
             self.cluster_histories[history].leader = None;
-            self.has_unsettled_changes = true;
+            self.members_have_events_to_process = true;
         }
         removed
     }
@@ -97,7 +97,7 @@ impl Simulation {
             if let Some(log) = machine
                 .data
                 .as_mut()
-                .filter(|log| log.history_index == history && log.member_id == to)
+                .filter(|log| log.cluster_index == history && log.member_id == to)
             {
                 log.log_length = length;
             }

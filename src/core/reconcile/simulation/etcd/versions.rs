@@ -16,7 +16,7 @@ impl Simulation {
         }
         let minor_on = |server: ServerId| {
             let machine = &self.machines[server];
-            let follows = machine.knows_leader && machine.data.is_some_and(|log| log.history_index == history);
+            let follows = machine.knows_leader && machine.data.is_some_and(|log| log.cluster_index == history);
             match machine.process_state {
                 ProcessState::Running(files) if follows => Some(files.minor_version),
                 _ => None,
@@ -33,19 +33,19 @@ impl Simulation {
             minors.iter().min().copied().flatten(),
             minors.iter().max().copied().flatten(),
         );
-        of.storage_minor_version = match of.downgrade_target {
+        of.storage_minor_version = match of.downgrade_target_minor {
             Some(target) => Some(target),
             None => of.storage_minor_version.max(oldest),
         };
-        if oldest == of.downgrade_target && newest == of.downgrade_target {
-            of.downgrade_target = None;
+        if oldest == of.downgrade_target_minor && newest == of.downgrade_target_minor {
+            of.downgrade_target_minor = None;
         }
         let Some(version) = of.storage_minor_version else {
             return;
         };
         for machine in self.machines.iter_mut().filter(|machine| machine.knows_leader) {
             if let (ProcessState::Running(files), Some(log)) = (machine.process_state, &mut machine.data)
-                && log.history_index == history
+                && log.cluster_index == history
             {
                 log.storage_minor_version = version.min(files.minor_version);
             }
@@ -53,7 +53,7 @@ impl Simulation {
     }
 
     /// Returns the versions that the members on these servers report. A member without a leader does not respond.
-    pub(crate) fn query_versions(
+    pub(crate) fn query_member_versions(
         &self,
         own: ServerId,
         servers: &BTreeSet<ServerId>,
@@ -68,11 +68,11 @@ impl Simulation {
             };
             let tells = files.minor_version >= 6;
             Some(MemberVersionReport {
-                is_changing_member: *server == own,
+                is_from_member_being_changed: *server == own,
                 running_minor: files.minor_version,
-                storage_minor: tells.then_some(log.storage_minor_version),
-                downgrade_target: self.cluster_histories[log.history_index]
-                    .downgrade_target
+                storage_minor_version: tells.then_some(log.storage_minor_version),
+                downgrade_target_minor: self.cluster_histories[log.cluster_index]
+                    .downgrade_target_minor
                     .filter(|_| tells),
             })
         };
@@ -80,7 +80,7 @@ impl Simulation {
         ClusterVersions {
             unresponsive_count: servers.len() - reports.len(),
             reports,
-            stopped_member_has_newer_data: from.is_some_and(|from| {
+            stopped_member_has_newer_format: from.is_some_and(|from| {
                 self.machines[own]
                     .data
                     .is_some_and(|log| log.storage_minor_version >= from)
@@ -89,8 +89,8 @@ impl Simulation {
     }
 
     /// Starts a downgrade of the cluster to the minor version `target`, or cancels the downgrade if `target` is `None`.
-    pub(crate) fn set_downgrade(&mut self, own: ServerId, target: Option<u64>) -> Result<(), CallError> {
-        let history = self.machines[own].data.ok_or(CallError::Unreachable)?.history_index;
+    pub(crate) fn begin_or_cancel_downgrade(&mut self, own: ServerId, target: Option<u64>) -> Result<(), CallError> {
+        let history = self.machines[own].data.ok_or(CallError::Unreachable)?.cluster_index;
         let is_valid =
             target.is_none_or(|target| self.cluster_histories[history].storage_minor_version == Some(target + 1));
         if self.leader_with_quorum(history).is_none() || !is_valid {
@@ -101,7 +101,7 @@ impl Simulation {
         } else {
             "downgrade cancelled"
         });
-        self.cluster_histories[history].downgrade_target = target;
+        self.cluster_histories[history].downgrade_target_minor = target;
         self.update_cluster_version(history);
         Ok(())
     }

@@ -1,17 +1,17 @@
 //! The operations of standalone etcd, on simulated servers.
 
 use super::*;
-use crate::membership::member::{ClusterVersions, OwnershipEvidence};
+use crate::membership::member::{ClusterVersions, DataOwnershipEvidence};
 
 #[async_trait]
-impl member::etcd::Backend for SimulatedMember<'_> {
-    async fn fetch_binary(&self, _: &Machine) -> Result<Option<Machine>, CallError> {
+impl member::etcd::Backend for SimulatedMemberBackend<'_> {
+    async fn fetch_binary_if_missing(&self, _: &Machine) -> Result<Option<Machine>, CallError> {
         Ok(None)
     }
 
     /// Whether the log has entries from etcd 3.5. This is checked only for a member that has run 3.6 and is upgraded to
     /// 3.7.
-    async fn has_unreadable_log_entries(&self, observation: &Machine) -> Result<bool, CallError> {
+    async fn log_is_unreadable_by_desired_version(&self, observation: &Machine) -> Result<bool, CallError> {
         let runs = match observation.process_state {
             ProcessState::Running(desired) => Some(desired.minor_version),
             _ => observation.last_run_minor_version(),
@@ -20,7 +20,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         let old = |simulation: &mut Simulation| {
             Ok(simulation.machines[self.plan.server]
                 .data
-                .is_some_and(|log| log.has_v3_5_entries))
+                .is_some_and(|log| log.has_etcd_3_5_log_entries))
         };
         Ok(looks && self.run_script(old).await?)
     }
@@ -32,36 +32,38 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         })
     }
 
-    async fn query_versions(&self, from: Option<u64>) -> Result<ClusterVersions, CallError> {
-        self.run_script(|simulation| Ok(simulation.query_versions(self.plan.server, &self.plan.cluster_servers, from)))
-            .await
+    async fn query_member_versions(&self, from: Option<u64>) -> Result<ClusterVersions, CallError> {
+        self.run_script(|simulation| {
+            Ok(simulation.query_member_versions(self.plan.server, &self.plan.cluster_servers, from))
+        })
+        .await
     }
 
-    async fn set_downgrade(&self, begins: bool) -> Result<(), CallError> {
+    async fn begin_or_cancel_downgrade(&self, begins: bool) -> Result<(), CallError> {
         let target = begins.then_some(self.plan.settings.minor_version);
-        self.run_script(|simulation| simulation.set_downgrade(self.plan.server, target))
+        self.run_script(|simulation| simulation.begin_or_cancel_downgrade(self.plan.server, target))
             .await
     }
 
     async fn query_data_ownership(
         &self,
         observation: &Machine,
-        survey: Option<&Survey>,
-    ) -> Result<OwnershipEvidence, CallError> {
+        survey: Option<&MemberSurvey>,
+    ) -> Result<DataOwnershipEvidence, CallError> {
         self.simulation.simulate_latency().await;
-        Ok(OwnershipEvidence {
-            cluster_id: survey.map(|survey| survey.history_index as u64),
-            member_runs_elsewhere: observation.old_machine_runs_member,
+        Ok(DataOwnershipEvidence {
+            cluster_id: survey.map(|survey| survey.cluster_index as u64),
+            member_runs_elsewhere: observation.replaced_machine_still_runs_member,
         })
     }
 
-    async fn write_cluster_token(&self, _: &Machine, has_quorum: bool) -> Result<(), CallError> {
+    async fn chown_data_and_write_cluster_token(&self, _: &Machine, has_quorum: bool) -> Result<(), CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
             simulation.crash_if_scheduled(server)?;
             if simulation.machines[server]
                 .data
-                .is_some_and(|log| simulation.cluster_histories[log.history_index].token != self.cluster_token)
+                .is_some_and(|log| simulation.cluster_histories[log.cluster_index].token != self.cluster_token)
             {
                 simulation.record_violation(format!("s{server} gets the token, and has the data of another cluster"));
             }
@@ -82,7 +84,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         unreachable!("no authority ends here")
     }
 
-    async fn redial_moved_peers(&self) -> Result<(), CallError> {
+    async fn redial_peers_at_new_addresses(&self) -> Result<(), CallError> {
         self.run_script(|simulation| {
             simulation.count_event("connected again");
             simulation.reconnect_to_peers(self.plan.server);
@@ -91,7 +93,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         .await
     }
 
-    async fn peers_refusing_connection(&self, survey: &Survey) -> Vec<String> {
+    async fn peers_refusing_connection(&self, survey: &MemberSurvey) -> Vec<String> {
         let (healthy, simulation) = (
             parse_server_names(&self.member_list(survey).healthy_servers()),
             self.simulation.lock(),
@@ -103,7 +105,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
             .collect()
     }
 
-    async fn refuses_joining_servers(&self, survey: &Survey) -> bool {
+    async fn peer_port_refuses_joining_servers(&self, survey: &MemberSurvey) -> bool {
         let (healthy, simulation) = (
             parse_server_names(&self.member_list(survey).healthy_servers()),
             self.simulation.lock(),
@@ -113,7 +115,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
             .any(|from| simulation.machines[*from].is_up && simulation.refuses_connection_from(self.plan.server, *from))
     }
 
-    async fn add_learner(&self, survey: &Survey) -> Result<(), CallError> {
+    async fn add_learner(&self, survey: &MemberSurvey) -> Result<(), CallError> {
         let has_certificates = self.simulation.lock().machines[self.plan.server]
             .installed_settings
             .is_some();
@@ -124,25 +126,25 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         {
             return Err(CallError::JoinRefused(refusal));
         }
-        self.retry_until_confirmed(|simulation| {
+        self.retry_until_member_list_confirms(|simulation| {
             let locked = self.holds_cluster_lock(simulation, survey);
-            simulation.check_join_invariants(survey.history_index, survey, locked)?;
-            Ok(simulation.add_learner(survey.history_index, self.plan.server, self.plan.settings.peer_port))
+            simulation.check_join_invariants(survey.cluster_index, survey, locked)?;
+            Ok(simulation.add_learner(survey.cluster_index, self.plan.server, self.plan.settings.peer_port))
         })
         .await
     }
 
-    async fn add_peer_url(&self, survey: &Survey) -> Result<(), CallError> {
-        self.update_own_list_entry(survey, |own| {
-            own.peer_url_mask |= peer_url_bit(self.plan.settings.peer_port)
+    async fn add_peer_url(&self, survey: &MemberSurvey) -> Result<(), CallError> {
+        self.update_own_peer_urls(survey, |own| {
+            own.peer_port_bit_mask |= peer_port_bit(self.plan.settings.peer_port)
         })
         .await
     }
 
-    async fn remove_old_peer_urls(&self, survey: &Survey) -> Result<(), CallError> {
+    async fn remove_old_peer_urls(&self, survey: &MemberSurvey) -> Result<(), CallError> {
         self.simulation.lock().count_event("another port");
-        self.update_own_list_entry(survey, |own| {
-            own.peer_url_mask = peer_url_bit(self.plan.settings.peer_port)
+        self.update_own_peer_urls(survey, |own| {
+            own.peer_port_bit_mask = peer_port_bit(self.plan.settings.peer_port)
         })
         .await
     }
@@ -151,7 +153,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
     async fn adopt_from_foreign_service(
         &self,
         observation: &Machine,
-        survey: Option<&Survey>,
+        survey: Option<&MemberSurvey>,
     ) -> Result<Machine, CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
@@ -167,7 +169,7 @@ impl member::etcd::Backend for SimulatedMember<'_> {
             if machine.has_foreign_service {
                 machine.pre_adoption_settings = machine.installed_settings;
             }
-            machine.set_owner(Some(self.plan.object_id.clone()));
+            machine.set_owning_terraform_object(Some(self.plan.terraform_object_id.clone()));
             if simulation.rng.one_in(2) {
                 simulation.crash_if_scheduled(server)?;
             }
@@ -195,11 +197,11 @@ impl member::etcd::Backend for SimulatedMember<'_> {
                 .pre_adoption_settings
                 .ok_or(CallError::ExitedWhileStarting)?;
             let listed = simulation.machines[server].data.and_then(|log| {
-                simulation.cluster_histories[log.history_index]
+                simulation.cluster_histories[log.cluster_index]
                     .member_list()
                     .get(&log.member_id)
             });
-            if listed.is_some_and(|own| !own.has_pre_adoption_url) {
+            if listed.is_some_and(|own| !own.has_pre_adoption_peer_url) {
                 simulation.record_violation(format!("s{server} goes back, and is listed by its name"));
             }
             let machine = &mut simulation.machines[server];
@@ -234,26 +236,26 @@ impl member::etcd::Backend for SimulatedMember<'_> {
         .await
     }
 
-    async fn set_stable_peer_url(&self, survey: &Survey) -> Result<bool, CallError> {
+    async fn set_stable_name_peer_url_if_reachable(&self, survey: &MemberSurvey) -> Result<bool, CallError> {
         let by_address = survey
             .own_id
-            .is_some_and(|own| survey.member_list[&own].has_pre_adoption_url);
+            .is_some_and(|own| survey.member_list[&own].has_pre_adoption_peer_url);
         if by_address {
             self.simulation.lock().machines[self.plan.server].pre_adoption_settings = None;
-            self.update_own_list_entry(survey, |own| own.has_pre_adoption_url = false)
+            self.update_own_peer_urls(survey, |own| own.has_pre_adoption_peer_url = false)
                 .await?;
         }
         Ok(by_address)
     }
 
-    async fn restore_peer_urls(&self, survey: &Survey) {
+    async fn restore_peer_urls(&self, survey: &MemberSurvey) {
         // Without a quorum it keeps its name.
         let _ = self
-            .update_own_list_entry(survey, |own| own.has_pre_adoption_url = true)
+            .update_own_peer_urls(survey, |own| own.has_pre_adoption_peer_url = true)
             .await;
     }
 
-    async fn finish_adoption(&self) -> Result<(), CallError> {
+    async fn mark_adoption_complete(&self) -> Result<(), CallError> {
         self.run_script(|simulation| {
             simulation.count_event("adopted");
             simulation.machines[self.plan.server].has_adoption_marker = false;

@@ -24,9 +24,9 @@ impl ScenarioRunner {
     ) -> Result<(), InvariantViolation> {
         let Some(&member) = self
             .config
-            .members
+            .member_servers
             .iter()
-            .nth(usize::from(scenario_step.members_to_replace) % self.config.members.len())
+            .nth(usize::from(scenario_step.members_to_replace_mask) % self.config.member_servers.len())
         else {
             return Ok(());
         };
@@ -37,25 +37,25 @@ impl ScenarioRunner {
             }
         }
         if let JoinBlocker::OverQuotaAndQuotaLowered = blocker {
-            self.config.member_settings.options += 1;
+            self.config.member_settings.options_generation += 1;
             self.simulation()
-                .options_with_half_quota
-                .insert(self.config.member_settings.options);
+                .option_values_with_half_quota
+                .insert(self.config.member_settings.options_generation);
         }
         let before = self.simulation().machines[member].data.map(|log| log.member_id);
         self.replace_member(member, "replaced in spite of a hindrance").await?;
         self.let_cluster_settle()?;
-        if self.simulation().listed_servers() != self.config.members {
+        if self.simulation().servers_in_active_member_list() != self.config.member_servers {
             return Err(format!("s{member} has left, and can't join with {blocker:?}"));
         }
         let is_new = self.simulation().machines[member].data.map(|log| log.member_id) != before;
-        if matches!(blocker, JoinBlocker::DatabaseOverQuota) && self.config.members.len() > 1 && !is_new {
+        if matches!(blocker, JoinBlocker::DatabaseOverQuota) && self.config.member_servers.len() > 1 && !is_new {
             return Err(format!("s{member} is not replaced in a full cluster"));
         }
         // The ending has to follow the remedy for a server that comes.
         let incoming_servers = (0..MAX_SERVERS).find(|server| !self.config.servers.contains(server));
         self.config.servers.extend(incoming_servers);
-        self.config.members.extend(incoming_servers);
+        self.config.member_servers.extend(incoming_servers);
         Ok(())
     }
 }

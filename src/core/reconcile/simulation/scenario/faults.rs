@@ -18,14 +18,14 @@ pub(crate) enum Fault {
     /// The server's data files are damaged, so that etcd can't read them.
     CorruptDataFiles(ServerId),
     /// The data of the first server's member overwrites that of the second server's member, as on a cloned machine.
-    CopyData(ServerId, ServerId),
+    CopyDataFromTo(ServerId, ServerId),
     /// The servers in this bit mask are cut off from the other servers.
     NetworkPartition(u16),
     HealPartition,
     /// The server's disk is full, so the next write of its view fails.
     DiskFull(ServerId),
     /// Another process takes the member's port on the server.
-    PortTaken(ServerId),
+    PeerPortTaken(ServerId),
     /// The leader is too slow for a moment, and another voter takes its place.
     LeaderChange,
 }
@@ -34,14 +34,14 @@ impl ScenarioRunner {
     pub(super) fn inject_fault(&self, fault: Fault) {
         let simulation = &mut *self.simulation();
         simulation.log_event(|| format!("{fault:?}"));
-        simulation.fault_count += 1;
-        simulation.has_unsettled_changes = true;
+        simulation.injected_fault_count += 1;
+        simulation.members_have_events_to_process = true;
         match fault {
-            Fault::PowerOff(server) => simulation.machines[server].go_down(),
+            Fault::PowerOff(server) => simulation.machines[server].power_off(),
             Fault::PowerOn(server) => power_on(simulation, server),
             Fault::CrashInNextScript(server) => simulation.machines[server].crashes_in_next_script = true,
             Fault::EtcdCrash(server) if simulation.machines[server].is_running() => {
-                simulation.machines[server].set_process_state(ProcessState::Crashed)
+                simulation.machines[server].set_process_state(ProcessState::CrashedAwaitingRestart)
             }
             Fault::StopService(server) => simulation.machines[server].set_process_state(ProcessState::Stopped),
             Fault::WipeData(server) => wipe_data(simulation, server),
@@ -50,11 +50,11 @@ impl ScenarioRunner {
                 if let Some(log) = &mut machine.data {
                     log.file_state = DataFileState::DamagedUndetected;
                     if machine.is_running() {
-                        machine.set_process_state(ProcessState::Crashed);
+                        machine.set_process_state(ProcessState::CrashedAwaitingRestart);
                     }
                 }
             }
-            Fault::CopyData(from, to) => {
+            Fault::CopyDataFromTo(from, to) => {
                 let has_member = |server: ServerId| {
                     simulation.machines[server].data.is_some() && !simulation.has_copied_data(server)
                 };
@@ -75,7 +75,7 @@ impl ScenarioRunner {
                 .iter_mut()
                 .for_each(|machine| machine.network_partition = 0),
             Fault::DiskFull(server) => simulation.machines[server].is_disk_full = true,
-            Fault::PortTaken(server) => simulation.machines[server].is_peer_port_taken = true,
+            Fault::PeerPortTaken(server) => simulation.machines[server].is_peer_port_taken = true,
             Fault::LeaderChange => {
                 for history in 0..simulation.cluster_histories.len() {
                     if let Some(leader) = simulation.cluster_histories[history].leader {

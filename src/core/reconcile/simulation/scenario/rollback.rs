@@ -1,16 +1,16 @@
 //! Scenarios that roll a healthy cluster back to a snapshot. The first attempt meets faults, and may be killed.
 
 use super::*;
-use crate::membership::rollback::RollbackRequest;
-use crate::reconcile::roll_back::roll_back;
+use crate::membership::snapshot_rollback::RollbackRequest;
 use crate::reconcile::simulation::cluster::server_names;
-use crate::reconcile::simulation::recover::RecoveryBackend;
-use crate::reconcile::simulation::roll_back::{RollbackBackend, first_server};
+use crate::reconcile::simulation::quorum_loss_recovery::RecoveryBackend;
+use crate::reconcile::simulation::snapshot_rollback::{RollbackBackend, restoring_server_id};
+use crate::reconcile::snapshot_rollback::roll_back_to_snapshot;
 
 impl ScenarioRunner {
     pub(super) async fn run_rollback_event(
         &mut self,
-        old_history_index: usize,
+        old_cluster_index: usize,
         lost: ServerSet,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
@@ -25,11 +25,11 @@ impl ScenarioRunner {
         let (false, Some(before)) = (planned.is_empty(), self.state.token()) else {
             return Ok(());
         };
-        self.last_token += 1;
+        self.last_cluster_token += 1;
         let rollback = RollbackRequest {
             old_token: before.to_string(),
-            new_token: self.last_token.to_string(),
-            lost_servers: server_names(&lost),
+            new_token: self.last_cluster_token.to_string(),
+            servers_declared_lost: server_names(&lost),
             ..RollbackRequest::default()
         };
         let simulation = self.simulation.clone();
@@ -38,8 +38,8 @@ impl ScenarioRunner {
             servers: &planned | &lost,
             lost_servers: lost.clone(),
             survivor: 0,
-            old_history_index,
-            new_token: self.last_token,
+            old_cluster_index,
+            new_token: self.last_cluster_token,
         });
         let lose = || {
             for server in &lost {
@@ -51,11 +51,13 @@ impl ScenarioRunner {
         lose()?;
         let mut scenario_step = scenario_step.clone();
         scenario_step
-            .faults
+            .faults_with_ticks
             .retain(|(_, fault)| !matches!(fault, Fault::PowerOn(server) if lost.contains(server)));
         let first_try = tokio::time::timeout(
-            scenario_step.killed_at_step.map_or(MAX_RUN_DURATION, time_of_step),
-            roll_back(&backend, &rollback),
+            scenario_step
+                .kill_terraform_at_tick
+                .map_or(HANGING_RUN_TIMEOUT, duration_of_ticks),
+            roll_back_to_snapshot(&backend, &rollback),
         );
         let (first_try, ()) = self
             .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(&scenario_step)) })
@@ -69,7 +71,9 @@ impl ScenarioRunner {
         }
         self.remove_all_faults();
         lose()?;
-        let record = self.run_with_background_events(roll_back(&backend, &rollback)).await?;
+        let record = self
+            .run_with_background_events(roll_back_to_snapshot(&backend, &rollback))
+            .await?;
         let record = record.map_err(|error| format!("the cluster is not rolled back: {error:?}"))?;
         self.simulation().count_event(if is_moved {
             "rolled back onto new servers"
@@ -78,12 +82,12 @@ impl ScenarioRunner {
         });
         let older = self.state.clone();
         self.state
-            .record_recovery(backend.0.new_token, first_server(&record), &lost);
-        (self.config.servers, self.config.members) = (planned.clone(), planned);
-        let end = self.converge().await?;
+            .update_as_recovery_plan_does(backend.0.new_token, restoring_server_id(&record), &lost);
+        (self.config.servers, self.config.member_servers) = (planned.clone(), planned);
+        let end = self.converge_repairing_copied_data().await?;
         self.reinstall_other_machines(&self.config.servers);
         match end {
-            ApplyOutcome::Converged => self.check_destroy_with_old_state(older).await,
+            ApplyOutcome::Converged => self.check_pre_recovery_destroy_is_harmless(older).await,
             end => Err(format!("a cluster that was rolled back ends as {end:?}")),
         }
     }

@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::addresses::BadAddressChange;
+use super::bad_address_changes::BadAddressChange;
 use super::blocked_joins::JoinBlocker;
-use super::{DiskIncident, Event, Fault, MAX_SERVERS, Scenario, ScenarioStep};
+use super::{DiskIncidentWithIntactData, Fault, MAX_SERVERS, Scenario, ScenarioStep, SpecialEvent};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
     let server = 0..MAX_SERVERS;
@@ -17,9 +17,9 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         1 => server.clone().prop_map(Fault::StopService),
         2 => server.clone().prop_map(Fault::WipeData),
         2 => server.clone().prop_map(Fault::CorruptDataFiles),
-        1 => pair.prop_map(|(from, to)| Fault::CopyData(from, to)),
+        1 => pair.prop_map(|(from, to)| Fault::CopyDataFromTo(from, to)),
         1 => server.clone().prop_map(Fault::DiskFull),
-        1 => server.prop_map(Fault::PortTaken),
+        1 => server.prop_map(Fault::PeerPortTaken),
         2 => any::<u16>().prop_map(Fault::NetworkPartition),
         2 => Just(Fault::HealPartition),
         2 => Just(Fault::LeaderChange),
@@ -59,44 +59,44 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
         prop::option::weighted(
             0.17,
             prop_oneof![
-                2 => Just(Event::Adoption),
-                2 => any::<u16>().prop_map(Event::RecoveryAfterLoss),
-                2 => any_server_mask().prop_map(Event::Reinstall),
-                1 => Just(Event::Reinstall(u16::MAX)),
+                2 => Just(SpecialEvent::Adoption),
+                2 => any::<u16>().prop_map(SpecialEvent::RecoveryAfterLosingServers),
+                2 => any_server_mask().prop_map(SpecialEvent::ReinstallServers),
+                1 => Just(SpecialEvent::ReinstallServers(u16::MAX)),
             ],
         ),
     )
         .prop_map(
             |(
                 ((servers, without), (roll, new_options_are_invalid), changes_version, replace),
-                (parallelism, has_concurrent_run, killed_at_step, interrupted_at_step),
+                (parallelism, has_concurrent_run, kill_terraform_at_tick, interrupt_terraform_at_tick),
                 (
-                    swapped_servers,
-                    servers_with_new_peer_port,
-                    servers_with_new_address,
+                    servers_with_swapped_addresses,
+                    new_peer_port_server_mask,
+                    new_address_server_mask,
                     (create_before_destroy, renames_member_block),
                 ),
-                faults,
-                event,
+                faults_with_ticks,
+                special_event,
             )| ScenarioStep {
-                toggled_servers: servers,
-                servers_without_member: without,
+                add_or_remove_server_mask: servers,
+                servers_without_member_mask: without,
                 changes_options: roll,
                 new_options_are_invalid,
                 changes_version,
-                members_to_replace: replace,
+                members_to_replace_mask: replace,
                 create_before_destroy,
                 renames_member_block,
-                swapped_servers,
-                servers_with_new_peer_port,
-                servers_with_new_address,
+                servers_with_swapped_addresses,
+                new_peer_port_server_mask,
+                new_address_server_mask,
                 adds_second_network: false,
                 parallelism,
                 has_concurrent_run,
-                killed_at_step,
-                interrupted_at_step,
-                faults,
-                event,
+                kill_terraform_at_tick,
+                interrupt_terraform_at_tick,
+                faults_with_ticks,
+                special_event,
             },
         )
 }
@@ -109,14 +109,17 @@ pub(crate) fn any_scenario() -> impl Strategy<Value = Scenario> {
 /// Generates a scenario that bootstraps an etcd cluster, and then runs a restart or a defragmentation while faults
 /// occur.
 pub(crate) fn any_maintenance_scenario() -> impl Strategy<Value = Scenario> {
-    let event = prop_oneof![Just(Event::ConcurrentRestarts), Just(Event::DefragmentDuringRestart)];
+    let event = prop_oneof![
+        Just(SpecialEvent::ConcurrentRestarts),
+        Just(SpecialEvent::DefragmentDuringRestart)
+    ];
     (any_etcd_scenario(), event).prop_map(|(mut scenario, event)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
         let invokes = ScenarioStep {
-            event: Some(event),
+            special_event: Some(event),
             ..scenario.steps.swap_remove(0)
         };
         scenario.steps = vec![founds, invokes];
@@ -127,14 +130,17 @@ pub(crate) fn any_maintenance_scenario() -> impl Strategy<Value = Scenario> {
 /// Generates a scenario that bootstraps a cluster and changes it once. A disk incident then hits one, some or all of
 /// its servers, and further faults occur.
 pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
-    use DiskIncident::{ClonedVolume, PowerFailure, StaleVolume, Unmounted, VolumeMovedToNewMachine};
+    use DiskIncidentWithIntactData::{
+        DataDiskUnmounted, OutdatedVolumeCopyOnNewMachine, PowerFailureEmptiesTokenFile,
+        VolumeClonedWhileOldMachineRuns, VolumeMovedToNewMachine,
+    };
     let incident = prop::sample::select(
         &[
             VolumeMovedToNewMachine,
-            ClonedVolume,
-            StaleVolume,
-            PowerFailure,
-            Unmounted,
+            VolumeClonedWhileOldMachineRuns,
+            OutdatedVolumeCopyOnNewMachine,
+            PowerFailureEmptiesTokenFile,
+            DataDiskUnmounted,
         ][..],
     );
     let servers = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
@@ -143,11 +149,14 @@ pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
             parallelism: 10,
             ..ScenarioStep::default()
         };
-        let event = Some(Event::DiskIncident(incident, servers));
+        let event = Some(SpecialEvent::DiskIncident(incident, servers));
         scenario.steps = vec![
             founds,
             scenario.steps.swap_remove(0),
-            ScenarioStep { event, ..scenario_step },
+            ScenarioStep {
+                special_event: event,
+                ..scenario_step
+            },
         ];
         scenario
     })
@@ -156,17 +165,17 @@ pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
 /// Generates a scenario that bootstraps a cluster, and then applies random changes while one member's data differs or
 /// Terraform's state is outdated.
 pub(crate) fn any_inconsistency_scenario() -> impl Strategy<Value = Scenario> {
-    let event = prop_oneof![2 => (0..MAX_SERVERS).prop_map(Event::CorruptMember), 1 => any::<bool>().prop_map(|rotates_ca| Event::OutdatedState { rotates_ca })];
+    let event = prop_oneof![2 => (0..MAX_SERVERS).prop_map(SpecialEvent::CorruptOneMembersValue), 1 => any::<bool>().prop_map(|rotates_ca| SpecialEvent::ApplyWithOutdatedState { rotates_ca })];
     (any_scenario(), event).prop_map(|(mut scenario, event)| {
         let founds = ScenarioStep {
             parallelism: 10,
             ..ScenarioStep::default()
         };
         let meets = ScenarioStep {
-            event: Some(event),
+            special_event: Some(event),
             ..scenario.steps.swap_remove(0)
         };
-        scenario.is_k3s &= matches!(event, Event::CorruptMember(_));
+        scenario.is_k3s &= matches!(event, SpecialEvent::CorruptOneMembersValue(_));
         scenario.steps = vec![founds, meets];
         scenario
     })
@@ -188,7 +197,7 @@ pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Scenario> {
             ..ScenarioStep::default()
         };
         let meets = ScenarioStep {
-            event: Some(Event::BlockedJoin(blocker)),
+            special_event: Some(SpecialEvent::BlockedJoin(blocker)),
             ..scenario.steps.swap_remove(0)
         };
         scenario.steps = vec![founds, meets];
@@ -211,7 +220,7 @@ pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
             ..ScenarioStep::default()
         };
         let meets = ScenarioStep {
-            event: Some(Event::BadAddressChange(kind, servers)),
+            special_event: Some(SpecialEvent::BadAddressChange(kind, servers)),
             ..ScenarioStep::default()
         };
         scenario.steps = vec![founds, meets];
@@ -223,19 +232,21 @@ pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
 /// snapshot while faults occur.
 pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
     let lost = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
-    (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(|(mut scenario, lost, killed_at_step)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
-        let meets = ScenarioStep {
-            event: Some(Event::Rollback(lost)),
-            killed_at_step,
-            ..scenario.steps.swap_remove(0)
-        };
-        scenario.steps = vec![founds, meets];
-        scenario
-    })
+    (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(
+        |(mut scenario, lost, kill_terraform_at_tick)| {
+            let founds = ScenarioStep {
+                parallelism: 10,
+                ..ScenarioStep::default()
+            };
+            let meets = ScenarioStep {
+                special_event: Some(SpecialEvent::RollbackToSnapshot(lost)),
+                kill_terraform_at_tick,
+                ..scenario.steps.swap_remove(0)
+            };
+            scenario.steps = vec![founds, meets];
+            scenario
+        },
+    )
 }
 
 /// Converts an etcd scenario into one for k3s, by dropping what does not apply: k3s has fixed ports and its own
@@ -243,8 +254,10 @@ pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
 fn into_k3s_scenario(mut scenario: Scenario) -> Scenario {
     (scenario.is_k3s, scenario.bootstraps_from_snapshot) = (true, false);
     for scenario_step in &mut scenario.steps {
-        scenario_step.event = scenario_step.event.filter(|event| matches!(event, Event::Reinstall(_)));
-        (scenario_step.servers_with_new_peer_port, scenario_step.changes_version) = (0, false);
+        scenario_step.special_event = scenario_step
+            .special_event
+            .filter(|event| matches!(event, SpecialEvent::ReinstallServers(_)));
+        (scenario_step.new_peer_port_server_mask, scenario_step.changes_version) = (0, false);
     }
     scenario
 }
@@ -258,10 +271,10 @@ fn any_etcd_scenario() -> impl Strategy<Value = Scenario> {
         prop::collection::vec(any_step(), 1..5),
     )
         .prop_map(
-            |(seed, initial_member_count, process_count, bootstraps_from_snapshot, steps)| Scenario {
+            |(seed, initial_member_count, provider_process_count, bootstraps_from_snapshot, steps)| Scenario {
                 seed,
                 initial_member_count,
-                process_count,
+                provider_process_count,
                 bootstraps_from_snapshot,
                 is_k3s: false,
                 steps,

@@ -1,10 +1,10 @@
 //! The simulated refresh.
 
 use super::state::TerraformState;
-use crate::membership::object_id::is_superseded_by_newer_object;
-use crate::reconcile::simulation::cluster::phase_after_refresh;
+use crate::membership::terraform_object_id::is_superseded_by_newer_object;
+use crate::reconcile::simulation::cluster::bootstrap_phase_after_refresh;
+use crate::reconcile::simulation::cluster_history::{initial_member_id, peer_port_bit};
 use crate::reconcile::simulation::etcd::Simulation;
-use crate::reconcile::simulation::history::{initial_member_id, peer_url_bit};
 use crate::reconcile::simulation::machine::ProcessState;
 
 impl TerraformState {
@@ -15,7 +15,7 @@ impl TerraformState {
         let mut missed = Vec::new();
         for (server, address) in known.into_iter().flatten() {
             let machine = &mut simulation.machines[server];
-            if machine.is_up && machine.address != address {
+            if machine.is_up && machine.address_generation != address {
                 machine.is_up = false;
                 missed.push(server);
             }
@@ -27,41 +27,44 @@ impl TerraformState {
     }
 
     fn refresh_from_machines(&mut self, simulation: &Simulation) {
-        self.deposed
+        self.deposed_members
             .retain(|(server, _)| !simulation.machines[*server].is_up || !simulation.machines[*server].has_no_member());
         self.members.retain(|server, state| {
             let machine = &simulation.machines[*server];
-            state.has_drift = state.has_unwritten_view && !machine.is_up;
+            state.has_drift = state.has_unwritten_peer_addresses && !machine.is_up;
             if !machine.is_up {
                 return true;
             }
             if machine.has_no_member() {
                 return false;
             }
-            state.has_unwritten_view = false;
-            state.must_rejoin = machine.data.is_none();
+            state.has_unwritten_peer_addresses = false;
+            state.must_rejoin_without_data = machine.data.is_none();
             state.has_drift = machine.data.is_none()
                 || !machine.is_service_enabled
                 || machine.installed_settings != Some(state.settings);
-            state.has_drift |= machine.configured_peers != state.peer_ports
+            state.has_drift |= machine.peers_in_regular_config != state.peer_ports
                 || machine.has_foreign_service
                 || machine.has_adoption_marker;
             state.has_drift |= simulation.is_k3s && machine.restart_pending;
             state.has_drift |= !simulation.is_k3s && machine.token.is_none();
-            state.has_drift |= is_superseded_by_newer_object(Some(&state.object_id), machine.owning_object.as_ref());
-            state.peer_url_differs = false;
+            state.has_drift |= is_superseded_by_newer_object(
+                Some(&state.terraform_object_id),
+                machine.owning_terraform_object.as_ref(),
+            );
+            state.listed_peer_url_differs = false;
             state.is_running = machine.is_running();
             let log = machine.data.as_ref();
             if let (ProcessState::Running(desired), true, Some(log)) =
                 (machine.process_state, machine.knows_leader, log)
             {
                 state.running_minor_version = desired.minor_version;
-                let list = simulation.cluster_histories[log.history_index].member_list_at(log.log_length);
+                let list = simulation.cluster_histories[log.cluster_index].member_list_at_log_length(log.log_length);
                 state.is_running &= list.get(&log.member_id).is_some_and(|own| own.is_voter);
-                state.peer_url_differs = list
+                state.listed_peer_url_differs = list
                     .get(&log.member_id)
-                    .is_some_and(|own| own.peer_url_mask != peer_url_bit(state.settings.peer_port));
-                state.has_drift |= state.peer_url_differs;
+                    .is_some_and(|own| own.peer_port_bit_mask != peer_port_bit(state.settings.peer_port));
+                state.has_drift |= state.listed_peer_url_differs;
             }
             // Its own response shows it, or its log. If it runs without responding, its log is compared with the
             // initial members' IDs.
@@ -75,7 +78,7 @@ impl TerraformState {
             let copied = tells && simulation.has_copied_data(*server);
             state.has_copied_data = copied && !simulation.is_k3s;
             if copied {
-                (state.is_running, state.has_drift, state.peer_url_differs) = (false, true, false);
+                (state.is_running, state.has_drift, state.listed_peer_url_differs) = (false, true, false);
             }
             if let Some(last) = machine.last_run_minor_version() {
                 state.running_minor_version = last;
@@ -83,13 +86,13 @@ impl TerraformState {
             let stopped = !machine.is_running() && log.is_some();
             let survey = Some(())
                 .filter(|()| stopped)
-                .and_then(|()| simulation.survey(&state.cluster_servers, *server));
+                .and_then(|()| simulation.survey_members(&state.cluster_servers, *server));
             let id = log.map(|log| log.member_id);
             if survey.is_some_and(|survey| {
                 survey.own_id.is_none() || !id.is_some_and(|id| survey.member_list.contains_key(&id))
             }) {
                 state.has_drift = true;
-                state.must_rejoin = true;
+                state.must_rejoin_without_data = true;
             }
             true
         });
@@ -99,14 +102,14 @@ impl TerraformState {
             .iter()
             .map(|server| &simulation.machines[*server])
             .filter(|machine| machine.is_up);
-        cluster.has_outdated_views |= reached.any(|machine| {
+        cluster.has_outdated_peer_addresses |= reached.any(|machine| {
             let own = machine
                 .hosts_entries
                 .iter()
-                .filter(|(other, _)| !simulation.keeps_hosts_file_entry(**other, &cluster.servers));
+                .filter(|(other, _)| !simulation.keeps_unknown_servers_hosts_entry(**other, &cluster.servers));
             own.ne(&cluster.addresses) || (simulation.is_k3s && machine.token.is_none())
         });
-        cluster.bootstrap_phase = phase_after_refresh(
+        cluster.bootstrap_phase = bootstrap_phase_after_refresh(
             simulation,
             cluster.bootstrap_phase,
             cluster.token,

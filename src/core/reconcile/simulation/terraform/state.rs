@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{MemberDelete, PlannedCall};
 use crate::membership::bootstrap_phase::BootstrapPhase;
 use crate::membership::leaving::DeleteReason;
-use crate::membership::object_id::TerraformObjectId;
+use crate::membership::terraform_object_id::TerraformObjectId;
 use crate::reconcile::simulation::cluster::PriorCluster;
 use crate::reconcile::simulation::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 
@@ -19,14 +19,14 @@ pub(super) struct ClusterState {
     pub bootstrap_phase: BootstrapPhase,
     pub tainted: bool,
     /// Whether any server's view of its peers differs from the desired one.
-    pub has_outdated_views: bool,
+    pub has_outdated_peer_addresses: bool,
     /// Whether the cluster's next update completes a recovery from quorum loss.
-    pub is_recovering: bool,
+    pub is_recovering_from_quorum_loss: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct MemberResourceState {
-    pub object_id: TerraformObjectId,
+    pub terraform_object_id: TerraformObjectId,
     pub cluster_servers: ServerSet,
     pub peer_ports: PeerPorts,
     pub addresses: AddressesByServer,
@@ -34,16 +34,16 @@ pub(super) struct MemberResourceState {
     pub settings: MemberSettings,
     pub running_minor_version: u64,
     pub is_running: bool,
-    pub is_verified: bool,
-    pub has_unwritten_view: bool,
+    pub peer_connections_are_verified: bool,
+    pub has_unwritten_peer_addresses: bool,
     pub has_drift: bool,
     /// Whether the refresh found another member's data on the server.
     pub has_copied_data: bool,
-    pub must_rejoin: bool,
+    pub must_rejoin_without_data: bool,
     /// Whether the member's resource block is no longer in the configuration.
-    pub is_orphan: bool,
+    pub block_was_removed_from_config: bool,
     /// Whether the member list has a different peer URL for this member than the desired one.
-    pub peer_url_differs: bool,
+    pub listed_peer_url_differs: bool,
 }
 
 impl ClusterState {
@@ -55,8 +55,8 @@ impl ClusterState {
             servers: self.servers.clone(),
             initial_members: self.initial_members.clone(),
             is_bootstrapped: bootstrapped == Some(true),
-            needs_new_permits: self.bootstrap_phase == BootstrapPhase::NeedsNewPermits,
-            is_recovering: self.is_recovering,
+            needs_new_bootstrap_permits: self.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits,
+            is_recovering_from_quorum_loss: self.is_recovering_from_quorum_loss,
         }
     }
 }
@@ -66,7 +66,7 @@ pub(crate) struct TerraformState {
     pub(super) cluster: Option<ClusterState>,
     pub(super) members: BTreeMap<ServerId, MemberResourceState>,
     /// The deposed objects: those that `create_before_destroy` has replaced, and that are still to be deleted.
-    pub(super) deposed: Vec<(ServerId, MemberResourceState)>,
+    pub(super) deposed_members: Vec<(ServerId, MemberResourceState)>,
     /// The number of the cluster's CA. Each rotation increases the number.
     pub(crate) ca_generation: u32,
     /// Whether the cluster was imported without the keys of its CAs.
@@ -81,47 +81,51 @@ impl TerraformState {
 
     /// Whether the state has a deposed object: one that is still to be deleted, and whose successor was created or was
     /// about to be.
-    pub(crate) fn has_deposed(&self) -> bool {
-        !self.deposed.is_empty()
+    pub(crate) fn has_deposed_member(&self) -> bool {
+        !self.deposed_members.is_empty()
     }
 
     /// Removes each member that has a deposed object from the state, like `terraform state rm`.
-    pub(crate) fn remove_deposed(&mut self) {
-        for (server, _) in std::mem::take(&mut self.deposed) {
+    pub(crate) fn remove_members_with_deposed_object(&mut self) {
+        for (server, _) in std::mem::take(&mut self.deposed_members) {
             self.members.remove(&server);
         }
     }
 
     pub(crate) fn member_servers(&self) -> ServerSet {
-        let deposed = self.deposed.iter().map(|(server, _)| *server);
+        let deposed = self.deposed_members.iter().map(|(server, _)| *server);
         self.members.keys().copied().chain(deposed).collect()
     }
 
     /// Whether any Terraform object of the member on `server` lists `other` among its cluster's servers. A delete can
     /// only query the servers that its object lists.
-    pub(crate) fn member_state_lists_server(&self, server: ServerId, other: ServerId) -> bool {
-        let deposed = self.deposed.iter().filter(|(of, _)| *of == server).map(|(_, one)| one);
+    pub(crate) fn member_object_lists_other_server(&self, server: ServerId, other: ServerId) -> bool {
+        let deposed = self
+            .deposed_members
+            .iter()
+            .filter(|(of, _)| *of == server)
+            .map(|(_, one)| one);
         deposed
             .chain(self.members.get(&server))
             .any(|one| one.cluster_servers.contains(&other))
     }
 
     /// Returns a planned delete for each deposed object.
-    pub(super) fn deletes_of_deposed(&self) -> impl Iterator<Item = PlannedCall> {
-        let deposed = self.deposed.iter();
+    pub(super) fn planned_deletes_of_deposed_members(&self) -> impl Iterator<Item = PlannedCall> {
+        let deposed = self.deposed_members.iter();
         deposed.map(|(server, one)| PlannedCall::DeleteMember(one.plan_delete(*server, DeleteReason::PermanentRemoval)))
     }
 
-    /// Returns the index in `deposed` of the server's newest deposed object, if it has any.
+    /// Returns the index in `deposed_members` of the server's newest deposed object, if it has any.
     pub(super) fn newest_deposed_index(&self, server: ServerId) -> Option<usize> {
-        self.deposed.iter().rposition(|(other, _)| *other == server)
+        self.deposed_members.iter().rposition(|(other, _)| *other == server)
     }
 
-    pub(super) fn remove_object(&mut self, server: ServerId, object: &TerraformObjectId) {
+    pub(super) fn remove_terraform_object(&mut self, server: ServerId, object: &TerraformObjectId) {
         self.members
-            .retain(|other, one| *other != server || one.object_id != *object);
-        self.deposed
-            .retain(|(other, one)| *other != server || one.object_id != *object);
+            .retain(|other, one| *other != server || one.terraform_object_id != *object);
+        self.deposed_members
+            .retain(|(other, one)| *other != server || one.terraform_object_id != *object);
     }
 
     pub(crate) fn is_bootstrapped(&self) -> bool {
@@ -130,10 +134,10 @@ impl TerraformState {
             .is_some_and(|cluster| cluster.bootstrap_phase == BootstrapPhase::Bootstrapped)
     }
 
-    pub(crate) fn needs_new_permits(&self) -> bool {
+    pub(crate) fn needs_new_bootstrap_permits(&self) -> bool {
         self.cluster
             .as_ref()
-            .is_some_and(|cluster| cluster.bootstrap_phase == BootstrapPhase::NeedsNewPermits)
+            .is_some_and(|cluster| cluster.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits)
     }
 
     pub(crate) fn token(&self) -> Option<u32> {
@@ -142,12 +146,15 @@ impl TerraformState {
 
     /// Updates the state as the plan of a recovery does: sets a new token, makes the survivor the only initial member,
     /// and drops the members on the lost servers.
-    pub(crate) fn record_recovery(&mut self, token: u32, survivor: ServerId, lost: &ServerSet) {
+    pub(crate) fn update_as_recovery_plan_does(&mut self, token: u32, survivor: ServerId, lost: &ServerSet) {
         self.members.retain(|server, _| !lost.contains(server));
         if let Some(cluster) = &mut self.cluster {
             (cluster.token, cluster.initial_members, cluster.bootstrap_phase) =
                 (token, [survivor].into(), BootstrapPhase::Bootstrapped);
-            (cluster.is_recovering, cluster.has_outdated_views) = (true, true);
+            (
+                cluster.is_recovering_from_quorum_loss,
+                cluster.has_outdated_peer_addresses,
+            ) = (true, true);
         }
     }
 
@@ -166,7 +173,7 @@ impl TerraformState {
     /// Returns the minor version that the member on the server `on` runs. Without such a member, returns the newest
     /// version among the members that have data.
     pub(crate) fn running_minor_version(&self, on: Option<ServerId>) -> Option<u64> {
-        let all = self.members.values().filter(|one| !one.must_rejoin);
+        let all = self.members.values().filter(|one| !one.must_rejoin_without_data);
         let own = on.and_then(|server| self.members.get(&server));
         Some(
             own.or(all.max_by_key(|one| one.running_minor_version))?
@@ -175,7 +182,7 @@ impl TerraformState {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.cluster.is_none() && self.members.is_empty() && self.deposed.is_empty()
+        self.cluster.is_none() && self.members.is_empty() && self.deposed_members.is_empty()
     }
 }
 
@@ -192,9 +199,9 @@ impl MemberResourceState {
             server,
             delete_reason,
             cluster_servers: self.cluster_servers.clone(),
-            object_id: self.object_id.clone(),
-            is_orphan: self.is_orphan,
-            is_superseded: false,
+            terraform_object_id: self.terraform_object_id.clone(),
+            block_was_removed_from_config: self.block_was_removed_from_config,
+            has_newer_terraform_object: false,
         }
     }
 }

@@ -5,42 +5,42 @@ use std::collections::BTreeMap;
 use super::TerraformState;
 use crate::membership::member_state::MemberState;
 use crate::membership::remedy::Remedy;
-use crate::membership::voters;
+use crate::membership::voters_without_leader;
+use crate::reconcile::simulation::cluster_history::MemberId;
 use crate::reconcile::simulation::etcd::Simulation;
-use crate::reconcile::simulation::history::MemberId;
 use crate::reconcile::simulation::machine::{ServerId, ServerSet};
 use crate::reconcile::simulation::provider_process::server_name;
 
 impl TerraformState {
     /// Returns the remedy that a plan advises for a lost quorum, or `None` if the cluster has a quorum.
-    pub(crate) fn quorum_remedy(&self, simulation: &Simulation) -> Option<Remedy> {
+    pub(crate) fn remedy_if_quorum_is_lost(&self, simulation: &Simulation) -> Option<Remedy> {
         let token = self.token()?;
         let member_state = |server: ServerId| (server_name(server), simulation.machines[server].member_state(token));
         let member_states: BTreeMap<_, _> = self.servers().into_iter().map(member_state).collect();
         if member_states
             .values()
-            .any(|member_state| *member_state == MemberState::Serving)
+            .any(|member_state| *member_state == MemberState::RunningWithLeader)
         {
             return None;
         }
-        let report = |server: ServerId| Some((server_name(server), simulation.query_membership_report(server)?));
+        let report = |server: ServerId| Some((server_name(server), simulation.query_own_voter_report(server)?));
         let said = self.servers().into_iter().filter_map(report).collect();
         let all = || member_states.keys().cloned();
         let with_data = all()
             .filter(|name| member_states[name].has_data_to_vote_with())
             .collect();
-        let voters = voters::voters_for_quorum_check(all().collect(), &with_data, &said)
+        let voters = voters_without_leader::voter_set_most_favorable_to_quorum(all().collect(), &with_data, &said)
             .into_iter()
             .map(|name| {
                 let member_state = member_states.get(&name).cloned();
                 (name, member_state.unwrap_or(MemberState::Unreachable))
             });
-        Some(Remedy::to_regain_quorum("main", "/data", &voters.collect()))
+        Some(Remedy::choose_to_regain_quorum("main", "/data", &voters.collect()))
     }
 
     /// Returns the started voters that are in neither the state nor the configuration, each as its cluster's index, its
     /// member ID and its server. It simulates the warning about unknown voters in `fleet/members/health_checks.rs`.
-    pub(crate) fn unknown_voters(
+    pub(crate) fn voters_not_in_state_or_config(
         &self,
         simulation: &Simulation,
         configured: &ServerSet,
@@ -53,27 +53,31 @@ impl TerraformState {
             return Vec::new();
         };
         let known = &self.servers() | configured;
-        let list = simulation.cluster_histories[log.history_index].member_list().iter();
+        let list = simulation.cluster_histories[log.cluster_index].member_list().iter();
         list.filter(|(_, one)| one.is_voter && one.has_started && !known.contains(&one.server))
-            .map(|(id, one)| (log.history_index, *id, one.server))
+            .map(|(id, one)| (log.cluster_index, *id, one.server))
             .collect()
     }
 
     /// Returns the remedy that a plan advises for damaged data files on the server `at`. Returns `None` if the files
     /// are intact, or if the advice is to restore the quorum first.
     pub(crate) fn damaged_data_remedy(&self, simulation: &Simulation, at: ServerId) -> Option<Remedy> {
-        let is_damaged = simulation.machines[at].member_state(self.token()?).has_damaged_files();
+        let is_damaged = simulation.machines[at]
+            .member_state(self.token()?)
+            .start_failed_on_corrupt_files();
         let (server, service_unit, data_dir) = (server_name(at), String::new(), String::new());
-        (is_damaged && self.quorum_remedy(simulation).is_none()).then(|| match self.members.contains_key(&at) {
-            true => Remedy::ReplaceMember {
-                resource_type: "",
-                server,
-            },
-            false => Remedy::MoveDataAsideByHand {
-                server,
-                service_unit,
-                data_dir,
-            },
+        (is_damaged && self.remedy_if_quorum_is_lost(simulation).is_none()).then(|| {
+            match self.members.contains_key(&at) {
+                true => Remedy::ReplaceMember {
+                    resource_type: "",
+                    server,
+                },
+                false => Remedy::MoveDataAsideByHand {
+                    server,
+                    service_unit,
+                    data_dir,
+                },
+            }
         })
     }
 }

@@ -1,0 +1,234 @@
+//! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::snapshot_rollback`] decides which steps
+//! run, and when.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+
+use super::restore::{self, remote_snapshot_path};
+use super::server_scripts::{add_bootstrap_permit_steps, observe};
+use super::survivor_rebuild::{self, QuorumRecoveryBackend};
+use crate::config::model::server::ServerModel;
+use crate::core::membership::recovery::ObservedServer;
+use crate::core::membership::snapshot_rollback::{
+    InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
+    RollbackServerFacts,
+};
+use crate::core::reconcile::cleanup::ServerFailure;
+use crate::core::reconcile::snapshot_rollback::Backend;
+use crate::core::topology::Topology;
+use crate::etcd::binary_version;
+use crate::etcd::config::{READ_CONFIG_FUNCTIONS, effective_quota_bytes};
+use crate::etcd::restore::{DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision};
+use crate::etcd::version::Version;
+use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
+use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
+use crate::store::store_selection::VerifiedLocalSnapshot;
+
+const INSPECT_SERVER_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("rollback_facts.sh"),
+    &[
+        PRIVILEGE_FUNCTIONS,
+        READ_CONFIG_FUNCTIONS,
+        binary_version::BINARY_VERSION_FUNCTIONS,
+        RESTORE_DATA_FUNCTION,
+        DATABASE_STATUS_FUNCTION,
+    ],
+);
+const RESTORE_BESIDE_DATA_DIR_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("restore_beside.sh"),
+    &[MOUNT_FUNCTIONS, RESTORE_DATA_FUNCTION],
+);
+/// The upper limit for revisions that servers report. No real cluster comes near it, and a bump of a billion above it
+/// still fits into etcd's revision type.
+const MAX_PLAUSIBLE_REVISION: i64 = 1 << 60;
+
+pub(crate) struct SnapshotRollbackBackend<'a> {
+    /// The recovery backend for the old cluster, with the planned servers at their planned addresses.
+    pub recovery_backend: QuorumRecoveryBackend<'a>,
+    /// The servers whose addresses change, as they are reached at their old addresses.
+    pub servers_at_old_addresses: BTreeMap<String, ServerModel>,
+    pub planned_topology: &'a Topology,
+    pub snapshot: &'a VerifiedLocalSnapshot,
+}
+
+fn render_rollback_record(record: &RollbackRecordOnServer) -> String {
+    format!(
+        "token={}\nsha256={}\nold-revision={}\nfirst={}",
+        record.new_cluster_token, record.snapshot_sha256, record.old_cluster_max_revision, record.restoring_server
+    )
+}
+
+fn is_plausible_revision(revision: &i64) -> bool {
+    (0..MAX_PLAUSIBLE_REVISION).contains(revision)
+}
+
+fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
+    let recorded = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
+    let record = || {
+        Some(RollbackRecordOnServer {
+            new_cluster_token: recorded("token")?,
+            snapshot_sha256: recorded("sha256")?,
+            old_cluster_max_revision: recorded("old-revision")?.parse().ok().filter(is_plausible_revision)?,
+            restoring_server: recorded("first")?,
+        })
+    };
+    let version = output.value("version").and_then(|text| Version::parse(text).ok());
+    let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
+    RollbackServerFacts {
+        installed_member: version.map(|version| InstalledVersionAndQuota {
+            minor_version: version.major_minor().1,
+            quota_bytes: effective_quota_bytes(output.value("quota")),
+        }),
+        free_bytes: free.map(|kib| kib.saturating_mul(1024)),
+        stopped_member_revision: database_revision(output).filter(is_plausible_revision),
+        record: record(),
+        old_machine_has_data: false,
+    }
+}
+
+impl SnapshotRollbackBackend<'_> {
+    fn cluster_name(&self) -> &str {
+        &self.recovery_backend.prior_cluster.name
+    }
+
+    fn revision_bump(&self, record: &RollbackRecordOnServer) -> u64 {
+        record
+            .new_cluster_start_revision()
+            .abs_diff(self.snapshot.snapshot_info.revision)
+    }
+
+    async fn run_on_server(&self, server: &str, script: &Script) -> Result<ScriptOutput, String> {
+        let host = self.recovery_backend.connect(server).await?;
+        host.run_checked(script).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns the servers whose old machines still have data of the cluster with this token.
+    async fn old_machines_with_cluster_data(&self, token: &str) -> BTreeSet<String> {
+        let QuorumRecoveryBackend {
+            connections,
+            topology,
+            connect_timeout,
+            ..
+        } = self.recovery_backend;
+        let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
+        let observed = run_on_each_server(
+            connections,
+            &self.servers_at_old_addresses,
+            connect_timeout,
+            false,
+            look,
+        )
+        .await;
+        let with_data = observed.into_iter().filter_map(|(name, observed)| {
+            let contents = observed.ok()?.cluster_files;
+            (contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token)).then_some(name)
+        });
+        with_data.collect()
+    }
+}
+
+#[async_trait]
+impl Backend for SnapshotRollbackBackend<'_> {
+    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers {
+        let QuorumRecoveryBackend {
+            connections,
+            prior_cluster,
+            connect_timeout,
+            ..
+        } = self.recovery_backend;
+        let mut planned = prior_cluster.servers.clone();
+        planned.retain(|name, _| !rollback.servers_declared_lost.contains(name));
+        let look = |name, host: Host| async move {
+            let script = Script::new("checking whether the server can take the snapshot")
+                .set("cluster", &prior_cluster.name)
+                .set("name", name);
+            Ok(parse_server_facts(
+                &host.run_checked(&script.include(INSPECT_SERVER_SCRIPT)).await?,
+            ))
+        };
+        let (mut servers, looked, old_machines) = tokio::join!(
+            self.recovery_backend.observe_servers(&rollback.new_token, None),
+            run_on_each_server(connections, &planned, connect_timeout, false, look),
+            self.old_machines_with_cluster_data(&rollback.old_token)
+        );
+        let mut rollback_facts_by_server = BTreeMap::new();
+        for (name, outcome) in looked {
+            match outcome {
+                Ok(mut observed) => {
+                    observed.old_machine_has_data = old_machines.contains(&name);
+                    rollback_facts_by_server.insert(name, observed);
+                }
+                Err(error) => drop(servers.insert(name, ObservedServer::Unreachable(error.to_string()))),
+            }
+        }
+        for observed in servers.values_mut() {
+            if let ObservedServer::Reachable(contents) = observed {
+                contents.revision = contents.revision.filter(is_plausible_revision);
+            }
+        }
+        ObservedServers {
+            servers,
+            rollback_facts_by_server,
+        }
+    }
+
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let host = self.recovery_backend.connect(&record.restoring_server).await?;
+        restore::upload_snapshot(&host, self.planned_topology.cluster_name(), self.snapshot).await
+    }
+
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let script = self
+            .recovery_backend
+            .new_data_rebuild_script("restoring the snapshot", &record.new_cluster_token);
+        let script = self.recovery_backend.set_single_member_restore_variables(
+            script,
+            &record.restoring_server,
+            self.revision_bump(record),
+        )?;
+        let script = script
+            .set("snapshot", remote_snapshot_path(self.planned_topology.cluster_name()))
+            .include(RESTORE_BESIDE_DATA_DIR_SCRIPT);
+        let output = self.run_on_server(&record.restoring_server, &script).await?;
+        self.recovery_backend.record_skipped_revision_bump(&output);
+        Ok(())
+    }
+
+    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
+        let path = format!("/etc/etcd/{}/rollback", self.cluster_name());
+        let record = root_only_one_line_file(path, &render_rollback_record(&steps.record));
+        self.recovery_backend
+            .stop_members_and_move_data_aside(&steps.servers_to_stop, &steps.record.new_cluster_token, Some(&record))
+            .await
+    }
+
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let script = self
+            .recovery_backend
+            .new_data_rebuild_script(
+                "starting the member with the snapshot's data",
+                &record.new_cluster_token,
+            )
+            .include(RESTORE_DATA_FUNCTION)
+            .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
+            .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")
+            .line(include_str!("go_on.sh"));
+        self.run_on_server(&record.restoring_server, &script).await?;
+        survivor_rebuild::wait_for_leader(&self.recovery_backend, &record.restoring_server).await
+    }
+
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let order = RestoreInstructions {
+            new_cluster_token: record.new_cluster_token.clone(),
+            snapshot_path: remote_snapshot_path(self.planned_topology.cluster_name()),
+            bump_revision: Some(self.revision_bump(record)),
+            min_etcd_minor_version: self.snapshot.snapshot_info.min_etcd_minor_version(),
+            starts_as_only_member: true,
+        };
+        let script = Script::new("permitting the member to start with the snapshot")
+            .set("directory", format!("/etc/etcd/{}", self.cluster_name()));
+        let script = add_bootstrap_permit_steps(script, self.planned_topology, &record.new_cluster_token, Some(&order));
+        self.run_on_server(&record.restoring_server, &script).await.map(drop)
+    }
+}

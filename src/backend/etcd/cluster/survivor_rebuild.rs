@@ -1,0 +1,248 @@
+//! Turns the survivor of a cluster that lost its quorum into a single-member cluster: it replays its raft log, its data
+//! is rebuilt, and it starts and becomes the leader.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::private_state::ClusterPrivateState;
+use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
+use crate::core::topology::Topology;
+use crate::etcd::api::{ApiTarget, HttpPageClient};
+use crate::etcd::binary_version;
+use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::metrics::Metrics;
+use crate::etcd::restore::{RESTORE_DATA_FUNCTION, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
+use crate::fleet::servers::ports_in_use;
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
+
+/// The timeout for the survivor's log replay, and for the rebuild of its data, which reads and writes all of it once.
+const DATA_REBUILD_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long the survivor may take to become the leader of its new cluster.
+const LEADER_ELECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long to wait for a member's response. Without a quorum it may never respond.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLAY_RAFT_LOG_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("catch_up.sh"),
+    &[PRIVILEGE_FUNCTIONS, ports_in_use::REPORT_PORTS_IN_USE_FUNCTION],
+);
+const REBUILD_DATA_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("remake.sh"),
+    &[
+        PRIVILEGE_FUNCTIONS,
+        binary_version::BINARY_VERSION_FUNCTIONS,
+        RESTORED_CLUSTER_TOKEN_FUNCTIONS,
+        RESTORE_DATA_FUNCTION,
+    ],
+);
+const SET_SURVIVOR_VARIABLES_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("survivor.sh"),
+    &[READ_CONFIG_FUNCTIONS, RESTORED_CLUSTER_TOKEN_FUNCTIONS],
+);
+
+pub(crate) struct QuorumRecoveryBackend<'a> {
+    pub connections: &'a Connections,
+    /// The cluster that has lost its quorum, as the prior state has it.
+    pub prior_cluster: &'a ClusterModel,
+    pub topology: &'a Topology,
+    /// What earlier runs recorded about the cluster in Terraform's private state.
+    pub private_state: &'a ClusterPrivateState,
+    /// How long to wait for the connection to a server.
+    pub connect_timeout: Duration,
+    /// Set if the survivor's etcd is unable to bump the revision.
+    pub revision_was_not_bumped: std::sync::OnceLock<()>,
+}
+
+/// The survivor's etcd process that has replayed its raft log.
+pub(crate) struct WalReplayProcess {
+    host: Host,
+    pid: String,
+}
+
+pub(super) async fn replay_raft_log(
+    recovering: &QuorumRecoveryBackend<'_>,
+    desired: &RecoveryRequest,
+) -> Result<WalReplayProcess, String> {
+    let name = &desired.survivor;
+    let host = recovering.connect(name).await?;
+    let script = recovering
+        .new_data_rebuild_script("replaying the survivor's raft log", &desired.new_token)
+        .include(REPLAY_RAFT_LOG_SCRIPT);
+    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    wait_until_raft_log_is_applied(recovering, &host, name, &output).await?;
+    let pid = output.value("process").unwrap_or_default().to_owned();
+    Ok(WalReplayProcess { host, pid })
+}
+
+pub(super) async fn rebuild_as_single_member_cluster(
+    recovering: &QuorumRecoveryBackend<'_>,
+    desired: &RecoveryRequest,
+    WalReplayProcess { host, pid }: WalReplayProcess,
+) -> Result<(), String> {
+    let token = root_only_one_line_file(
+        format!("/etc/etcd/{}/token", recovering.prior_cluster.name),
+        &desired.new_token,
+    );
+    let script = recovering.new_data_rebuild_script(
+        "turning the survivor's data into a single-member cluster",
+        &desired.new_token,
+    );
+    // The survivor may be behind the lost members, so its revision is raised far past theirs.
+    let script = recovering
+        .set_single_member_restore_variables(script, &desired.survivor, RECOVERY_REVISION_BUMP.unsigned_abs())?
+        .set("stamp", file_name_timestamp())
+        .set("process", pid)
+        .include(REBUILD_DATA_SCRIPT)
+        .write_file(&token)
+        .line(include_str!("go_on.sh"));
+    recovering.record_skipped_revision_bump(&host.run_checked(&script).await.map_err(|error| error.to_string())?);
+    Ok(())
+}
+
+impl QuorumRecoveryBackend<'_> {
+    pub(super) async fn connect(&self, server: &str) -> Result<Host, String> {
+        let model = self.prior_cluster.server(server).map_err(|error| error.to_string())?;
+        let host = self.connections.connect(model, self.connect_timeout, false).await;
+        host.map_err(|error| error.to_string())
+    }
+
+    /// Starts a script that rebuilds a member's data for the cluster with this token.
+    pub(super) fn new_data_rebuild_script(&self, title: &str, token: &str) -> Script {
+        Script::new(title)
+            .extend_timeout_unless_fixed(DATA_REBUILD_TIMEOUT)
+            .set("cluster", &self.prior_cluster.name)
+            .set("token", token)
+            .include(binary_version::BINARY_VERSION_FUNCTIONS)
+            .include(SET_SURVIVOR_VARIABLES_SCRIPT)
+    }
+
+    /// Sets the script variables that `restore_data` needs to build a cluster whose only member is the one on server
+    /// `name`.
+    pub(super) fn set_single_member_restore_variables(
+        &self,
+        script: Script,
+        name: &str,
+        bump: u64,
+    ) -> Result<Script, String> {
+        let (server, _) = self.topology.find_server(name).map_err(|error| error.to_string())?;
+        let url = self
+            .topology
+            .stable_peer_url(server)
+            .map_err(|error| error.to_string())?;
+        Ok(script
+            .set("name", name)
+            .set("initial_cluster", format!("{name}={url}"))
+            .set("peer_url", url)
+            .set("bump", bump.to_string()))
+    }
+
+    pub(super) fn record_skipped_revision_bump(&self, output: &ScriptOutput) {
+        if output.value("not-bumped").is_some() {
+            self.revision_was_not_bumped.get_or_init(|| ());
+        }
+    }
+}
+
+/// Waits until the member has applied all committed entries of its raft log to its database.
+async fn wait_until_raft_log_is_applied(
+    recovering: &QuorumRecoveryBackend<'_>,
+    host: &Host,
+    name: &str,
+    output: &ScriptOutput,
+) -> Result<(), String> {
+    let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
+    let (Some(committed_index), Some(raft_snapshot_index), Some(port)) =
+        (number("committed"), number("from"), number("port"))
+    else {
+        // An earlier run has already rebuilt the data.
+        return Ok(());
+    };
+    let mut log = LogReplayProgress {
+        committed_index,
+        raft_snapshot_index,
+        applied_index: 0,
+    };
+    let target = ApiTarget {
+        listen_address: std::net::Ipv4Addr::LOCALHOST.into(),
+        port: u16::try_from(port).map_err(|error| error.to_string())?,
+        running_port_lookup: None,
+        tls: None,
+        tls_server_name: name.to_owned(),
+        fallback_addresses: Vec::new(),
+    };
+    let pages = HttpPageClient::new(host, &target).map_err(|error| error.to_string())?;
+    let began = Instant::now();
+    let mut heard = began;
+    while !log.is_fully_applied() {
+        match pages.get("/metrics", QUERY_TIMEOUT).await {
+            Ok(text) => {
+                log.applied_index = Metrics::parse(&text).applied_index;
+                heard = Instant::now();
+            }
+            // etcd may check the integrity of its data before it listens.
+            Err(error) if heard.elapsed() > LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout) => {
+                return Err(format!(
+                    "its member was started to replay its write-ahead log, but does not respond: {error}"
+                ));
+            }
+            Err(_) => {}
+        }
+        if began.elapsed() > DATA_REBUILD_TIMEOUT.max(recovering.connect_timeout) {
+            return Err(format!("its member is still replaying its write-ahead log: {log}"));
+        }
+        if !log.is_fully_applied() {
+            recovering
+                .connections
+                .sleep_unless_stopped(STATUS_POLL_INTERVAL)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+    }
+    tracing::debug!(%log, "the survivor has read its log");
+    Ok(())
+}
+
+/// Waits until the first member of the new cluster has a leader.
+pub(super) async fn wait_for_leader(recovering: &QuorumRecoveryBackend<'_>, name: &str) -> Result<(), String> {
+    let deadline = Instant::now() + LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout);
+    let etcd_client = client_with_borrowed_certificate(
+        recovering.connections,
+        recovering.prior_cluster,
+        recovering.topology,
+        QUERY_TIMEOUT * 2,
+    )
+    .await?;
+    loop {
+        let asked = async {
+            etcd_client
+                .member_api(name, QUERY_TIMEOUT)
+                .await?
+                .status(QUERY_TIMEOUT)
+                .await
+                .map_err(Into::into)
+        };
+        let answer: Result<_, EtcdClientError> = asked.await;
+        let last = match answer {
+            Ok(status) if status.has_leader() => return Ok(()),
+            Ok(_) => "the member is not the leader yet".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() > deadline {
+            return Err(format!(
+                "its member was started with the recovered data, but did not become the leader: {last}"
+            ));
+        }
+        recovering
+            .connections
+            .sleep_unless_stopped(STATUS_POLL_INTERVAL)
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+}

@@ -1,0 +1,66 @@
+//! Detects data that was copied between the servers of two members. It compares the member IDs that etcd reports, or
+//! the ID in the log of a member that does not respond.
+
+use std::collections::BTreeMap;
+
+use super::apply_context::MemberApplyContext;
+use super::derived_settings::MemberModel;
+use super::observation::ObservedMemberServer;
+use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::initial_etcd_ids::initial_member_id;
+use crate::core::membership::member::MemberServiceState;
+use crate::core::topology::Topology;
+use crate::etcd::api::Status;
+use crate::fleet::members::survey::Survey;
+
+impl MemberApplyContext<'_> {
+    /// Checks whether this responding member reports the ID of another server's member. The other members are queried
+    /// only if its ID differs from the state's, or the last refresh suspected a copy.
+    pub(super) async fn detect_other_servers_member_id(&self, status: &Status) -> Option<DataDamage> {
+        let known = self
+            .member
+            .member_id
+            .as_deref()
+            .filter(|_| !self.may_have_another_members_data);
+        if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
+            return None;
+        }
+        let survey = self
+            .member
+            .survey_cluster_members(self.etcd_client().ok()?, self.topology)
+            .await?;
+        detect_copied_data(&self.member.server, status.member_id, &survey.servers_by_member_id)
+    }
+}
+
+/// Detects whether a member's data is a copy, or runs on another server too. `None` if neither is found.
+pub(crate) fn detect_copied_member_data(
+    member: &MemberModel,
+    topology: &Topology,
+    observed: &ObservedMemberServer,
+    survey: Option<&Survey>,
+) -> Option<DataDamage> {
+    let server = member.server.as_str();
+    match survey {
+        Some(survey) => survey.detect_own_data_damage(
+            (server, observed.service_state == MemberServiceState::Running),
+            observed.member_id_in_data,
+        ),
+        // Without a quorum no member list is reliable. An initial member's ID follows from its peer URL and the
+        // cluster's token alone.
+        None => detect_copied_data(
+            server,
+            observed.member_id_in_data?,
+            &servers_by_initial_member_id(topology, member.cluster.token()),
+        ),
+    }
+}
+
+fn servers_by_initial_member_id(topology: &Topology, token: &str) -> BTreeMap<u64, String> {
+    let servers = topology.servers().keys();
+    let ids = servers.filter_map(|name| {
+        let url = topology.stable_peer_url(name).ok()?;
+        Some((initial_member_id(&url, token).0, name.to_string()))
+    });
+    ids.collect()
+}

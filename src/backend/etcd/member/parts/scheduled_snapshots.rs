@@ -1,0 +1,348 @@
+//! Installs the timer and the scripts for the attribute `snapshots`.
+
+mod bucket;
+
+use super::RemovalCommand;
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::DesiredFile;
+use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::observation::{FaultySnapshotSetting, ObservedMemberServer};
+use crate::backend::etcd::member::{DecodedMember, binary, desired_file};
+use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
+use crate::config::schema::member::MEMBER;
+use crate::etcd::layout::Layout;
+use crate::etcd::restore;
+use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
+use crate::etcd::scheduled_snapshots::{self, ScheduledSnapshotSettings};
+use crate::etcd::version::Version;
+use crate::fleet::shell_fragments::SCHEDULED_SNAPSHOT_FUNCTIONS;
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
+
+/// The key in the attribute `drift` for a snapshot timer that is stopped or not enabled.
+const TIMER_DRIFT_KEY: &str = "snapshot timer";
+
+pub(super) struct SnapshotsPart;
+
+impl MemberPart for SnapshotsPart {
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![MEMBER.snapshots().attribute_name(), MEMBER.metrics().attribute_name()]
+    }
+
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        all_snapshot_setup_paths(layout).into()
+    }
+
+    fn add_observe_steps(
+        &self,
+        script: Script,
+        member: &MemberModel,
+        layout: &Layout,
+        checks_blockers: bool,
+    ) -> Script {
+        let model = member.snapshots.as_ref();
+        let schedule = model.filter(|_| checks_blockers).map(|model| model.schedule.as_str());
+        let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
+        let version = Version::parse(&member.version).ok();
+        script
+            .set("timer", scheduled_snapshots::timer_name(layout.cluster()))
+            .set("schedule", schedule.unwrap_or_default())
+            .set("snapshot_directory", directory)
+            .set("reader", version.as_ref().map_or("etcdctl", restore::restore_tool_name))
+    }
+
+    fn compare_with_desired(
+        &self,
+        PartContext {
+            decoded_member,
+            observed,
+            ..
+        }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        Ok(PartDifferences::from_drift(detect_setup_drift(
+            desired_snapshot_setup(decoded_member, observed)?.as_ref(),
+            &decoded_member.layout,
+            observed,
+        )))
+    }
+
+    fn add_install_steps(
+        &self,
+        script: Script,
+        PartContext {
+            decoded_member,
+            observed,
+            ..
+        }: PartContext<'_>,
+    ) -> Result<Script, MemberApplyError> {
+        Ok(add_install_or_remove_steps(
+            script,
+            desired_snapshot_setup(decoded_member, observed)?.as_ref(),
+            &decoded_member.layout,
+        ))
+    }
+
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::BeforeStop(r#"remove_snapshots "$1" "$3""#))
+    }
+}
+
+/// The files and the directory that scheduled snapshots need on the server.
+struct DesiredSnapshotSetup {
+    files: Vec<DesiredFile>,
+    /// The path of the S3 secret key's file, if its desired contents are unknown. Only the configuration has the key,
+    /// and a refresh does not see that.
+    s3_secret_path_if_contents_unknown: Option<String>,
+    /// The snapshot directory. `None` while its disk is not mounted: a directory created now would be on the disk
+    /// below, and hidden by the mount.
+    directory: Option<String>,
+}
+
+/// Returns what scheduled snapshots need on the server, or `None` if the member has none.
+///
+/// # Errors
+///
+/// If a problem on the server prevents them.
+fn desired_snapshot_setup(
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Result<Option<DesiredSnapshotSetup>, MemberApplyError> {
+    let DecodedMember {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let Some(model) = &member.snapshots else {
+        return Ok(None);
+    };
+    if let Some((at, why)) = &observed.scheduled_snapshots.blocking_problem {
+        return Err(MemberApplyError::SnapshotScheduleBlocked {
+            server: member.server.clone(),
+            setting: *at,
+            why: why.clone(),
+        });
+    }
+    let (_, server) = topology.find_server(&member.server)?;
+    let loopback = match server.loopback_address() {
+        std::net::IpAddr::V4(address) => address.to_string(),
+        std::net::IpAddr::V6(address) => format!("[{address}]"),
+    };
+    let what = ScheduledSnapshotSettings {
+        calendar_expression: model.schedule.clone(),
+        keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
+        directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
+        etcd_binary: binary::executable_path(member, version, observed)?,
+        version: version.clone(),
+        local_client_url: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
+        uses_tls: member.cluster.tls_enabled(),
+        bucket: model.s3.as_ref().map(|s3| s3.settings_for_server(&member.server)),
+        publishes_metrics: member.metrics.is_some(),
+    };
+    let cluster = layout.cluster();
+    let [script, service, timer, .., copy_script, copy_service] = all_snapshot_setup_paths(layout);
+    let file = |path, mode, contents: String| DesiredFile {
+        path,
+        mode,
+        contents: contents.into(),
+    };
+    // The key is there before the script that needs it.
+    let s3 = model.s3.as_ref();
+    let secret = s3.and_then(|s3| {
+        Some(file(
+            secret_key_file(layout),
+            0o600,
+            s3.secret_key.as_ref()?.expose().into(),
+        ))
+    });
+    let ca = s3.and_then(|s3| {
+        Some(file(
+            ca_file(layout),
+            0o600,
+            crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?),
+        ))
+    });
+    let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
+    if let Some(bucket) = &what.bucket {
+        files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &what)));
+        files.push(file(copy_service, 0o644, upload::render_copy_service(layout, &what)));
+    }
+    files.extend([
+        file(script, 0o755, scheduled_snapshots::render_script(layout, &what)),
+        file(service, 0o644, scheduled_snapshots::render_service(layout, &what)),
+        file(
+            timer,
+            0o644,
+            scheduled_snapshots::render_timer(cluster, &what.calendar_expression),
+        ),
+    ]);
+    Ok(Some(DesiredSnapshotSetup {
+        files,
+        s3_secret_path_if_contents_unknown: s3
+            .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
+            .map(|_| secret_key_file(layout)),
+        directory: observed
+            .scheduled_snapshots
+            .unmounted_snapshot_mount_point
+            .is_none()
+            .then(|| what.directory.to_string()),
+    }))
+}
+
+/// Returns the paths of all files that scheduled snapshots may use, whether or not this member needs them.
+fn all_snapshot_setup_paths(layout: &Layout) -> [String; 7] {
+    let cluster = layout.cluster();
+    [
+        scheduled_snapshots::script_file(layout),
+        scheduled_snapshots::service_file(cluster),
+        scheduled_snapshots::timer_file(cluster),
+        secret_key_file(layout),
+        ca_file(layout),
+        upload::copy_script_file(layout),
+        upload::copy_service_file(cluster),
+    ]
+}
+
+/// Returns the paths of the snapshot setup's files that are not desired, and that an earlier configuration may have
+/// left.
+fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
+    let is_wanted = |path: &String| {
+        desired.is_some_and(|desired| {
+            desired.s3_secret_path_if_contents_unknown.as_ref() == Some(path)
+                || desired.files.iter().any(|file| file.path == *path)
+        })
+    };
+    let mut paths = all_snapshot_setup_paths(layout).to_vec();
+    paths.retain(|path| !is_wanted(path));
+    paths
+}
+
+/// Has the server write a test object to the bucket, only if its bucket settings change: an outage of the store must
+/// not block other repairs. Returns the URL of a snapshot there that is older than this cluster, if the cluster was
+/// bootstrapped empty.
+///
+/// # Errors
+///
+/// If the server can't write to the bucket.
+pub(in crate::backend::etcd::member) async fn test_bucket_and_find_older_snapshot(
+    host: &Host,
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Result<Option<String>, MemberApplyError> {
+    let (DecodedMember { member, layout, .. }, desired) = (decoded, desired_snapshot_setup(decoded, observed)?);
+    let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
+    let settings = [
+        upload::copy_script_file(layout),
+        secret_key_file(layout),
+        ca_file(layout),
+    ];
+    let mut files = desired.iter().flat_map(|desired| &desired.files);
+    let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(observed));
+    let Some(s3) = s3.filter(|_| changes) else {
+        return Ok(None);
+    };
+    let output = s3
+        .write_test_object(host, &member.cluster, layout, &member.server)
+        .await?;
+    match output.value("s3").map(str::to_owned) {
+        Some(why) => Err(MemberApplyError::SnapshotScheduleBlocked {
+            server: member.server.clone(),
+            setting: FaultySnapshotSetting::Bucket,
+            why,
+        }),
+        None => Ok(output.value("earlier").map(|key| {
+            format!(
+                "s3://{}/{}",
+                s3.bucket,
+                crate::host::server_text_sanitizing::to_single_line(key)
+            )
+        })),
+    }
+}
+
+/// Returns how the snapshot setup on the server differs from the desired one, by file or part.
+fn detect_setup_drift(
+    desired: Option<&DesiredSnapshotSetup>,
+    layout: &Layout,
+    observed: &ObservedMemberServer,
+) -> Drift {
+    let mut found = Drift::default();
+    for path in obsolete_setup_file_paths(desired, layout) {
+        if observed.file_checksums.contains_key(&path) {
+            found.insert(&path, DriftKind::FileShouldNotExist);
+        }
+    }
+    let Some(desired) = desired else { return found };
+    found.extend(desired_file::detect_file_drift(&desired.files, observed));
+    if let Some(path) = &desired.s3_secret_path_if_contents_unknown
+        && !observed.file_checksums.contains_key(path)
+    {
+        found.insert(path, DriftKind::FileMissing);
+    }
+    if let Some(directory) = desired
+        .directory
+        .as_ref()
+        .filter(|_| !observed.scheduled_snapshots.directory_exists)
+    {
+        found.insert(directory, DriftKind::FileMissing);
+    }
+    if let Some(kind) = observed.scheduled_snapshots.timer_drift {
+        found.insert(TIMER_DRIFT_KEY, kind);
+    }
+    found
+}
+
+/// Extends a script so that it installs the scheduled snapshots, or removes their setup if none are desired.
+fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Script {
+    let cluster = layout.cluster();
+    let script = script
+        .set("snapshots_of", cluster.as_str())
+        .include(SCHEDULED_SNAPSHOT_FUNCTIONS);
+    let Some(desired) = desired else {
+        return script.line("remove_snapshots \"$snapshots_of\" keep_data");
+    };
+    let files = desired.files.iter();
+    let script = files
+        .fold(script, |script, file| file.add_write_steps(script, layout))
+        .line("stop_copying \"$snapshots_of\"");
+    let left = obsolete_setup_file_paths(Some(desired), layout).into_iter();
+    let script = left
+        .fold(script, |script, path| {
+            script.set("left", path).line("remove_files \"$left\"")
+        })
+        .set("timer", scheduled_snapshots::timer_name(cluster));
+    let script = desired
+        .directory
+        .iter()
+        .fold(script, |script, directory| add_create_dir_steps(script, directory))
+        // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
+        .line("service_enable \"$timer\" 2>/dev/null")
+        .line("services_reload")
+        .line("service_do restart \"$timer\"");
+    match desired
+        .files
+        .iter()
+        .any(|file| file.path == upload::copy_service_file(cluster))
+    {
+        // A snapshot may still lack its copy.
+        true => script
+            .set("copier", upload::copy_service_name(cluster))
+            .line("service_begin start \"$copier\""),
+        false => script,
+    }
+}
+
+fn add_create_dir_steps(script: Script, directory: &str) -> Script {
+    script
+        .set("snapshot_directory", directory)
+        .include(PRIVILEGE_FUNCTIONS)
+        .line("only_roots \"$snapshot_directory\"")
+        .line("(umask 022; mkdir -p \"$(dirname \"$snapshot_directory\")\")")
+        .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\"")
+        .line("sync_names \"$snapshot_directory\"")
+        .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! The service that runs the member: its unit and its guard, the units that keep the cluster's names, and
+//! `etcdctl-<cluster>`.
+
+use super::{InstallStage, RemovalCommand};
+use super::{MemberPart, PartContext, PartDifferences};
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::desired_file::DesiredFile;
+use crate::backend::etcd::member::drift_entry::DriftKind;
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::restart_reason::RestartReason;
+use crate::etcd::etcdctl_wrapper;
+use crate::etcd::layout::Layout;
+use crate::etcd::layout::ServerPath;
+use crate::etcd::release::Arch;
+use crate::etcd::service_unit::{self, UnitSpec};
+use crate::host::Script;
+use crate::host::hosts_file::restore_watcher;
+
+/// The key in the attribute `drift` for a member's service that is not enabled at boot.
+const START_AT_BOOT_DRIFT_KEY: &str = "start at boot";
+
+pub(super) struct ServiceUnitPart;
+
+impl MemberPart for ServiceUnitPart {
+    fn terraform_attributes_used(&self) -> Vec<&'static str> {
+        vec![
+            MEMBER.cluster().attribute_name(),
+            MEMBER.version().attribute_name(),
+            MEMBER.binary().attribute_name(),
+            MEMBER.data_dir().attribute_name(),
+        ]
+    }
+
+    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
+        let own = [
+            layout.start_guard_script_file(),
+            layout.unit_file(),
+            layout.empty_bootstrap_time_file(),
+        ]
+        .map(|path| path.to_string());
+        let others = restore_watcher::unit_paths(layout.cluster())
+            .into_iter()
+            .chain([etcdctl_wrapper::wrapper_path(layout)]);
+        own.into_iter().chain(others).collect()
+    }
+
+    fn compare_with_desired(
+        &self,
+        PartContext {
+            decoded_member,
+            observed,
+            ..
+        }: PartContext<'_>,
+    ) -> Result<PartDifferences, MemberApplyError> {
+        let mut found = PartDifferences::from_files(desired_files(decoded_member, observed)?, observed);
+        if observed.lacks_etcdctl_wrapper {
+            found.drift.insert(
+                format!("etcdctl-{}", decoded_member.member.cluster.name),
+                DriftKind::FileMissing,
+            );
+        }
+        if !observed.service_is_enabled {
+            found.drift.insert(START_AT_BOOT_DRIFT_KEY, DriftKind::UnitNotEnabled);
+        }
+        // Each script that installs the member enables it.
+        found.needs_install_steps = observed.lacks_etcdctl_wrapper || !observed.service_is_enabled;
+        Ok(found)
+    }
+
+    fn restart_reason_for_drift(&self, layout: &Layout, key: &str, _: DriftKind) -> Option<RestartReason> {
+        (key == layout.unit_file().as_str()).then_some(RestartReason::ServiceUnitChanged)
+    }
+
+    /// Restarts the member if its rendered unit changes. A new version or binary has its own restart reason, so both
+    /// units are rendered with the same ones.
+    fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
+        let text = |one: &DecodedMember| {
+            let spec = UnitSpec {
+                version: after.version.clone(),
+                ..unit_spec(one, after.layout.start_guard_script_file(), Arch::Amd64).ok()?
+            };
+            Some(service_unit::render(&after.layout, &spec))
+        };
+        (text(before) != text(after)).then_some(RestartReason::ServiceUnitChanged)
+    }
+
+    fn install_stage(&self) -> InstallStage {
+        InstallStage::BeforeStart
+    }
+
+    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        if !on.observed.lacks_etcdctl_wrapper {
+            return Ok(script);
+        }
+        Ok(script
+            .set("cluster", &on.decoded_member.member.cluster.name)
+            .include(etcdctl_wrapper::WRAPPER_SYMLINK_SHELL_FUNCTIONS)
+            .line("link_command \"$cluster\""))
+    }
+
+    fn removal_command(&self) -> Option<RemovalCommand> {
+        Some(RemovalCommand::AfterDataRemoval(
+            r#"remove_files "$etc/guard" "$etc/founded-empty"; forget_command "$1""#,
+        ))
+    }
+}
+
+fn unit_spec(decoded: &DecodedMember, binary: ServerPath, arch: Arch) -> Result<UnitSpec, MemberApplyError> {
+    let (_, server) = decoded.topology.find_server(&decoded.member.server)?;
+    Ok(UnitSpec {
+        binary,
+        version: decoded.version.clone(),
+        arch,
+        lowest_listen_port: server.peer_port.min(server.client_port),
+    })
+}
+
+/// Returns the guard, the service unit, the `etcdctl` wrapper, and the units that keep the cluster's names in the hosts
+/// file.
+///
+/// # Errors
+///
+/// If etcd is not built for the server's processor, or the executable's path can't be used in a unit.
+fn desired_files(
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Result<Vec<DesiredFile>, MemberApplyError> {
+    let DecodedMember {
+        member,
+        topology,
+        layout,
+        version,
+    } = decoded;
+    let (_, server) = topology.find_server(&member.server)?;
+    let executable = binary::executable_path(member, version, observed)?;
+    let endpoint = format!(
+        "{}://{}",
+        topology.scheme(),
+        std::net::SocketAddr::new(server.loopback_address(), server.client_port)
+    );
+    let command = DesiredFile {
+        path: etcdctl_wrapper::wrapper_path(layout),
+        mode: 0o700,
+        contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
+    };
+    let spec = unit_spec(decoded, executable, binary::server_arch(&member.server, observed)?)?;
+    let unit = DesiredFile {
+        path: layout.unit_file().to_string(),
+        mode: 0o644,
+        contents: service_unit::render(layout, &spec).into(),
+    };
+    let units = restore_watcher::render_units(layout.cluster(), layout.start_guard_script_file().as_str());
+    let [service, path] = units.map(|(path, contents)| DesiredFile {
+        path,
+        mode: 0o644,
+        contents: contents.into(),
+    });
+    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| DesiredFile {
+        path: layout.empty_bootstrap_time_file().to_string(),
+        mode: 0o644,
+        contents: format!("{time}\n").into(),
+    });
+    Ok([start_guard_script_file(layout), unit, service, path, command]
+        .into_iter()
+        .chain(founded_empty)
+        .collect())
+}
+
+pub(in crate::backend::etcd::member) fn start_guard_script_file(layout: &Layout) -> DesiredFile {
+    DesiredFile {
+        path: layout.start_guard_script_file().to_string(),
+        mode: 0o755,
+        contents: service_unit::render_start_guard_script(layout).into(),
+    }
+}

@@ -1,0 +1,74 @@
+//! Whether running members listen where the servers of other networks dial them.
+
+use futures::future::join_all;
+
+use super::apply_context::MemberApplyContext;
+use crate::core::topology::DialResult;
+use crate::fleet::members::survey::Survey;
+use crate::fleet::servers::dialing::{DialTarget, dial_peers};
+
+impl MemberApplyContext<'_> {
+    pub(super) async fn peers_refusing_connection(&self, survey: &Survey) -> Vec<String> {
+        self.peers_refusing_dials_from(survey, &self.member.server, survey.member_list.healthy_servers())
+            .await
+    }
+
+    pub(super) async fn peer_port_refuses_joining_servers(&self, survey: &Survey) -> bool {
+        let responding = survey.member_list.healthy_servers();
+        let others = self
+            .member
+            .cluster
+            .servers
+            .keys()
+            .filter(|name| !responding.contains(*name));
+        let dials = others.map(|from| self.peers_refusing_dials_from(survey, from, [self.member.server.clone()]));
+        join_all(dials).await.iter().any(|refusing| !refusing.is_empty())
+    }
+
+    async fn peers_refusing_dials_from(
+        &self,
+        survey: &Survey,
+        from: &str,
+        peers: impl IntoIterator<Item = String>,
+    ) -> Vec<String> {
+        let Ok(server) = self.member.cluster.server(from) else {
+            return Vec::new();
+        };
+        let targets: Vec<DialTarget> = peers
+            .into_iter()
+            .filter_map(|to| self.cross_network_dial_target(survey, from, to))
+            .collect();
+        let mut dialed = dial_peers(self.connections, server, &targets).await;
+        dialed.retain(|_, outcome| *outcome == DialResult::Refused);
+        dialed.into_keys().collect()
+    }
+
+    /// Returns the address and port at which `from` dials the member `name` in another network. The port is the one in
+    /// the member list, since the planned one may need a restart first. `None` within one network, for an
+    /// `outbound_only` peer, or if the member has two peer URLs.
+    fn cross_network_dial_target(&self, survey: &Survey, from: &str, server_name: String) -> Option<DialTarget> {
+        let (own, peer) = (
+            self.topology.find_server(from).ok()?.1,
+            self.topology.find_server(&server_name).ok()?.1,
+        );
+        let id = survey.member_list.member_id_on_server(&server_name)?;
+        let [url] = survey
+            .members
+            .iter()
+            .find(|member| member.id == id)?
+            .peer_urls
+            .as_slice()
+        else {
+            return None;
+        };
+        let (address, port) = (
+            peer.address_dialed_from_network(&own.network)?,
+            url.rsplit_once(':')?.1.parse().ok()?,
+        );
+        (own.network != peer.network && !peer.outbound_only).then_some(DialTarget {
+            server_name,
+            address,
+            port,
+        })
+    }
+}

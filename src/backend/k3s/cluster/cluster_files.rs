@@ -1,0 +1,86 @@
+//! Writes a k3s cluster's files on a server, before k3s is installed.
+
+use super::{DecodedK3sCluster, REMOVE_ADDRESS_TRANSLATION_FUNCTION};
+use crate::backend::k3s::{cluster_config_dir, service_units};
+use crate::core::topology::k3s_address_translation::nft_table_name;
+use crate::core::topology::{ClusterName, ServerName};
+use crate::fleet::servers::parallel::root_only_one_line_file;
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
+
+/// Selects the files and services that only some servers of a k3s cluster get.
+pub(super) struct OptionalClusterFiles {
+    pub write_nft_rules: bool,
+    pub write_bootstrap_permit: bool,
+    /// Whether to write the marker that tells the guard that the cluster has an agent token, or had one.
+    pub write_agent_token_marker: bool,
+    /// Whether the server's service for silent connections has to be installed, changed or removed.
+    pub update_reconnect_service: bool,
+}
+
+/// Writes the cluster's ID and address translation on a server, and activates the translation. `parts` selects the
+/// rest, such as the bootstrap permit.
+pub(super) async fn write_cluster_files(
+    host: &Host,
+    decoded: &DecodedK3sCluster,
+    server: &str,
+    parts: OptionalClusterFiles,
+) -> Result<(), RunError> {
+    let cluster = &decoded.cluster;
+    let etc = cluster_config_dir(&cluster.name);
+    let mut script = Script::new("putting addresses into place")
+        .set("etc", &etc)
+        .include(PRIVILEGE_FUNCTIONS)
+        .line("umask 022; mkdir -p \"$etc\"; only_roots \"$etc\"")
+        .write_file(&root_only_one_line_file(format!("{etc}/id"), cluster.id()))
+        // Records which of the cluster's servers this machine is.
+        .write_file(&root_only_one_line_file(format!("{etc}/server"), server));
+    if let (Some(all), Ok(name), Ok(of)) = (
+        decoded
+            .address_translation_for_nft_rules()
+            .filter(|_| parts.write_nft_rules),
+        ServerName::parse(server),
+        ClusterName::parse(&cluster.name),
+    ) {
+        script = script.line("former=$(cat \"$etc/address\" 2>/dev/null || true)");
+        for file in service_units::address_translation_files(&of, &name, all, cluster.service_name()) {
+            script = script.write_file(&file);
+        }
+        script = script
+            .set("unit", service_units::address_translation_unit_name(&cluster.name))
+            .line("if [ $changed = 1 ]; then services_reload; fi")
+            .line("service_enable \"$unit.service\" \"$unit-check.timer\"")
+            .line("service_do start \"$unit.service\"\nsh \"$etc/translation\" check\nservice_do start \"$unit-check.timer\"")
+            // The rules that are in force may be the previous ones.
+            .line("if [ $changed = 1 ]; then service_do reload \"$unit.service\"; fi")
+            // The machine may have had another name, with another address: packets for the next owner of that one must
+            // not end here.
+            .line(
+                "PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; own=$(cat \"$etc/address\")\n\
+                 if [ -n \"$former\" ] && [ \"$former\" != \"$own\" ]; then ip address del \"$former/32\" dev lo 2>/dev/null || true; fi",
+            );
+    } else if let Ok(of) = ClusterName::parse(&cluster.name) {
+        script = script
+            .set("cluster", &cluster.name)
+            .set("table", nft_table_name(&of))
+            .include(REMOVE_ADDRESS_TRANSLATION_FUNCTION)
+            .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/rules.nft"; fi"#);
+    }
+    if parts.update_reconnect_service {
+        script = decoded.desired_reconnect_service().add_install_or_remove_steps(script);
+    }
+    // An import reads the first marker, and the guard the second.
+    for (is_due, mark) in [
+        (cluster.private_flannel == Some(true), "private-flannel"),
+        (parts.write_agent_token_marker, "had-agent-token"),
+    ] {
+        if is_due {
+            script = script.write_file(&root_only_one_line_file(format!("{etc}/{mark}"), "yes"));
+        }
+    }
+    if parts.write_bootstrap_permit {
+        script = script
+            .line("remove_files \"$etc/founded\"")
+            .write_file(&root_only_one_line_file(format!("{etc}/founding-permit"), cluster.id()));
+    }
+    host.run_checked(&script).await.map(drop)
+}

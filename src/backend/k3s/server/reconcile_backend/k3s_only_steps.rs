@@ -1,0 +1,191 @@
+//! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] decides which steps run, and when.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use super::K3sServerBackend;
+use crate::backend::k3s::observe;
+use crate::backend::k3s::server::apply_context::PlannedRestart;
+use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
+use crate::backend::k3s::server::errors::K3sApplyError;
+use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
+use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
+use crate::core::membership::k3s::step::NotInMemberListReason;
+use crate::core::membership::k3s::versions::check_upgrade;
+use crate::core::membership::k3s::{self, OtherServerState};
+use crate::core::reconcile::member::k3s::ObservedK3sServers;
+use crate::core::reconcile::member::{self, Backend as _};
+use crate::etcd::api::Member;
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
+use crate::fleet::servers::parallel::run_on_each_server;
+
+#[async_trait]
+impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
+    async fn observe_all_servers(&self) -> ObservedK3sServers {
+        let cluster = &self.apply_context.server.cluster;
+        let observed = run_on_each_server(
+            self.apply_context.connections,
+            &cluster.servers,
+            QUERY_TIMEOUT * 3,
+            false,
+            |_, host| async move { observe::observe(&host, cluster).await },
+        )
+        .await;
+        let reached = observed
+            .iter()
+            .filter_map(|(name, observed)| Some((name, observed.as_ref().ok()?)));
+        let with_data = reached.filter(|(_, observed)| {
+            observed.k3s_state.datastore_state == k3s::DatastoreState::EtcdData
+                && observed.k3s_state.cluster_id.as_deref() == Some(cluster.id())
+        });
+        let options = with_data.map(|(name, observed)| {
+            (
+                name.clone(),
+                parse_cluster_wide_options(observed.k3s_options_yaml.as_deref().unwrap_or_default()),
+            )
+        });
+        let options: BTreeMap<_, _> = options.collect();
+        self.lock_last_survey().server_to_borrow_certificate_from = options.keys().next().cloned();
+        ObservedK3sServers {
+            servers: observe::to_decision_input(&observed),
+            cluster_wide_options_by_server: options,
+        }
+    }
+
+    async fn observe_other_servers(&self) -> Vec<OtherServerState> {
+        let server = self.apply_context.server;
+        let mut looked = run_on_each_server(
+            self.apply_context.connections,
+            &server.cluster.servers,
+            QUERY_TIMEOUT * 3,
+            false,
+            |_, host| async move { install::observe_installation(&host, server, "").await },
+        )
+        .await;
+        looked.remove(self.server_name());
+        let how =
+            |observed: ObservedK3sInstallation| match (observed.is_running(), observed.expired_certificates.is_empty())
+            {
+                (false, _) => OtherServerState::Stopped,
+                (true, false) => OtherServerState::CertificatesExpired,
+                (true, true) => OtherServerState::Running,
+            };
+        looked
+            .into_values()
+            .flatten()
+            .filter(|observed| !observed.was_never_installed())
+            .map(how)
+            .collect()
+    }
+
+    async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, K3sApplyError> {
+        self.apply_context.remove_bootstrap_permit_from(holder).await
+    }
+}
+
+#[async_trait]
+impl member::k3s::Backend for K3sServerBackend<'_, '_> {
+    fn etcd_member_count(&self) -> usize {
+        self.apply_context
+            .member_address_translation
+            .map_or(0, |all| all.member_addresses().len())
+    }
+
+    fn desired_cluster_wide_options(&self) -> ClusterWideOptions {
+        parse_cluster_wide_options(self.apply_context.rendered_k3s_config)
+    }
+
+    fn changes_cluster_wide_options(&self, observed: &ObservedK3sInstallation) -> bool {
+        observed
+            .config_file_contents
+            .as_deref()
+            .is_some_and(|before| parse_cluster_wide_options(before) != self.desired_cluster_wide_options())
+    }
+
+    async fn install_binary_and_token_then_observe(
+        &self,
+        observed: &ObservedK3sInstallation,
+    ) -> Result<ObservedK3sInstallation, K3sApplyError> {
+        let cluster = &self.apply_context.server.cluster.name;
+        self.apply_context.check_start_requirements(self.host, observed).await?;
+        let is_asked = self.apply_context.planned_restart == PlannedRestart::ByRestartTriggers
+            || (self.apply_context.planned_restart == PlannedRestart::ShownInPlan
+                && observed.needs_restart_to_renew_certs());
+        if observed.is_running()
+            && (is_asked
+                || observed.binary_checksum_differs(
+                    self.apply_context
+                        .expected_binary_path_and_checksum
+                        .map(|(_, checksum)| checksum),
+                ))
+        {
+            self.host
+                .run_checked(&install::mark_restart_pending_script(cluster))
+                .await?;
+        }
+        let to = &self.install_binary_and_await_other_servers(observed).await?.version;
+        if let Some(from) = self.apply_context.prior_version {
+            check_upgrade(from, to, self.apply_context.server.has_embedded_etcd()).map_err(|refusal| {
+                K3sApplyError::VersionChangeRefused {
+                    server: self.server_name().to_owned(),
+                    from_version: from.to_owned(),
+                    to_version: to.clone(),
+                    refusal,
+                }
+            })?;
+        }
+        self.apply_context.write_rotated_token(self.host).await?;
+        if observed.is_running() && observed.has_outdated_guard_script(cluster) {
+            self.host
+                .run_checked(&install::script_to_update_start_guard(cluster))
+                .await?;
+        }
+        self.observe_server().await
+    }
+
+    async fn check_version_and_reset_node_password(
+        &self,
+        observed: &ObservedK3sInstallation,
+    ) -> Result<(), K3sApplyError> {
+        self.apply_context
+            .check_version_and_reset_node_password(observed, &self.ensure_binary_installed().await?.version)
+            .await
+    }
+
+    fn not_in_member_list_reason(&self, survey: &Survey) -> NotInMemberListReason {
+        // k3s appends eight characters of its own to the name of a member.
+        let named = |one: &Member| {
+            one.name
+                .rsplit_once('-')
+                .is_some_and(|(name, _)| name == self.apply_context.server.node_name())
+        };
+        match survey.member_list.own_id {
+            None if survey.members.iter().any(named) => NotInMemberListReason::ListedAtOtherAddress,
+            None if survey
+                .healthy_statuses_by_member_id
+                .keys()
+                .any(|id| !survey.member_list.contains_id(*id)) =>
+            {
+                NotInMemberListReason::SplitBrain
+            }
+            _ => NotInMemberListReason::Removed,
+        }
+    }
+
+    fn is_member_list_unconfirmed(&self) -> bool {
+        self.lock_last_survey().member_list_lacks_majority
+    }
+
+    async fn wait_until_ready_and_mark_bootstrapped(&self) -> Result<(), K3sApplyError> {
+        self.apply_context
+            .wait_until_ready_and_mark_bootstrapped(self.host)
+            .await
+    }
+
+    async fn record_started_with_current_files(&self) -> Result<(), K3sApplyError> {
+        self.apply_context
+            .check_running_and_clear_pending_restart(self.host)
+            .await
+    }
+}

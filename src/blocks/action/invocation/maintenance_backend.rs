@@ -1,0 +1,148 @@
+//! The members of an action's cluster, for the loops that restart and defragment them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::config::distribution_wording::Distribution;
+use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
+use crate::core::membership::member_list::MemberList;
+use crate::core::reconcile::backend_traits::EtcdAdmin;
+use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::etcd::api::Status;
+use crate::etcd::lock::Lock;
+use crate::etcd::version::Version;
+use crate::fleet::members::cluster_turn::take_cluster_lock;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
+use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
+use crate::plugin::block::ProgressReporter;
+use crate::plugin::diagnostics::Diagnostic;
+
+use super::ActionInvocation;
+
+/// How long the new leader may take to report itself as the leader after a transfer.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The members of the cluster, as the backend of [`crate::core::reconcile::maintenance`]. Each action adds its own
+/// operations.
+pub(in crate::blocks::action) struct MaintenanceBackend<'a> {
+    pub invocation: &'a ActionInvocation<'a>,
+    pub etcd_client: EtcdClient<'a>,
+    pub cluster_session: Arc<ClusterSession>,
+    pub deadline_and_cancellation: DeadlineAndCancellation,
+    pub progress: &'a ProgressReporter,
+}
+
+#[async_trait]
+impl EtcdAdmin for MaintenanceBackend<'_> {
+    type MemberSurvey = Survey;
+    type Lock = Lock;
+    type Error = Diagnostic;
+
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        let topology = &self.invocation.topology;
+        Ok(survey_cluster_for_member(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
+    }
+
+    fn member_list(&self, survey: &Survey) -> MemberList {
+        survey.member_list.clone()
+    }
+
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &Survey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<Lock, Diagnostic> {
+        take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
+            .await
+            .map_err(|error| self.invocation.cluster_busy_error(&error))
+    }
+
+    async fn move_leader_away_from_own_member(&self, survey: &Survey) {
+        try_to_transfer_leadership(Some(&self.etcd_client), survey).await;
+    }
+}
+
+impl MaintenanceBackend<'_> {
+    /// Transfers the leadership to the member `id`, and waits until that member reports itself as the leader.
+    pub(in crate::blocks::action) async fn transfer_leadership(
+        &self,
+        observed: &Survey,
+        id: u64,
+    ) -> Result<(), Diagnostic> {
+        let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
+        let (from, name) = (
+            server_name_or_id(observed, observed.leader_id),
+            server_name_or_id(observed, id),
+        );
+        let failed = |why: String| {
+            invocation.error_at_cluster_attribute(
+                "did not get a new leader",
+                format!("{from} did not transfer the leadership to {name}: {why}."),
+            )
+        };
+        // Only the leader accepts the request.
+        let leading = etcd_client
+            .member_api(&from, QUERY_TIMEOUT)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        // The request may time out and still succeed. So only the status counts.
+        let asked = leading.move_leader(id, QUERY_TIMEOUT).await;
+        let successor = etcd_client
+            .member_api(&name, QUERY_TIMEOUT)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let until = invocation.deadline.min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
+        loop {
+            let status = successor.status(QUERY_TIMEOUT).await;
+            if status.as_ref().is_ok_and(|status| status.leader_id == id) {
+                return Ok(());
+            }
+            if let Err(error) = &asked
+                && Instant::now() + Duration::from_secs(1) >= until
+            {
+                return Err(failed(error.to_string()));
+            }
+            if Instant::now() >= until {
+                return Err(failed("the new leader has not taken over yet".to_owned()));
+            }
+            let waited = invocation
+                .connections
+                .sleep_unless_stopped(Duration::from_millis(100))
+                .await;
+            waited.map_err(|_| invocation.interrupted_error())?;
+        }
+    }
+}
+
+/// Converts a survey's member list into the form that the maintenance decisions take: each member with its version and
+/// raft progress, if it is healthy.
+pub(in crate::blocks::action) fn maintenance_members_from_survey(survey: &Survey) -> Vec<SurveyedMember> {
+    let says = |status: &Status| {
+        Some(VersionAndProgress {
+            version: Version::parse(&status.version).ok()?.major_minor_patch(),
+            applied_index: status.raft_applied_index,
+            committed_index: status.raft_index,
+        })
+    };
+    let one = |member: &crate::etcd::api::Member| SurveyedMember {
+        id: member.id,
+        name: server_name_or_id(survey, member.id),
+        is_voter: !member.is_learner,
+        status: survey.healthy_statuses_by_member_id.get(&member.id).and_then(says),
+    };
+    survey.members.iter().map(one).collect()
+}
+
+/// The name of the server that runs the member `id`, or the ID in hexadecimal if no server of the cluster runs it.
+pub(in crate::blocks::action) fn server_name_or_id(survey: &Survey, id: u64) -> String {
+    survey
+        .servers_by_member_id
+        .get(&id)
+        .cloned()
+        .unwrap_or_else(|| format!("{id:x}"))
+}

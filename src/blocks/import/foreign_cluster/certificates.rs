@@ -1,0 +1,163 @@
+//! The trusted CAs and the peer identities of a cluster that this provider did not create.
+
+use std::collections::BTreeMap;
+
+use super::{ObservedForeignServer, QUERY_TIMEOUT};
+use crate::blocks::import::import_error_with_code;
+use crate::config::declare::object;
+use crate::config::model::server::ServerModel;
+use crate::config::refusals::RefusalCode;
+use crate::config::schema::cluster::{CA, CLUSTER_CAS};
+use crate::etcd::certificates::{count_certificates, parse};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::fleet::shell_fragments::REPORT_FILE_AS_PROCESS_USER_FUNCTION;
+use crate::host::{Script, Secret};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+
+/// The CAs and member certificates that were read from the servers of a foreign cluster.
+#[derive(Default)]
+pub(super) struct ForeignCertificates {
+    /// The cluster's CAs in the form of the attribute `certificate_authorities`, without keys.
+    pub cas_attribute: Value,
+    /// One member's certificate and key, borrowed to query all members.
+    pub borrowed_cert_and_key: Option<(String, Secret)>,
+    /// The certificate that each member presents to clients, by server name.
+    serving_cert_pems_by_server: BTreeMap<String, String>,
+}
+
+/// Reads the CAs and the members' certificates from the servers.
+///
+/// # Errors
+///
+/// Unless all servers have the same single peer CA and the same single client CA.
+pub(super) async fn read_certificates(
+    connections: &Connections,
+    name: &str,
+    models: &BTreeMap<String, ServerModel>,
+    observed: &BTreeMap<String, ObservedForeignServer>,
+) -> Result<ForeignCertificates, Diagnostics> {
+    let read = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |server, host| {
+        let files = observed[server].adoptable_member.certificate_files.clone();
+        async move {
+            let script = Script::new("reading the CA certificates")
+                .set("peer", &files.peer_ca_file)
+                .set("client", &files.client_ca_file)
+                .set("certificate", &files.cert_file)
+                .set("key", &files.key_file)
+                .set("main", observed[server].service.process_id.as_deref().unwrap_or("0"))
+                .include(REPORT_FILE_AS_PROCESS_USER_FUNCTION)
+                .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
+                .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
+            let output = host.run_checked(&script).await?;
+            let text = |key: &str| output.multiline_value(key).map(str::to_owned);
+            let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
+            Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
+        }
+    })
+    .await;
+    let mut trust = ForeignCertificates::default();
+    // Compare the certificates, not their text: one certificate may be formatted in several ways.
+    let mut cas: [BTreeMap<String, String>; 2] = Default::default();
+    for (server, files) in read {
+        let files = files.map_err(|error| {
+            let problem = format!("Server {server} could not be queried: {error}.");
+            import_error_with_code(RefusalCode::ImportServerUnreachable, name, &problem)
+        })?;
+        let ([peer, client, certificate, key], unreadable) = files;
+        if !unreadable.is_empty() {
+            let problem = format!(
+                "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
+                unreadable.join(", ")
+            );
+            return Err(import_error_with_code(
+                RefusalCode::AdoptionMemberUnsuitable,
+                name,
+                &problem,
+            ));
+        }
+        for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
+            let Some((fingerprint, text)) = file.as_deref().and_then(single_ca_fingerprint_and_pem) else {
+                let problem = format!(
+                    "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
+                     several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
+                );
+                return Err(import_error_with_code(
+                    RefusalCode::AdoptionUnsupportedCa,
+                    name,
+                    &problem,
+                ));
+            };
+            cas[all].entry(fingerprint).or_insert(text);
+        }
+        trust
+            .serving_cert_pems_by_server
+            .extend(certificate.clone().map(|text| (server, text)));
+        trust.borrowed_cert_and_key = trust.borrowed_cert_and_key.or(certificate.zip(key.map(Secret::new)));
+    }
+    let mut kinds = BTreeMap::new();
+    for (kind, all) in [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].into_iter().zip(&cas) {
+        let [certificate] = all.values().collect::<Vec<_>>()[..] else {
+            let problem = format!(
+                "The members trust different {kind} CAs. All members have to trust the same CA. This step changed nothing. Compare the \
+                members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
+                With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
+            );
+            return Err(import_error_with_code(
+                RefusalCode::AdoptionUnsupportedCa,
+                name,
+                &problem,
+            ));
+        };
+        let ca = object!(CA {
+            certificate: certificate.as_str(),
+            trusted: certificate.as_str(),
+            private_key: Value::Null
+        });
+        kinds.insert(kind.to_string(), ca);
+    }
+    trust.cas_attribute = Value::Map(kinds);
+    Ok(trust)
+}
+
+/// Returns the fingerprint and the text of the CA certificate in a PEM file. `None` unless the file has exactly one
+/// certificate, and that is a CA.
+fn single_ca_fingerprint_and_pem(text: &str) -> Option<(String, String)> {
+    let info = parse(text).ok()?;
+    let one = count_certificates(text) == 1;
+    (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
+}
+
+impl ForeignCertificates {
+    /// Returns the names and addresses in the member's old certificate for clients that the provider's new certificate
+    /// will lack.
+    pub(super) fn server_cert_names_to_be_dropped(
+        &self,
+        server: &str,
+        servers: &BTreeMap<String, ServerModel>,
+        domain: &str,
+    ) -> Vec<String> {
+        let Some(info) = self
+            .serving_cert_pems_by_server
+            .get(server)
+            .and_then(|text| parse(text).ok())
+        else {
+            return Vec::new();
+        };
+        let mut stay = vec![
+            "localhost".to_owned(),
+            "127.0.0.1".to_owned(),
+            "::1".to_owned(),
+            format!("{server}.{domain}"),
+        ];
+        // Installers put all addresses into one certificate. A client that dials another server's address gets that
+        // server's certificate.
+        stay.extend(servers.values().map(|one| one.private_address.clone()));
+        stay.extend(servers.values().filter_map(|one| one.public_address.clone()));
+        let addresses = info.ip_addresses.iter().map(ToString::to_string);
+        let mut names: Vec<String> = info.dns_names.iter().cloned().chain(addresses).collect();
+        names.retain(|name| !stay.contains(name));
+        names
+    }
+}

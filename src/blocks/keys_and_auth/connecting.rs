@@ -1,0 +1,230 @@
+//! Connects to a cluster as root. All blocks of a cluster share one connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout_at};
+
+use super::{AccessError, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
+use crate::etcd::api::MemberApi;
+use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
+use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
+use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
+use crate::fleet::servers::cluster_shared_state::{ClusterOutage, SharedEtcdConnection};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a refresh keeps retrying to connect, so that it outlasts a leader election.
+const LEADER_ELECTION_RETRY_PERIOD: Duration = Duration::from_secs(5);
+/// How long an outage is remembered, so that further refreshes fail without waiting.
+const OUTAGE_CACHE_TTL: Duration = Duration::from_secs(30);
+
+impl From<ClusterOutage> for AccessError {
+    fn from(outage: ClusterOutage) -> Self {
+        match outage {
+            ClusterOutage::RootUserCertificatesExpired => Self::RootCertificateExpired,
+            ClusterOutage::NoQuorum(why) => Self::NoQuorum(why),
+        }
+    }
+}
+
+fn fail_if_recent_outage(outage: Option<&(Instant, ClusterOutage)>) -> Result<(), ClusterOutage> {
+    let recent = outage.filter(|(at, _)| at.elapsed() < OUTAGE_CACHE_TTL);
+    recent.map_or(Ok(()), |(_, outage)| Err(outage.clone()))
+}
+
+impl TargetCluster<'_> {
+    /// Connects to the first member that responds as part of a quorum, retrying until the deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`AccessError::NoQuorum`].
+    pub async fn connect_with_retries(&self, deadline: Instant) -> Result<MemberApi, AccessError> {
+        // A change waits: the same apply may be renewing the certificates.
+        let mut may_have_expired = deadline <= Instant::now() + REFRESH_TIMEOUT;
+        loop {
+            let why = match self.try_connect_until(deadline).await {
+                Ok(api) => return Ok(api),
+                Err(why) => why,
+            };
+            if self.connections.is_stop_requested() {
+                return Err(AccessError::Interrupted);
+            }
+            let is_over = Instant::now() + RETRY_INTERVAL >= deadline;
+            if (std::mem::take(&mut may_have_expired) || is_over) && self.root_user_certs_have_expired().await {
+                return Err(AccessError::RootCertificateExpired);
+            }
+            if is_over {
+                return Err(AccessError::NoQuorum(why));
+            }
+            self.connections
+                .sleep_unless_stopped(RETRY_INTERVAL)
+                .await
+                .map_err(|_| AccessError::Interrupted)?;
+        }
+    }
+
+    /// Connects to a member of a quorum for a delete, skipping servers of another cluster. If one delete has waited in
+    /// vain, the next ones don't wait again.
+    ///
+    /// # Errors
+    ///
+    /// [`AccessError::NoQuorum`].
+    pub async fn connect_for_delete(mut self) -> Result<MemberApi, AccessError> {
+        let other_servers = exclude_servers_of_other_clusters(self.connections, &mut self.model).await;
+        if other_servers.no_member_of_this_cluster_is_left {
+            return Err(AccessError::ServersOfOtherCluster(other_servers.servers));
+        }
+        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
+        let entered = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
+        if let Err(AccessError::NoQuorum(why)) = &entered {
+            *shared.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(why.clone())));
+        }
+        entered
+    }
+
+    /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only
+    /// one block waits, and its outcome counts for all.
+    ///
+    /// # Errors
+    ///
+    /// [`AccessError::NoQuorum`].
+    pub async fn connect_for_refresh(&self) -> Result<MemberApi, AccessError> {
+        if self
+            .connections
+            .cluster_session(self.model.token())
+            .cluster_observations
+            .refresh_found_no_quorum()
+        {
+            return Err(AccessError::NoQuorum(
+                "the refresh of the members showed that the cluster has no quorum".to_owned(),
+            ));
+        }
+        let (shared, began) = (
+            self.shared_etcd_connection().map_err(AccessError::NoQuorum)?,
+            Instant::now(),
+        );
+        fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
+        let why = match self.try_connect_until(began + REFRESH_TIMEOUT).await {
+            Ok(api) => return Ok(api),
+            Err(why) => why,
+        };
+        let mut outage = shared.last_outage.lock().await;
+        fail_if_recent_outage(outage.as_ref())?;
+        let found = match self.retry_connect_during_election(began, why).await? {
+            Ok(api) => return Ok(api),
+            Err(found) => found,
+        };
+        *outage = Some((Instant::now(), found.clone()));
+        Err(found.into())
+    }
+
+    /// Retries the connection for as long as a leader election takes. Returns the API, or the outage if no attempt
+    /// succeeds.
+    async fn retry_connect_during_election(
+        &self,
+        began: Instant,
+        mut why: String,
+    ) -> Result<Result<MemberApi, ClusterOutage>, AccessError> {
+        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        // The block that waited before this one may have connected.
+        if let Some((at, Ok(api))) = shared.last_connection_attempt.lock().await.clone()
+            && at >= began
+        {
+            return Ok(Ok(api));
+        }
+        if self.root_user_certs_have_expired().await {
+            return Ok(Err(ClusterOutage::RootUserCertificatesExpired));
+        }
+        while began.elapsed() < LEADER_ELECTION_RETRY_PERIOD {
+            self.connections
+                .sleep_unless_stopped(RETRY_INTERVAL)
+                .await
+                .map_err(|_| AccessError::Interrupted)?;
+            match self.try_connect_until(began + REFRESH_TIMEOUT).await {
+                Ok(api) => return Ok(Ok(api)),
+                Err(last) => why = last,
+            }
+        }
+        Ok(Err(ClusterOutage::NoQuorum(why)))
+    }
+
+    /// Whether the root certificate has expired on every reachable server. Such a server returns its member's own
+    /// certificate instead.
+    async fn root_user_certs_have_expired(&self) -> bool {
+        let reached = self
+            .model
+            .servers
+            .iter()
+            .filter(|(_, server)| !self.connections.was_recently_unreachable(server));
+        let asked = reached.map(|(name, _)| async move {
+            let borrowed = parse(
+                &borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT)
+                    .await
+                    .ok()?
+                    .certificate,
+            )
+            .ok()?;
+            Some(borrowed.common_name != ETCD_ROOT_USER || borrowed.not_after <= crate::ambient::clock::now())
+        });
+        let responses: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        !responses.is_empty() && responses.into_iter().all(|expired| expired)
+    }
+
+    fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, String> {
+        let cas = self.model.certificate_authorities.as_ref();
+        let trusted = cas.map(|cas| cas.client.trusted_certificates_pem().to_owned());
+        let shared = self.connections.shared_etcd_connection(self.model.token(), trusted);
+        shared.map_err(|error| error.to_string())
+    }
+
+    async fn try_connect_until(&self, deadline: Instant) -> Result<MemberApi, String> {
+        let tried = timeout_at(deadline, self.reuse_shared_connection_or_connect()).await;
+        tried.unwrap_or_else(|_| Err("no response in time".to_owned()))
+    }
+
+    /// Returns the connection that another block has made if its member still responds, or else connects once. An
+    /// attempt of another block that ends in the meantime counts for this block too.
+    async fn reuse_shared_connection_or_connect(&self) -> Result<MemberApi, String> {
+        let (shared, asked) = (self.shared_etcd_connection()?, Instant::now());
+        // Without the lock, so that the blocks don't wait for each other's round trips.
+        let last = shared.last_connection_attempt.lock().await.clone();
+        if let Some((at, Ok(api))) = last
+            && (at >= asked || api.confirm_quorum(QUERY_TIMEOUT).await.is_ok())
+        {
+            return Ok(api);
+        }
+        let mut attempt = shared.last_connection_attempt.lock().await;
+        if let Some((_, outcome)) = attempt.as_ref().filter(|(at, _)| *at >= asked) {
+            return outcome.clone();
+        }
+        let connected = self.connect_to_any_voter().await;
+        *attempt = Some((Instant::now(), connected.clone()));
+        connected
+    }
+
+    async fn connect_to_any_voter(&self) -> Result<MemberApi, String> {
+        let mut why = "the cluster has no server".to_owned();
+        let etcd_client =
+            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await?;
+        let etcd_client = &etcd_client;
+        let asked = self.model.servers.keys().map(|name| async move {
+            let api = etcd_client
+                .member_api(name, QUERY_TIMEOUT)
+                .await
+                .map_err(|error| error.to_string())?;
+            // A learner refuses this.
+            let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
+            quorum.map(|()| api).map_err(|error| error.to_string())
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        while let Some(outcome) = asked.next().await {
+            match outcome {
+                Ok(api) => return Ok(api),
+                Err(error) => why = error,
+            }
+        }
+        Err(why)
+    }
+}

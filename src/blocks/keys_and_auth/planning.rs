@@ -1,0 +1,203 @@
+//! The plans of keys, users, roles and access control.
+
+use super::ownership_claims::{KeyOrAuthEntity, record_object_event_in_run_notes};
+use super::terraform_responses::private_state_after_failed_delete;
+use super::warnings::AccessWarning;
+use crate::blocks::ownership::cluster_destroy_notes;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::access::{AUTH, KEY, user_role_or_key_name};
+use crate::config::schema::server::SERVER;
+use crate::core::access::AccessRefusal;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::fleet::run_notes::RunNoteEvent;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
+use crate::plugin::block::{PlanRequest, PlanResponse};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::terminal_text_sanitizing;
+use crate::plugin::value::Value;
+
+/// Returns the state for a planned create or update, with the ID set and all unknown values null.
+pub fn state_from_plan(planned: &Value) -> Value {
+    let mut state = planned.unknown_as_null();
+    let id = resource_id(&state);
+    state.set(AUTH.id(), id);
+    state
+}
+
+fn resource_id(block: &Value) -> Value {
+    match (block.known(AUTH.cluster().name()), user_role_or_key_name(block)) {
+        (None, _) | (_, Value::Unknown) => Value::Unknown,
+        (Some(cluster), Value::String(name)) => {
+            terminal_text_sanitizing::sanitize_id(&format!("{cluster}/{name}")).into()
+        }
+        (Some(cluster), _) => cluster.into(),
+    }
+}
+
+/// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name
+/// keeps its users and roles. So they are observed there, and not deleted from the dead cluster.
+pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
+    let (prior, mut planned) = (request.prior, request.planned);
+    let (before, now) = (
+        KeyOrAuthEntity::from_block(kind, &prior),
+        KeyOrAuthEntity::from_block(kind, &planned),
+    );
+    let mut private = PrivateState::decode(&request.private);
+    let is_delete = !prior.is_null()
+        && !user_role_or_key_name(&planned).is_unknown()
+        && before.owner_record_etcd_key() != now.owner_record_etcd_key();
+    let stays = !prior.is_null() && !is_delete;
+    let belongs_to_another = stays && before.record_kept_and_is_owned_by_other(connections, &request.private);
+    let id = if belongs_to_another {
+        Value::Unknown
+    } else {
+        resource_id(&planned)
+    };
+    planned.set(AUTH.id(), id);
+    let mut diagnostics = Diagnostics::new();
+    record_object_event_in_run_notes(
+        private.terraform_object_id.as_ref(),
+        if stays { RunNoteEvent::Comes } else { RunNoteEvent::Goes },
+    );
+    if stays || (prior.is_null() && !private.has_flag(PrivateFlag::ResourceStaysInConfig)) {
+        diagnostics.extend(detect_duplicate_block(connections, (kind, &now), &planned));
+    }
+    if stays && user_role_or_key_name(&planned).is_unknown() {
+        let resource_description = before.to_string();
+        diagnostics.push(AccessWarning::ReplacedBecauseNameIsUnknown { resource_description }.into());
+    }
+    if stays {
+        diagnostics.append(before.refuse_if_at_two_terraform_addresses(connections, &request.private, false));
+        // With its private state the object has lost its identity, so its update claims the entity again.
+        let is_others = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherTerraformObject);
+        private = private
+            .with_flag(PrivateFlag::ResourceStaysInConfig)
+            .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherTerraformObject);
+    } else if is_delete {
+        // A replacement, whose delete gets this, is no deposed object.
+        diagnostics.append(refuse_moved_block(
+            connections,
+            (kind, &before),
+            true,
+            private.terraform_object_id.as_ref(),
+        ));
+        private = private.without_flag(PrivateFlag::ResourceStaysInConfig);
+    } else {
+        if planned.get(AUTH.id()).is_unknown() {
+            private = PrivateState::for_planned_create(&request.private);
+        } else {
+            private = now.private_state_for_create(&request.private);
+            diagnostics.append(refuse_moved_block(
+                connections,
+                (kind, &now),
+                false,
+                private.terraform_object_id.as_ref(),
+            ));
+        }
+        private = cluster_destroy_notes::private_state_for_delete(connections, planned.get(AUTH.cluster()), private);
+    }
+    let other = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
+    PlanResponse {
+        planned,
+        requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
+        private: private.encode(),
+        diagnostics,
+    }
+}
+
+/// Registers the block's entity for this plan, and returns a diagnostic if a second block manages the same one. If the
+/// plan can't detect that, the create of a key does.
+fn detect_duplicate_block(
+    connections: &Connections,
+    (kind, resource): (&str, &KeyOrAuthEntity),
+    planned: &Value,
+) -> Option<Diagnostic> {
+    if user_role_or_key_name(planned).is_unknown() || !terraform_command::plans_each_block_once_per_process() {
+        return None;
+    }
+    if connections
+        .cluster_session(&cluster_token_or_name_and_addresses(planned)?)
+        .shared_plan_info
+        .try_declare_key_user_or_role(resource.owner_record_etcd_key())
+    {
+        return None;
+    }
+    let Some(key) = planned.known(KEY.key()) else {
+        let resource = resource.to_string();
+        return Some(
+            AccessWarning::DeclaredTwice {
+                kind,
+                resource_description: resource,
+            }
+            .into(),
+        );
+    };
+    let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
+    Some(super::terraform_responses::error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
+}
+
+/// Returns a text that identifies the block's cluster: its token, or else its name and its servers' addresses. A new
+/// cluster has no token yet, and two clusters may have one name.
+fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
+    if let Some(token) = block.known(AUTH.cluster().token()) {
+        return Some(token.to_owned());
+    }
+    let mut parts = vec![block.known(AUTH.cluster().name())?];
+    for server in block.known(AUTH.cluster().servers())?.values() {
+        let public = server.get(SERVER.public_address());
+        parts.extend([
+            server.known(SERVER.network())?,
+            server.known(SERVER.private_address())?,
+            (!public.is_unknown()).then(|| public.as_str().unwrap_or_default())?,
+        ]);
+    }
+    Some(parts.join(" "))
+}
+
+/// Refuses a plan that deletes an entity and creates it again because its block has another Terraform address. The
+/// delete in between would shut clients out, or let everyone in.
+fn refuse_moved_block(
+    connections: &Connections,
+    (unprefixed_resource_type, resource): (&str, &KeyOrAuthEntity),
+    is_delete: bool,
+    own: Option<&TerraformObjectId>,
+) -> Diagnostics {
+    if !resource.record_plan_and_detect_moved_block(connections, is_delete, own) {
+        return Diagnostics::new();
+    }
+    let resource = resource.to_string();
+    Diagnostic::from(SharedRefusal::AccessResourceLacksMovedBlock {
+        unprefixed_resource_type,
+        resource_description: resource,
+    })
+    .into()
+}
+
+/// Plans a delete, and returns the private state for it.
+pub async fn plan_destroy(
+    connections: &Connections,
+    kind: &str,
+    prior: &Value,
+    private: &[u8],
+) -> (Vec<u8>, Diagnostics) {
+    // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
+    if let Some(token) = prior
+        .known(AUTH.cluster().token())
+        .filter(|_| !terraform_command::is_destroy())
+    {
+        connections
+            .cluster_session(token)
+            .shared_plan_info
+            .wait_for_cluster_plan()
+            .await;
+    }
+    let own = private_state_after_failed_delete(PrivateState::decode(private));
+    let own = cluster_destroy_notes::private_state_for_delete(connections, prior.get(AUTH.cluster()), own);
+    record_object_event_in_run_notes(own.terraform_object_id.as_ref(), RunNoteEvent::Goes);
+    let resource = KeyOrAuthEntity::from_block(kind, prior);
+    let mut refused = refuse_moved_block(connections, (kind, &resource), true, own.terraform_object_id.as_ref());
+    refused.append(resource.refuse_if_at_two_terraform_addresses(connections, private, true));
+    (own.encode(), refused)
+}

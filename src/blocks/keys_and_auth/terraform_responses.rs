@@ -1,0 +1,243 @@
+//! Builds the responses to Terraform for a refresh, a change or a delete of a user, a role, a key or access control.
+
+use super::warnings::AccessWarning;
+use super::{AccessError, QUERY_TIMEOUT, manual_commands};
+use crate::blocks::ownership::cluster_destroy_notes;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::schema::access::{AUTH, user_role_or_key_name};
+use crate::config::warnings;
+use crate::core::membership::leaving::PlannedClusterOutcome;
+use crate::etcd::api::ApiError;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::unreachable;
+use crate::plugin::block::{ApplyRequest, ApplyResponse, ReadRequest, ReadResponse};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::{Value, from_value};
+
+/// Builds the response to a refresh. If etcd can't be read, it keeps the last known state, with an error if no server
+/// of the cluster is reachable.
+pub async fn refresh_response(
+    connections: &Connections,
+    resource_description: &str,
+    request: ReadRequest,
+    found: Result<Option<(Value, Vec<u8>)>, AccessError>,
+) -> ReadResponse {
+    let (before, mut private) = (request.state, request.private);
+    let (state, diagnostics) = match found {
+        Ok(found) => {
+            let (state, private_state) = found.unwrap_or_default();
+            private = private_state;
+            (state, Diagnostics::new())
+        }
+        // The members' refreshes report the same.
+        Err(AccessError::RootCertificateExpired) if !is_first_report_of_message(connections, &before, "expired") => {
+            (before, Diagnostics::new())
+        }
+        Err(AccessError::NoQuorum(why)) => {
+            let said = refuse_if_no_server_reachable(connections, &before).await.or_else(|| {
+                let cluster = before.known(AUTH.cluster().name()).unwrap_or_default();
+                let warning = AccessWarning::NotRefreshedWithoutQuorum { cluster, why };
+                is_first_report_of_message(connections, &before, "access without a quorum").then(|| warning.into())
+            });
+            (
+                before,
+                said.map(|said: Diagnostic| said.at(AUTH.cluster()))
+                    .into_iter()
+                    .collect(),
+            )
+        }
+        Err(error) => {
+            let why = error_as_sentence(&error);
+            let said = Diagnostic::from(AccessWarning::RefreshFailed {
+                resource_description,
+                why,
+            });
+            (before, said.at(AUTH.cluster()).into())
+        }
+    };
+    ReadResponse {
+        state,
+        private,
+        diagnostics,
+    }
+}
+
+fn is_first_report_of_message(connections: &Connections, block: &Value, message: &str) -> bool {
+    let token = block.known(AUTH.cluster().token()).unwrap_or_default();
+    connections
+        .cluster_session(token)
+        .once_per_run
+        .mark_reported_if_first_in_run(message)
+}
+
+/// Returns an error if no server of this block's cluster is reachable.
+async fn refuse_if_no_server_reachable(connections: &Connections, block: &Value) -> Option<Diagnostic> {
+    let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
+    unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
+}
+
+/// Builds the response to a create or update. `state` is the state to save.
+pub(super) fn apply_response(
+    (what, creates): (&str, bool),
+    state: Value,
+    private: Vec<u8>,
+    outcome: Result<(), (Path, AccessError)>,
+) -> ApplyResponse {
+    let failed = outcome.err().map(|(path, error)| {
+        let of_cluster = matches!(
+            error,
+            AccessError::NoQuorum(_) | AccessError::RootCertificateExpired | AccessError::InvalidCluster(_)
+        );
+        let mut said = error_diagnostic(&format!("{what} could not be created or changed"), &error);
+        if matches!(error, AccessError::NoQuorum(_)) {
+            said.detail += RESTORE_QUORUM_ADVICE;
+            said.detail += if creates { DEPENDS_ON_ADVICE } else { "" };
+        }
+        said.at(if of_cluster { AUTH.cluster().to_path() } else { path })
+    });
+    ApplyResponse {
+        state,
+        private,
+        diagnostics: failed.into_iter().collect(),
+    }
+}
+
+const RESTORE_QUORUM_ADVICE: &str = " etcd itself stores keys, users and roles, so the cluster needs a quorum. Bring the members back, and run the command again.";
+const DEPENDS_ON_ADVICE: &str =
+    " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
+
+/// Builds the response to a delete. A delete that did not happen fails, unless the run destroys the cluster too.
+pub async fn delete_response(
+    connections: &Connections,
+    resource: (&str, &str),
+    request: ApplyRequest,
+    outcome: Result<(), AccessError>,
+) -> ApplyResponse {
+    let private = PrivateState::decode(&request.private);
+    let allowed = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable) || connections.allows_unreachable();
+    let mut said = Diagnostics::new();
+    if let Err(error) = outcome {
+        let cluster = request.prior.get(AUTH.cluster());
+        let unreachable = unreachable::refuse_delete_if_unreachable(connections, cluster, allowed).await;
+        let cluster_plan = (
+            cluster_destroy_notes::planned_cluster_outcome(cluster, &private),
+            allowed,
+        );
+        said.push(
+            unreachable
+                .unwrap_or_else(|| failed_delete_diagnostic(resource, &request.prior, cluster_plan, &error))
+                .at(AUTH.cluster()),
+        );
+    }
+    ApplyResponse::for_delete(request.prior, private_state_after_failed_delete(private).encode(), said)
+}
+
+/// Returns the part of a private state that is kept after a failed delete: the object's ID, and the flags about a key's
+/// value.
+pub(super) fn private_state_after_failed_delete(private: PrivateState) -> PrivateState {
+    let notes = [
+        PrivateFlag::StateHasExactKeyValue,
+        PrivateFlag::KeyValueIsConfiguredAsBase64,
+    ]
+    .into_iter()
+    .filter(|note| private.has_flag(*note));
+    notes.fold(
+        PrivateState::with_only_object_id(private.terraform_object_id.clone()),
+        PrivateState::with_flag,
+    )
+}
+
+fn failed_delete_diagnostic(
+    (kind, resource_description): (&str, &str),
+    prior: &Value,
+    (plan, allows_unreachable): (PlannedClusterOutcome, bool),
+    error: &AccessError,
+) -> Diagnostic {
+    let (cluster, why) = (
+        prior.known(AUTH.cluster().name()).unwrap_or_default(),
+        error_as_sentence(error),
+    );
+    let removal_command =
+        manual_commands::removal_command(cluster, kind, user_role_or_key_name(prior).as_str().unwrap_or_default());
+    let mut failed = error_diagnostic(&format!("{resource_description} could not be removed"), error);
+    let repair = match (error, plan) {
+        (AccessError::ServersOfOtherCluster(servers), PlannedClusterOutcome::MayBeDestroyed) => {
+            return warnings::SharedWarning::DeleteSkippedOtherClustersServers {
+                resource_description,
+                servers,
+            }
+            .into();
+        }
+        (AccessError::ServersOfOtherCluster(_), _) => {
+            "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
+             remove the block, and apply again."
+        }
+        _ if !is_cluster_outage(error) => return failed,
+        (_, PlannedClusterOutcome::MayBeDestroyed) => {
+            return AccessWarning::NotDeletedFromDestroyedCluster {
+                resource_description,
+                why,
+            }
+            .into();
+        }
+        _ => "Bring a majority of the members back, and run the command again.",
+    };
+    let if_destroyed = match plan {
+        PlannedClusterOutcome::Unknown if allows_unreachable => {
+            return AccessWarning::MayRemainInEtcd {
+                resource_description,
+                why,
+                removal_command,
+            }
+            .into();
+        }
+        PlannedClusterOutcome::Unknown => {
+            "\n\nThe provider can't tell whether this run destroys the cluster too. If it does, plan and apply again with ETCD_ALLOW_UNREACHABLE=true."
+        }
+        PlannedClusterOutcome::MayBeDestroyed | PlannedClusterOutcome::Stays => "",
+    };
+    failed.detail += &format!(
+        " The resource stays in the state. {repair}{if_destroyed}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \
+         It then remains in etcd until you run this on a server of the cluster:\n\n  {removal_command}"
+    );
+    failed
+}
+
+/// Whether the error means that the cluster could not be reached, or has lost its quorum.
+fn is_cluster_outage(error: &AccessError) -> bool {
+    matches!(
+        error,
+        AccessError::NoQuorum(_)
+            | AccessError::RootCertificateExpired
+            | AccessError::EtcdApiFailed(
+                ApiError::NoLeader { .. } | ApiError::Timeout { .. } | ApiError::Unreachable { .. }
+            )
+    )
+}
+
+/// Builds the error of a data source that could not read from etcd.
+pub fn data_source_error(what: &str, error: &AccessError) -> Diagnostic {
+    let mut said = error_diagnostic(&format!("{what} can't be read"), error);
+    if matches!(error, AccessError::NoQuorum(_)) {
+        said.detail = said.detail + RESTORE_QUORUM_ADVICE + DEPENDS_ON_ADVICE;
+    }
+    said
+}
+
+/// Builds an error diagnostic with this summary, and with the code and the message of `error`.
+pub fn error_diagnostic(summary: &str, error: &AccessError) -> Diagnostic {
+    Diagnostic::error(summary, error_as_sentence(error)).with_default_code(error.code())
+}
+
+fn error_as_sentence(error: &AccessError) -> String {
+    let text = error.to_string();
+    if matches!(error, AccessError::EtcdApiFailed(_)) {
+        // It begins with the member's name.
+        return format!("{text}.");
+    }
+    let mut letters = text.chars();
+    let first = letters.next().map(|letter| letter.to_uppercase().to_string());
+    format!("{}{}.", first.unwrap_or_default(), letters.as_str())
+}

@@ -1,0 +1,53 @@
+//! Messages about a cluster that has fewer members than `servers`. Terraform removes members before it adds any, and a
+//! step in between can fail.
+
+use std::collections::BTreeSet;
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::warnings::SharedWarning;
+use crate::core::membership::join_and_restart_order::retained_server_count_if_below_quorum;
+use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::value::Value;
+
+/// Warns of a plan of a cluster that adds servers while fewer than a quorum of the old ones stay.
+pub(crate) fn warn_if_cluster_shrinks_before_joins(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let before: BTreeSet<&String> = prior.known(CLUSTER.servers())?.keys().collect();
+    let after: BTreeSet<&String> = planned.known(CLUSTER.servers())?.keys().collect();
+    let only_in =
+        |one: &BTreeSet<&String>, other| Vec::from_iter(one.difference(other).map(|name| name.as_str())).join(", ");
+    let warning = SharedWarning::PlanShrinksClusterBeforeAdding {
+        cluster: prior.known(CLUSTER.name())?,
+        smallest_member_count: retained_server_count_if_below_quorum(&before, &after)?,
+        removed_servers: only_in(&before, &after),
+        added_servers: only_in(&after, &before),
+    };
+    Some(warning.into())
+}
+
+/// Appends the numbers of voters and of `servers` to each error, if a failed step has left the cluster with fewer
+/// voters than servers.
+pub(crate) fn add_voter_count_to_errors(
+    diagnostics: Diagnostics,
+    session: &ClusterSession,
+    servers: usize,
+) -> Diagnostics {
+    let Some(voters) = session
+        .cluster_observations
+        .voter_count_at_last_failed_step()
+        .filter(|voters| *voters < servers)
+    else {
+        return diagnostics;
+    };
+    let members = if voters == 1 { "member" } else { "members" };
+    let add = |mut one: Diagnostic| {
+        if one.severity == Severity::Error {
+            one.detail = format!(
+                "{}\n\nThe cluster now has {voters} voting {members}, and `servers` has {servers}.",
+                one.detail.trim_end()
+            );
+        }
+        one
+    };
+    diagnostics.into_iter().map(add).collect()
+}

@@ -1,0 +1,193 @@
+//! Refuses a plan in which a new cluster would replace a bootstrapped one. The decisions are in
+//! [`crate::core::membership::accidental_rebootstrap`].
+
+use super::bootstrap_status::{
+    bootstrapped_per_state_or_refresh, is_bootstrapped_in_state, refresh_found_all_data_lost,
+    with_known_bootstrap_phase,
+};
+use super::terraform_objects::refuse_if_at_two_terraform_addresses;
+use crate::config::field::Field;
+use crate::config::model::private_state::PrivateState;
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::config::schema::server::SERVER;
+use crate::core::membership::accidental_rebootstrap::PlannedCluster;
+use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// The advice for a cluster that Terraform replaces because it is tainted. A plan can't refuse that: Terraform does not
+/// ask the provider about the delete of a tainted object.
+pub const UNTAINT_ADVICE: &str =
+    " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
+
+fn run_note_subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> RunNoteSubject {
+    let resource_type = kind.cluster_resource_type.to_owned();
+    RunNoteSubject::Cluster { resource_type, cluster }
+}
+
+/// Records that this plan creates or deletes `cluster`. Returns a cluster on the same servers to which another provider
+/// alias does the opposite.
+fn record_plan_and_find_alias_conflict(
+    kind: ClusterResourceTypes,
+    event: RunNoteEvent,
+    cluster: &PlannedCluster,
+) -> Option<PlannedCluster> {
+    match run_notes::append_note_and_find_opposite_plan(&run_note_subject(kind, cluster.clone()), event)? {
+        RunNoteSubject::Cluster { cluster, .. } => Some(cluster),
+        _ => None,
+    }
+}
+
+/// Records that the cluster was created or deleted, so that the notes of this run's plan no longer count.
+pub fn mark_applied_in_run_notes(kind: ClusterResourceTypes, block: &Value) {
+    run_notes::append_note(&run_note_subject(kind, to_planned_cluster(block)), RunNoteEvent::Done);
+}
+
+#[derive(Clone, Copy)]
+pub struct ClusterResourceTypes {
+    /// The resource type of the cluster.
+    pub cluster_resource_type: &'static str,
+    /// The resource type of the cluster's members.
+    pub member_resource_type: &'static str,
+    /// The attribute that identifies a cluster: its token or ID.
+    pub token_or_id_attribute: Field<String>,
+}
+
+pub const ETCD_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
+    cluster_resource_type: "etcd_cluster",
+    member_resource_type: "etcd_member",
+    token_or_id_attribute: CLUSTER.token(),
+};
+pub const K3S_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
+    cluster_resource_type: "etcd_k3s_cluster",
+    member_resource_type: "etcd_k3s_server",
+    token_or_id_attribute: K3S_CLUSTER.id(),
+};
+
+fn to_planned_cluster(block: &Value) -> PlannedCluster {
+    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let servers = block.known(CLUSTER.servers());
+    let places = servers
+        .into_iter()
+        .flat_map(|servers| servers.values())
+        .flat_map(|server| {
+            let private = text(server, SERVER.network()).zip(text(server, SERVER.private_address()));
+            let private = private.map(|(network, address)| format!("{network} {address}"));
+            [private, text(server, SERVER.public_address())]
+        });
+    PlannedCluster {
+        name: text(block, CLUSTER.name()).unwrap_or_default(),
+        server_locations: places.flatten().collect(),
+    }
+}
+
+/// Records the planned delete of a cluster, and returns its refusals: deletion protection, a replacement by an empty
+/// cluster, or one cluster at two Terraform addresses.
+pub fn record_and_check_planned_delete(
+    connections: &Connections,
+    kind: ClusterResourceTypes,
+    prior: &Value,
+) -> Diagnostics {
+    let prior = &with_known_bootstrap_phase(
+        prior,
+        bootstrapped_per_state_or_refresh(connections, prior, kind.token_or_id_attribute),
+    );
+    let mut diagnostics = refuse_cluster_at_two_addresses(connections, kind, prior, true);
+    let cluster = to_planned_cluster(prior);
+    if prior.known(CLUSTER.deletion_protection()) == Some(true) {
+        let (resource_type, cluster_name) = (kind.cluster_resource_type, &cluster.name);
+        diagnostics.push(
+            SharedRefusal::ClusterDeletionProtected {
+                resource_type,
+                cluster_name,
+            }
+            .into(),
+        );
+    }
+    if cluster_has_data(connections, kind, prior) {
+        let new = connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
+            clusters.record_destroy_and_find_successor(cluster_token(kind, prior), cluster.clone())
+        });
+        let elsewhere = record_plan_and_find_alias_conflict(kind, RunNoteEvent::Goes, &cluster);
+        diagnostics.extend(
+            new.flatten()
+                .or(elsewhere)
+                .map(|new| replaced_by_empty_cluster_refusal(kind, &cluster, &new)),
+        );
+    }
+    if let Some(token) = prior.known(kind.token_or_id_attribute) {
+        connections
+            .cluster_session(token)
+            .shared_plan_info
+            .record_plan_destroys_cluster();
+    }
+    diagnostics
+}
+
+/// Records that the plan creates or keeps a cluster, and returns its refusals. For a replacement, Terraform plans both.
+pub fn record_and_check_create_or_keep(
+    connections: &Connections,
+    kind: ClusterResourceTypes,
+    prior: &Value,
+    planned_block: &Value,
+) -> Diagnostics {
+    if !prior.is_null() {
+        if cluster_has_data(connections, kind, prior) {
+            connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
+                clusters.record_retained_cluster(cluster_token(kind, prior), to_planned_cluster(prior))
+            });
+        }
+        return refuse_cluster_at_two_addresses(connections, kind, prior, false);
+    }
+    let new = to_planned_cluster(planned_block);
+    let old = connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
+        clusters.record_create_and_find_predecessor(new.clone())
+    });
+    let elsewhere = record_plan_and_find_alias_conflict(kind, RunNoteEvent::Comes, &new);
+    let old = old.flatten().or(elsewhere);
+    old.map(|old| replaced_by_empty_cluster_refusal(kind, &old, &new))
+        .into_iter()
+        .collect()
+}
+
+fn cluster_has_data(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> bool {
+    is_bootstrapped_in_state(prior) && !refresh_found_all_data_lost(connections, prior, kind.token_or_id_attribute)
+}
+
+/// Refuses a plan that keeps the cluster, and deletes it at another address.
+fn refuse_cluster_at_two_addresses(
+    connections: &Connections,
+    kind: ClusterResourceTypes,
+    prior: &Value,
+    is_delete: bool,
+) -> Diagnostics {
+    let name = format!("cluster {}", to_planned_cluster(prior).name);
+    let resource = format!("{} {}", kind.cluster_resource_type, cluster_token(kind, prior));
+    refuse_if_at_two_terraform_addresses(
+        connections,
+        (kind.cluster_resource_type, &name),
+        (&resource, &PrivateState::default()),
+        is_delete,
+    )
+}
+
+fn cluster_token(kind: ClusterResourceTypes, block: &Value) -> &str {
+    block.known(kind.token_or_id_attribute).unwrap_or_default()
+}
+
+fn replaced_by_empty_cluster_refusal(
+    kind: ClusterResourceTypes,
+    old: &PlannedCluster,
+    new: &PlannedCluster,
+) -> Diagnostic {
+    SharedRefusal::WouldReplaceClusterByEmptyOne {
+        cluster_resource_type: kind.cluster_resource_type,
+        member_resource_type: kind.member_resource_type,
+        old_name: &old.name,
+        new_name: &new.name,
+    }
+    .into()
+}

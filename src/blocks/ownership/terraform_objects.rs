@@ -1,0 +1,191 @@
+//! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
+//! has created or planned. The decisions are in [`crate::core::membership::terraform_object_id`].
+
+use crate::config::field::Field;
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::refusals::SharedRefusal;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::leaving::PlannedClusterOutcome;
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// Describes a resource type for members, `etcd_member` or `etcd_k3s_server`, for the ownership checks of its plans.
+pub struct MemberResourceType {
+    /// The name of the resource type.
+    pub type_name: &'static str,
+    /// The attribute within the resource's `cluster` that identifies the cluster: its token or ID.
+    pub cluster_token_or_id_attribute: Field<String>,
+    /// Returns the key that identifies a member within this process, from its cluster's token and its server.
+    pub make_key_in_process: fn(&str, &str) -> String,
+}
+
+impl MemberResourceType {
+    /// Returns the private state and the refusals for a plan that creates or keeps a member.
+    pub fn check_ownership_for_create_or_keep(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: Vec<u8>,
+    ) -> (Vec<u8>, Diagnostics) {
+        if prior.is_null() {
+            let private = PrivateState::for_planned_create(&private).with_flag_set_to(
+                connections.allows_unreachable(),
+                PrivateFlag::DeletePlanAllowedUnreachable,
+            );
+            return (private.encode(), Diagnostics::new());
+        }
+        let twice = self.refuse_if_at_two_terraform_addresses(connections, prior, &private, false);
+        // Only an object that stays is planned this way: a deposed object never is.
+        if let (Some(cluster), Some(server), Some(newest)) = (
+            self.cluster_token(prior),
+            prior.known(MEMBER.server()),
+            connections.newest_terraform_objects(),
+        ) {
+            newest.record_owner(
+                &(self.make_key_in_process)(cluster, server),
+                PrivateState::decode(&private).terraform_object_id,
+            );
+        }
+        (private, twice)
+    }
+
+    /// Returns the private state and the refusals for a plan that deletes a member. The private state tells the delete
+    /// whether the cluster stays.
+    pub async fn check_ownership_for_delete(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: &[u8],
+    ) -> (PrivateState, Diagnostics) {
+        let twice = self.refuse_if_at_two_terraform_addresses(connections, prior, private, true);
+        let plan = match self.cluster_token(prior) {
+            Some(token) => {
+                connections
+                    .cluster_session(token)
+                    .shared_plan_info
+                    .await_planned_cluster_outcome(run_notes::no_process_has_refreshed())
+                    .await
+            }
+            None => PlannedClusterOutcome::MayBeDestroyed,
+        };
+        let private = PrivateState::decode(private).with_flag_set_to(
+            connections.allows_unreachable(),
+            PrivateFlag::DeletePlanAllowedUnreachable,
+        );
+        (private.with_cluster_plan_flags(plan), twice)
+    }
+
+    fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
+        prior.get(MEMBER.cluster()).known(self.cluster_token_or_id_attribute)
+    }
+
+    /// Refuses a plan that keeps the member with this state at one Terraform address, and deletes it at another one.
+    fn refuse_if_at_two_terraform_addresses(
+        &self,
+        connections: &Connections,
+        prior: &Value,
+        private: &[u8],
+        is_delete: bool,
+    ) -> Diagnostics {
+        let Some((cluster, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
+            return Diagnostics::new();
+        };
+        let (resource, private) = (
+            (self.make_key_in_process)(cluster, server),
+            PrivateState::decode(private),
+        );
+        let name = format!("member {server}");
+        refuse_if_at_two_terraform_addresses(connections, (self.type_name, &name), (&resource, &private), is_delete)
+    }
+}
+
+/// Refuses a plan that keeps an object at one Terraform address, and deletes it at another one. `block` is its resource
+/// type, and `name` describes it to the user.
+pub fn refuse_if_at_two_terraform_addresses(
+    connections: &Connections,
+    (resource_type, resource_description): (&str, &str),
+    (resource, private): (&str, &PrivateState),
+    is_delete: bool,
+) -> Diagnostics {
+    let object = private.terraform_object_id.as_ref();
+    let elsewhere = record_plan_and_detect_alias_duplicate(
+        resource,
+        private.has_flag(PrivateFlag::UnchangedSinceImport),
+        is_delete,
+    );
+    let newest = connections.newest_terraform_objects();
+    let Some(newest) =
+        newest.filter(|newest| newest.record_plan_and_is_kept_and_deleted(resource, object, is_delete) || elsewhere)
+    else {
+        return Diagnostics::new();
+    };
+    if newest.forget_plans_of_earlier_runs() {
+        // The run before this one changed nothing, so its end was not noticed.
+        connections.reset_for_new_terraform_run();
+        return Diagnostics::new();
+    }
+    Diagnostic::from(SharedRefusal::StateHasResourceTwice {
+        resource_type,
+        resource_description,
+    })
+    .into()
+}
+
+/// Records that this plan keeps or deletes an object. Returns whether another provider alias does the opposite to a
+/// second object of the same entity, of which exactly one was imported. Without that condition, the other process may
+/// have planned the same object in an earlier run of `terraform test`.
+fn record_plan_and_detect_alias_duplicate(resource: &str, imported: bool, is_delete: bool) -> bool {
+    let twins = RunNoteSubject::Twins {
+        resource_key: resource.to_owned(),
+        imported_object_is_kept: imported != is_delete,
+    };
+    if run_notes::this_process_has_refreshed() {
+        return run_notes::append_note_and_find_opposite_plan(&twins, RunNoteEvent::from_is_delete(is_delete))
+            .is_some();
+    }
+    // This process applies or destroys, so the plan before it is over.
+    run_notes::append_note(&twins, RunNoteEvent::Done);
+    false
+}
+
+/// Records an object as an entity's owner in this process while it is being created. Dropping this without a commit
+/// restores the previous owner.
+pub struct ProvisionalOwnerGuard<'a> {
+    connections: &'a Connections,
+    key_in_process: String,
+    previous_owner: Option<Option<TerraformObjectId>>,
+    committed: bool,
+}
+
+impl<'a> ProvisionalOwnerGuard<'a> {
+    /// Records `object` as the owner of the entity in this process.
+    pub fn new(connections: &'a Connections, key_in_process: String, object: &TerraformObjectId) -> Self {
+        let previous_owner = connections
+            .newest_terraform_objects()
+            .and_then(|newest| newest.record_owner(&key_in_process, Some(object.clone())));
+        Self {
+            connections,
+            key_in_process,
+            previous_owner,
+            committed: false,
+        }
+    }
+
+    /// Confirms that the object was created, so that it stays the owner.
+    pub fn commit(mut self) {
+        self.committed = true;
+    }
+}
+
+impl Drop for ProvisionalOwnerGuard<'_> {
+    fn drop(&mut self) {
+        if !self.committed
+            && let Some(newest) = self.connections.newest_terraform_objects()
+        {
+            newest.restore_previous_owner(&self.key_in_process, self.previous_owner.take());
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Observes how far the servers are in a CA rotation.
+
+use super::certificate_authorities::{
+    ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_CERTS_REISSUED, ROTATION_PHASE_REISSUING_CERTS,
+    ROTATION_PHASE_TRUSTING_BOTH_CAS,
+};
+use crate::backend::etcd::cluster::certificates::{self, ObservedCertificates};
+use crate::config::model::cluster::{ClusterCas, ClusterModel};
+use crate::config::schema::cluster::CLUSTER;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::value::{Value, from_value};
+
+/// Advances the state's `rotation` from `trusting` to `trusted`, or from `issuing` to `issued`, if every server has
+/// completed that step.
+pub(super) async fn advance_ca_rotation_if_step_done(
+    connections: &Connections,
+    cluster: &ClusterModel,
+    state: &mut Value,
+) {
+    let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
+        return;
+    };
+    let Ok(cas) = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null()) else {
+        return;
+    };
+    let observed = certificates::observe_certificates(connections, cluster).await;
+    let all = |done: &dyn Fn(&ObservedCertificates) -> bool| observed.values().all(|one| one.as_ref().is_ok_and(done));
+    let next = match step.as_str() {
+        ROTATION_PHASE_TRUSTING_BOTH_CAS if all(&|one| one.runs_with_cas(&cas)) => ROTATION_PHASE_BOTH_CAS_TRUSTED,
+        ROTATION_PHASE_REISSUING_CERTS if all(&|one| one.are_all_signed_by(&cas)) => ROTATION_PHASE_CERTS_REISSUED,
+        _ => return,
+    };
+    state.set(CLUSTER.rotation(), next);
+}

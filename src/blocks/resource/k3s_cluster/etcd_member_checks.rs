@@ -1,0 +1,61 @@
+//! Queries the etcd members of a k3s cluster before a change of its servers.
+
+use super::server_removal;
+use crate::backend::k3s::cluster::DecodedK3sCluster;
+use crate::backend::k3s::cluster::cleanup::PriorK3sCluster;
+use crate::backend::k3s::etcd_client::borrow_client_certificate;
+use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
+use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::member_states::{DownMember, observe_member_states};
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+/// Queries the k3s cluster in `state`, and returns the etcd members that are down.
+pub(super) async fn query_members_down(connections: &Connections, state: &Value) -> Vec<DownMember> {
+    let Some(PriorK3sCluster { decoded_cluster, .. }) = server_removal::decode_prior_state(state) else {
+        return Vec::new();
+    };
+    let first = decoded_cluster.cluster.servers.keys().next().map_or("", String::as_str);
+    let tls = borrow_client_certificate(connections, &decoded_cluster.cluster, first).await;
+    let etcd_client = decoded_cluster
+        .member_address_translation
+        .as_ref()
+        .zip(tls)
+        .map(|(all, tls)| {
+            EtcdClient::new(
+                connections,
+                &decoded_cluster.embedded_etcd_as_cluster_model,
+                &decoded_cluster.topology,
+                Some(tls),
+            )
+            .with_address_translation(all)
+        });
+    observe_member_states(
+        etcd_client.as_ref(),
+        connections,
+        &decoded_cluster.embedded_etcd_as_cluster_model,
+        "k3s.service",
+    )
+    .await
+    .down_members
+}
+
+/// An error if the cluster has voters that neither the state nor the plan has, since the planned nftables rules would
+/// cut them off.
+pub(super) async fn check_no_voter_is_missing_from_state(
+    connections: &Connections,
+    before: &PriorK3sCluster,
+    planned: &DecodedK3sCluster,
+) -> Option<Diagnostic> {
+    let urls = planned.member_address_translation.as_ref()?.servers_by_peer_url();
+    let survey = before.survey_members(connections, &before.decoded_cluster).await?;
+    let unknown = survey.members.iter().filter(|one| {
+        !one.is_learner
+            && one.has_started()
+            && !survey.servers_by_member_id.contains_key(&one.id)
+            && !one.peer_urls.iter().any(|url| urls.contains_key(url))
+    });
+    let names: Vec<String> = unknown.map(|one| one.name.clone()).collect();
+    (!names.is_empty()).then(|| OutdatedStateRefusal::VotersNotInState(names).into_diagnostic(&planned.cluster.name))
+}

@@ -1,0 +1,85 @@
+//! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails
+//! for them.
+
+use std::path::Path;
+
+use super::warnings::Warning;
+use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
+use crate::backend::etcd::member::parts::leadership_return_timer::{MissingTimerTools, missing_tools};
+use crate::backend::etcd::member::parts::reconnect_service;
+use crate::config::schema::member::{BINARY, MEMBER};
+use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
+use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// The warnings of a refresh or an apply about the services next to a member: the one for silent connections, the
+/// leader timer, and scheduled snapshots. `unmounted` is the mount point for snapshots, if nothing is mounted there.
+pub(super) fn auxiliary_service_warnings(
+    decoded: &DecodedMember,
+    observed: &ObservedReconnectService,
+    lacks_etcdctl: bool,
+    unmounted: Option<&str>,
+) -> Diagnostics {
+    let (member, server) = (&decoded.member, decoded.member.server.as_str());
+    let service = reconnect_service::desired_reconnect_service(decoded);
+    // With `tcp_retries2` the user has followed the warning's advice.
+    let fault = service
+        .failure_that_apply_cannot_fix(observed)
+        .filter(|_| member.tcp_retries2.is_none());
+    let not_closed = fault.map(|fault| MemberWarning::SilentConnectionsNotClosed {
+        server,
+        reconnect_unit_name: unit_name(&service.unit_instance_name),
+        reconnect_service_failure: fault,
+        distribution: crate::config::distribution_wording::Distribution::Etcd,
+    });
+    let missing = MissingTimerTools {
+        lacks_ss_command: observed.lacks_ss_command,
+        lacks_etcdctl,
+    };
+    let of_timer =
+        missing_leader_timer_tools_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
+    let of_snapshots = unmounted.map(|mount_point| Warning::SnapshotDiskNotMounted { server, mount_point }.into());
+    [not_closed.map(Diagnostic::from), of_timer, of_snapshots]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the
+/// member's refresh warns.
+pub(super) async fn check_server_has_leader_timer_tools(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
+    let has_timer = |block: &Value| {
+        let networks = block.known(MEMBER.cluster().leader_networks());
+        networks.is_some_and(|networks| !networks.is_empty())
+    };
+    // Terraform plans again during the apply, which then observes the server anyway.
+    let is_apply = |token| {
+        !connections
+            .cluster_session(token)
+            .shared_plan_info
+            .has_refreshed_members()
+    };
+    if has_timer(prior) || !has_timer(planned) || planned.known(MEMBER.cluster().token()).is_some_and(is_apply) {
+        return None;
+    }
+    let server = download_checks::server_if_known_reachable(connections, planned)?;
+    let host = connections.connect(&server, REFRESH_TIMEOUT, false).await.ok()?;
+    let binary = planned.get(MEMBER.binary());
+    let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
+    let mut missing = missing_tools(&host, host_path).await.ok()?;
+    if let Some(upload) = binary.known(BINARY.upload()).map(Path::new) {
+        missing.lacks_etcdctl = upload.exists() && !upload.join("etcdctl").exists();
+    }
+    missing_leader_timer_tools_warning(&server.name, missing)
+}
+
+fn missing_leader_timer_tools_warning(server: &str, missing_tools: MissingTimerTools) -> Option<Diagnostic> {
+    (missing_tools.lacks_ss_command || missing_tools.lacks_etcdctl)
+        .then(|| Warning::LeaderTimerToolsMissing { server, missing_tools }.into())
+}

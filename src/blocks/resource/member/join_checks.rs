@@ -1,0 +1,122 @@
+//! The plan of a member that is to join. Terraform deletes before it creates, so only the plan can refuse while the old
+//! member is still there.
+
+use super::quota::quota_bytes;
+use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
+use crate::backend::etcd::member::join_preconditions;
+use crate::blocks::ownership::change_order_refusals::refuse_replace_with_new_minor_version;
+use crate::config::schema::member::MEMBER;
+use crate::core::membership::join_checks::{JoinPreconditions, JoinRefusal, join_refusal};
+use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::etcd::version::Version;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+impl MemberResource {
+    /// Records in the cluster's session that the server in `state` has a member, so that a later plan recognizes a
+    /// replacement. The refresh does this for a tainted member, and the first of the two plans for a member under
+    /// `-replace`.
+    pub(super) fn record_member_in_state(&self, state: &Value) {
+        if let Some((token, server)) = state.known(MEMBER.cluster().token()).zip(state.known(MEMBER.server())) {
+            self.connections
+                .cluster_session(token)
+                .shared_plan_info
+                .record_member_in_state(server);
+        }
+    }
+
+    pub(super) async fn check_join_or_record_existing_member(
+        &self,
+        prior: &Value,
+        planned: &Value,
+        config: &Value,
+    ) -> Diagnostics {
+        if !prior.is_null() {
+            self.record_member_in_state(prior);
+            return Diagnostics::new();
+        }
+        self.check_can_join(planned, config).await.into_iter().collect()
+    }
+
+    async fn check_can_join(&self, planned: &Value, config: &Value) -> Option<Diagnostic> {
+        let session = self
+            .connections
+            .cluster_session(planned.known(MEMBER.cluster().token())?);
+        let server = planned.known(MEMBER.server())?;
+        let replaces = session.shared_plan_info.has_member_in_state(server);
+        if !replaces && !refresh_found_no_data_on_server(&session, server) {
+            return None;
+        }
+        let (mut facts, minors) = self
+            .query_join_preconditions_and_versions(planned)
+            .await
+            .unwrap_or_default();
+        if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
+            facts.has_ca_keys = self.has_both_ca_keys(config, planned.known(MEMBER.cluster().name())?);
+        }
+        match join_refusal(&facts) {
+            Some(refusal) => Some(join_refused_error(server, replaces, refusal)),
+            None if replaces => refuse_replace_with_new_minor_version(planned, &minors),
+            None => None,
+        }
+    }
+
+    /// Queries the other members. Returns the preconditions of a join that they report, such as the database size, and
+    /// their minor versions.
+    async fn query_join_preconditions_and_versions(&self, planned: &Value) -> Option<(JoinPreconditions, Vec<u64>)> {
+        let DecodedMember {
+            mut member, topology, ..
+        } = decode_member(planned).ok()?;
+        // A server that this plan changes may be another machine afterward.
+        let servers = planned.get(MEMBER.cluster().servers());
+        let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
+        member.cluster.servers.retain(|name, _| is_asked(name));
+        let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
+        let etcd_client =
+            client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, REFRESH_TIMEOUT)
+                .await
+                .ok()?;
+        let responses = etcd_client.query_statuses(&others, ETCD_QUERY_TIMEOUT).await;
+        let versions = responses
+            .iter()
+            .filter_map(|(_, _, status)| Version::parse(&status.version).ok());
+        let minors = versions.map(|version| version.major_minor().1).collect();
+        Some((
+            join_preconditions::query_database_size_and_quotas(&etcd_client, quota_bytes(planned), &responses).await,
+            minors,
+        ))
+    }
+}
+
+/// Whether this run's refresh of a bootstrapped cluster found no data on the server, or did not have the server yet. A
+/// member with data continues with it, and does not join.
+fn refresh_found_no_data_on_server(session: &ClusterSession, server: &str) -> bool {
+    let absent = session
+        .cluster_observations
+        .unavailable_servers()
+        .filter(|_| session.cluster_observations.is_bootstrapped() == Some(true));
+    absent.is_some_and(|absent| {
+        let is_new = !absent.unreachable.contains(server)
+            && !session
+                .cluster_observations
+                .tokens_and_cas_by_server()
+                .contains_key(server);
+        is_new || absent.without_data.contains(server)
+    })
+}
+
+fn join_refused_error(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
+    let (at, until_then) = match refusal {
+        JoinRefusal::QuotaTooSmall { .. } => (MEMBER.config().to_path(), ""),
+        JoinRefusal::NoCaKeys if replaces => (
+            MEMBER.server().to_path(),
+            " Until the rotation has finished, leave out `-replace`, and run `terraform untaint` if the member is tainted.",
+        ),
+        JoinRefusal::NoCaKeys => (MEMBER.server().to_path(), ""),
+    };
+    let detail = format!("This step changed nothing. {refusal}{until_then}");
+    Diagnostic::error(format!("A new member on {server} could not join"), detail)
+        .at(at)
+        .with_default_code(Some(refusal.into()))
+}

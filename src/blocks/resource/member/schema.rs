@@ -1,0 +1,161 @@
+//! The schema of a member, and the validation of its configuration.
+
+use super::warnings::version_warning_to_diagnostic;
+use super::{metrics, snapshots};
+use crate::backend::etcd::member::derived_settings::parse_renewal_window;
+use crate::config::field::Field;
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::schema::download_password;
+use crate::config::schema::member::{BINARY, MEMBER};
+pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
+use crate::etcd::config::{OptionError, check_and_convert_option, reason_if_reserved_for_provider};
+use crate::etcd::layout::ancestor_hidden_by_sandbox;
+use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
+use crate::etcd::version::Version;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::schema::Schema;
+use crate::plugin::value::Value;
+
+/// The block's `renew_before`: how long before their expiry the member's certificates are reissued. `None` while the
+/// value is unknown.
+pub fn renew_before(block: &Value) -> Option<time::Duration> {
+    parse_renewal_window(block.known(MEMBER.renew_before())?)
+}
+
+pub fn schema() -> Schema {
+    Schema {
+        version: 1,
+        description: "The etcd that runs on one server of a cluster.",
+        attributes: with_cluster_kept_in_private_state(MEMBER.attributes()),
+    }
+}
+
+pub fn validate(config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
+    let version = match config.known(MEMBER.version()).map(Version::parse) {
+        Some(Ok(version)) => {
+            if let Some(warning) = version.warning() {
+                diagnostics.push(version_warning_to_diagnostic(&warning));
+            }
+            Some(version)
+        }
+        Some(Err(error)) => {
+            diagnostics.push(Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()));
+            None
+        }
+        None => None,
+    };
+    validate_etcd_options(config, version.as_ref(), &mut diagnostics);
+    validate_binary(config.get(MEMBER.binary()), version.as_ref(), &mut diagnostics);
+    diagnostics.append(download_password::validate_url_and_password(
+        config.get(MEMBER.binary()),
+        &MEMBER.binary().to_path(),
+    ));
+    metrics::validate(config, &mut diagnostics);
+    snapshots::validate(config, &mut diagnostics);
+    if let Some(directory) = config
+        .known(MEMBER.data_dir())
+        .filter(|path| !is_shell_safe_absolute_path(path))
+    {
+        diagnostics.push(
+            Diagnostic::error(
+                "Invalid data directory",
+                format!("{directory:?} has to be an absolute path below the root, without spaces, quotes or \"..\"."),
+            )
+            .at(MEMBER.data_dir()),
+        );
+    }
+
+    diagnostics
+}
+
+fn validate_etcd_options(config: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
+    for (key, value) in config.known(MEMBER.config()).into_iter().flatten() {
+        let problem = match (version, value.as_str()) {
+            (Some(version), Some(text)) => check_and_convert_option(key, text, version).err(),
+            _ => reason_if_reserved_for_provider(key).map(|reason_and_alternative| OptionError::ManagedByProvider {
+                key: key.clone(),
+                reason_and_alternative,
+            }),
+        };
+        if let Some(problem) = problem {
+            let at = MEMBER.config().entry_path(key);
+            diagnostics.push(Diagnostic::error("Invalid etcd option", problem.to_string()).at(at));
+        }
+    }
+}
+
+fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
+    if binary.is_null() || !binary.is_wholly_known() {
+        return;
+    }
+    let given: Vec<&str> = [BINARY.host_path(), BINARY.upload(), BINARY.url()]
+        .into_iter()
+        .filter(|name| !binary.get(name).is_null())
+        .map(Field::attribute_name)
+        .collect();
+    let at = MEMBER.binary().to_path();
+    let mut wrong = |at: Path, text: String| diagnostics.push(Diagnostic::error("Invalid binary", text).at(at));
+    if given.len() > 1 {
+        wrong(
+            at.clone(),
+            format!(
+                "Only one of host_path, upload and url can be set, but these are set: {}.",
+                given.join(", ")
+            ),
+        );
+    }
+    let checksum = binary.known(BINARY.sha256());
+    if given.is_empty() && checksum.is_none() {
+        wrong(
+            at.clone(),
+            "One of host_path, upload, url and sha256 has to be set. For the official release leave binary out.".into(),
+        );
+    }
+    let known = version.is_none_or(|version| built_in_checksum(version, Arch::Amd64).is_some());
+    if binary.known(BINARY.url()).is_some() && checksum.is_none() && !known {
+        let text = "With `url`, set `sha256` to the checksum of the archive. The provider contains no checksum for this version.";
+        wrong(at.join(BINARY.sha256()), text.into());
+    }
+    if let Some(checksum) = checksum.filter(|checksum| Sha256Sum::parse(checksum).is_err()) {
+        wrong(
+            at.join(BINARY.sha256()),
+            format!("{checksum:?} is not a SHA-256: it has to be 64 hexadecimal digits."),
+        );
+    }
+    if let Some(url) = binary.known(BINARY.url())
+        && !["https://", "http://"].iter().any(|scheme| url.starts_with(scheme))
+    {
+        wrong(
+            at.join(BINARY.url()),
+            format!("{url:?} has to begin with https:// or http://."),
+        );
+    }
+    let place = binary.known(BINARY.host_path());
+    if let Some((path, hidden)) = place.and_then(|path| Some((path, ancestor_hidden_by_sandbox(path)?))) {
+        wrong(
+            at.join(BINARY.host_path()),
+            format!(
+                "{path:?} is in {hidden}, which the member's service can't see, so etcd would not start. Copy etcd to a different directory that \
+                 root owns, such as /usr/local/lib/etcd, and set `host_path` to that."
+            ),
+        );
+    }
+    if let Some(path) = binary
+        .known(BINARY.host_path())
+        .filter(|path| !is_shell_safe_absolute_path(path))
+    {
+        wrong(
+            at.join(BINARY.host_path()),
+            format!("{path:?} has to be an absolute path without spaces or quotes."),
+        );
+    }
+}
+
+/// Whether `path` is absolute, and safe to use in a unit file and a shell script: it has no `..`, and no characters
+/// that need quoting.
+fn is_shell_safe_absolute_path(path: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
+    path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")
+}

@@ -1,0 +1,49 @@
+//! The write-only `cluster` argument of resources that belong to a cluster. Terraform does not store it, so
+//! `cluster_revision` shows its changes.
+
+use crate::config::declare::attributes;
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::member::MEMBER;
+use crate::plugin::schema::{Attribute, CompanionAttributeNames};
+
+attributes! {
+    /// The computed attributes that accompany a write-only `cluster` argument.
+    pub struct ClusterArgumentCompanions as REFERENCE {
+        /// A summary of the write-only `cluster` that plans can show: the cluster's name, its number of servers, and a
+        /// digest of the object.
+        cluster_revision: String [computed, use_state_for_unknown],
+        /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null
+        /// otherwise.
+        cluster_carried_over: String [computed, sensitive, verbatim],
+    }
+}
+
+const CLUSTER_ARGUMENT_COMPANION_NAMES: CompanionAttributeNames = CompanionAttributeNames {
+    revision_label_attribute: CLUSTER.name().attribute_name(),
+    revision_text_attribute: REFERENCE.cluster_revision().attribute_name(),
+    state_upgrade_carry_over_attribute: REFERENCE.cluster_carried_over().attribute_name(),
+    attribute_whose_changes_are_ignored: CLUSTER.measured().attribute_name(),
+};
+
+/// Marks `cluster` among a resource's attributes as remembered in private state, and adds the attributes of
+/// [`ClusterArgumentCompanions`].
+pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
+    let remember = |one: Attribute| {
+        if one.name == MEMBER.cluster().attribute_name() {
+            one.write_only_kept_in_private_state(CLUSTER_ARGUMENT_COMPANION_NAMES)
+        } else {
+            one
+        }
+    };
+    let next = REFERENCE.attributes();
+    attributes.into_iter().map(remember).chain(next).collect()
+}
+
+/// Whether this attribute is one of [`ClusterArgumentCompanions`], which only accompany `cluster`.
+pub fn is_companion_of_cluster_argument(attribute: &str) -> bool {
+    [
+        CLUSTER_ARGUMENT_COMPANION_NAMES.revision_text_attribute,
+        CLUSTER_ARGUMENT_COMPANION_NAMES.state_upgrade_carry_over_attribute,
+    ]
+    .contains(&attribute)
+}

@@ -1,0 +1,351 @@
+//! Reads a machine's settings from the configuration files of OpenSSH's client. `ssh -G` reads them, so `Host`, `Match`
+//! and `Include` work as in ssh.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::SshConfigError;
+use super::openssh_paths::{self as paths, path_with_suffix};
+use crate::host::platform::with_home;
+use crate::host::server_text_sanitizing::to_single_line;
+
+/// The user's configuration file, which ssh reads without `-F`, together with the system-wide one.
+const DEFAULT_CONFIG_FILE: &str = "~/.ssh/config";
+
+/// The settings that `ssh` would use to connect to a machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct OpenSshHostSettings {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+    pub(super) identity_files: Vec<PathBuf>,
+    pub(super) certificate_files: Vec<PathBuf>,
+    pub(super) identities_only: bool,
+    pub(super) agent: IdentityAgent,
+    pub(super) known_hosts: Vec<PathBuf>,
+    /// The path in `RevokedHostKeys`: a list of revoked host keys, which the provider can't read.
+    pub(super) revoked_host_keys_file: Option<String>,
+    pub(super) host_key_alias: Option<String>,
+    /// The hosts of `ProxyJump`, in the order in which they are connected to.
+    pub(super) proxy_jumps: Vec<JumpHost>,
+    pub(super) proxy_command: Option<String>,
+}
+
+/// Which ssh-agent ssh would use, according to `IdentityAgent`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum IdentityAgent {
+    /// The agent that `SSH_AUTH_SOCK` names.
+    #[default]
+    FromEnvironment,
+    AtSocket(PathBuf),
+    None,
+}
+
+/// One host of `ProxyJump`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct JumpHost {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+}
+
+/// The host, user and port for which `ssh -G` is run.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct HostQuery {
+    pub(super) host: String,
+    pub(super) user: Option<String>,
+    pub(super) port: Option<u16>,
+}
+
+/// Caches the results of `ssh -G`, since each costs a process.
+#[derive(Clone, Debug, Default)]
+pub(super) struct HostSettingsCache(Arc<Mutex<HashMap<HostQuery, OpenSshHostSettings>>>);
+
+impl HostSettingsCache {
+    /// A host's settings in the configuration `file`, from the cache or else from `ssh -G`.
+    ///
+    /// # Errors
+    ///
+    /// [`SshConfigError::OpenSshConfigFailed`] if ssh is not installed, or rejects the file or the host name.
+    pub(super) fn get_cached_or_run_ssh(
+        &self,
+        file: &str,
+        queried: &HostQuery,
+    ) -> Result<OpenSshHostSettings, SshConfigError> {
+        let responses = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = responses().get(queried) {
+            return Ok(known.clone());
+        }
+        let response = run_ssh_to_print_config(file, queried, None)?;
+        let mut settings = OpenSshHostSettings::parse(&response, queried);
+        settings.expand_missing_key_paths_via_ssh(&response, |option| {
+            run_ssh_to_print_config(file, queried, Some(option)).ok()
+        });
+        responses().insert(queried.clone(), settings.clone());
+        Ok(settings)
+    }
+}
+
+fn run_ssh_to_print_config(file: &str, queried: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
+    let mut ssh = Command::new("ssh");
+    ssh.arg("-G");
+    if file != DEFAULT_CONFIG_FILE {
+        ssh.arg("-F").arg(with_home(file));
+    }
+    if let Some(option) = option {
+        ssh.arg("-o").arg(option);
+    }
+    if let Some(port) = queried.port {
+        ssh.arg("-p").arg(port.to_string());
+    }
+    if let Some(user) = &queried.user {
+        ssh.arg("-l").arg(user);
+    }
+    let failed = |detail: String| SshConfigError::OpenSshConfigFailed {
+        host: queried.host.clone(),
+        detail,
+    };
+    let output = ssh.arg("--").arg(&queried.host).output();
+    let output = output.map_err(|error| failed(format!("the ssh binary can't be started: {error}")))?;
+    if !output.status.success() {
+        let reported = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(to_single_line(reported.trim())));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+impl OpenSshHostSettings {
+    /// Parses the output of `ssh -G`: a lowercase keyword and its value on each line.
+    fn parse(text: &str, queried: &HostQuery) -> Self {
+        let mut read = Self {
+            host: queried.host.clone(),
+            ..Self::default()
+        };
+        for (keyword, value) in text.lines().filter_map(|line| line.split_once(' ')) {
+            let given = || Some(value.to_owned()).filter(|value| value != "none");
+            match keyword {
+                "hostname" => read.host = value.trim_matches(['[', ']']).to_owned(),
+                "user" => read.user = given(),
+                "port" => read.port = value.parse().ok(),
+                "identityfile" => read.identity_files.extend(given().map(|path| with_home(&path))),
+                "certificatefile" => read.certificate_files.extend(given().map(|path| with_home(&path))),
+                "identitiesonly" => read.identities_only = value == "yes",
+                "identityagent" => {
+                    read.agent = match value {
+                        "none" => IdentityAgent::None,
+                        "SSH_AUTH_SOCK" => IdentityAgent::FromEnvironment,
+                        path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
+                            Some(name) => std::env::var_os(name)
+                                .map_or(IdentityAgent::None, |path| IdentityAgent::AtSocket(path.into())),
+                            None => IdentityAgent::AtSocket(with_home(&expand_environment_variables(path))),
+                        },
+                    }
+                }
+                "userknownhostsfile" | "globalknownhostsfile" => {
+                    // The user's own come first: new keys go there.
+                    let at = if keyword == "userknownhostsfile" {
+                        0
+                    } else {
+                        read.known_hosts.len()
+                    };
+                    read.known_hosts
+                        .splice(at..at, paths::split_path_list(value, Path::is_file));
+                }
+                "revokedhostkeys" => read.revoked_host_keys_file = given(),
+                "hostkeyalias" => read.host_key_alias = given(),
+                "proxyjump" => {
+                    read.proxy_jumps = given()
+                        .iter()
+                        .flat_map(|list| list.split(',').map(JumpHost::parse))
+                        .collect()
+                }
+                "proxycommand" => read.proxy_command = given(),
+                _ => {}
+            }
+        }
+        let expanded = |text: &str| read.expand_tokens(text, &queried.host);
+        let files = |files: &[PathBuf]| {
+            files
+                .iter()
+                .map(|file| expand_environment_variables(&expanded(&file.to_string_lossy())).into())
+                .collect()
+        };
+        let (keys, certificates) = (files(&read.identity_files), files(&read.certificate_files));
+        let proxy_command = read.proxy_command.as_deref().map(expanded);
+        (read.identity_files, read.certificate_files, read.proxy_command) = (keys, certificates, proxy_command);
+        read
+    }
+
+    /// Has ssh expand the paths of keys and certificates that were not found. ssh knows further tokens and `~user`, and
+    /// takes the home directory from the user database and not from `HOME`.
+    fn expand_missing_key_paths_via_ssh(&mut self, response: &str, ask: impl FnOnce(&str) -> Option<String>) {
+        let written = |keyword: &'static str| {
+            let values = response.lines().filter_map(move |line| line.strip_prefix(keyword));
+            values.filter(|value| *value != "none")
+        };
+        let is_there = |path: &Path| path.exists() || path_with_suffix(path, ".pub").exists();
+        let ours = self.identity_files.iter_mut().chain(&mut self.certificate_files);
+        let (missing, texts): (Vec<&mut PathBuf>, Vec<&str>) = ours
+            .zip(written("identityfile ").chain(written("certificatefile ")))
+            .filter(|(path, text)| text.contains(['~', '%']) && !is_there(path))
+            .unzip();
+        if missing.is_empty() {
+            return;
+        }
+        let found = paths::parse_paths_expanded_by_ssh(&ask(&paths::path_expansion_option(&texts)).unwrap_or_default());
+        for (path, found) in missing.into_iter().zip(found) {
+            if is_there(&found) {
+                *path = found;
+            }
+        }
+    }
+
+    /// Expands the common tokens of ssh_config(5), such as `%h`, in `line`. Other tokens stay as they are.
+    fn expand_tokens(&self, line: &str, name: &str) -> String {
+        let port = self.port.unwrap_or(22).to_string();
+        let mut text = String::new();
+        let mut rest = line.chars();
+        while let Some(next) = rest.next() {
+            if next != '%' {
+                text.push(next);
+                continue;
+            }
+            match rest.next() {
+                Some('h') => text.push_str(&self.host),
+                Some('n') => text.push_str(name),
+                Some('p') => text.push_str(&port),
+                Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
+                Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
+                Some('k') => text.push_str(self.host_key_alias.as_deref().unwrap_or(name)),
+                Some('u') => text.extend(
+                    ["USER", "LOGNAME", "USERNAME"]
+                        .into_iter()
+                        .find_map(|name| std::env::var(name).ok()),
+                ),
+                Some('%') | None => text.push('%'),
+                Some(other) => text.extend(['%', other]),
+            }
+        }
+        text
+    }
+
+    /// The files that may hold a certificate for a key: the `-cert.pub` file next to it, and each `CertificateFile`.
+    pub(super) fn certificate_paths_for<'a>(&'a self, key: &Path) -> impl Iterator<Item = PathBuf> + 'a {
+        std::iter::once(path_with_suffix(key, "-cert.pub")).chain(self.certificate_files.iter().cloned())
+    }
+}
+
+/// Replaces each `${NAME}` in a path by that environment variable. If it is not set, the text stays, and names no file.
+fn expand_environment_variables(path: &str) -> String {
+    let mut pieces = path.split("${");
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |text, piece| {
+        let replaced = piece
+            .split_once('}')
+            .and_then(|(name, rest)| Some(std::env::var(name).ok()? + rest));
+        text + &replaced.unwrap_or_else(|| format!("${{{piece}"))
+    })
+}
+
+impl JumpHost {
+    /// Parses `[user@]host[:port]`, with or without `ssh://`. An IPv6 address with a port is in brackets.
+    fn parse(text: &str) -> Self {
+        let text = text.trim().trim_start_matches("ssh://").trim_end_matches('/');
+        let (user, place) = match text.rsplit_once('@') {
+            Some((user, place)) => (Some(user.to_owned()), place),
+            None => (None, text),
+        };
+        let (host, port) = match place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            Some((host, rest)) => (host, rest.strip_prefix(':')),
+            None => match place.split_once(':') {
+                Some((host, port)) if !port.contains(':') => (host, Some(port)),
+                _ => (place, None),
+            },
+        };
+        Self {
+            host: host.to_owned(),
+            user,
+            port: port.and_then(|port| port.parse().ok()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query_for(host: &str) -> HostQuery {
+        HostQuery {
+            host: host.to_owned(),
+            user: None,
+            port: None,
+        }
+    }
+
+    #[test]
+    fn output_of_ssh_is_parsed() {
+        let text = "host inner\nuser admin\nhostname 10.0.0.5\nport 2222\nidentitiesonly yes\nidentityagent none\nhostkeyalias known\n\
+                    identityfile /keys/with space/key\nidentityfile none\ncertificatefile /keys/c-cert.pub\n\
+                    userknownhostsfile /k/one /k/two\nrevokedhostkeys /k/lost\nproxyjump me@b1:2200,[fd00::1]:22,ssh://b3,fd00::2\n";
+        let read = OpenSshHostSettings::parse(text, &query_for("inner"));
+        let jump = |host: &str, user: Option<&str>, port| JumpHost {
+            host: host.to_owned(),
+            user: user.map(str::to_owned),
+            port,
+        };
+        let desired = OpenSshHostSettings {
+            host: "10.0.0.5".to_owned(),
+            user: Some("admin".to_owned()),
+            port: Some(2222),
+            identity_files: vec!["/keys/with space/key".into()],
+            certificate_files: vec!["/keys/c-cert.pub".into()],
+            identities_only: true,
+            agent: IdentityAgent::None,
+            known_hosts: vec!["/k/one".into(), "/k/two".into()],
+            revoked_host_keys_file: Some("/k/lost".to_owned()),
+            host_key_alias: Some("known".to_owned()),
+            proxy_jumps: vec![
+                jump("b1", Some("me"), Some(2200)),
+                jump("fd00::1", None, Some(22)),
+                jump("b3", None, None),
+                jump("fd00::2", None, None),
+            ],
+            proxy_command: None,
+        };
+        assert_eq!(read, desired);
+    }
+
+    #[test]
+    fn variables_in_paths_are_expanded() {
+        let path = std::env::var("PATH").unwrap();
+        let text = "hostkeyalias known\nidentityfile ${PATH}/%k\ncertificatefile ${NOT_SET}/c\nidentityagent $PATH\nproxycommand x ${PATH}";
+        let read = OpenSshHostSettings::parse(text, &query_for("inner"));
+        assert_eq!(read.identity_files, [PathBuf::from(format!("{path}/known"))]);
+        assert_eq!(read.certificate_files, [PathBuf::from("${NOT_SET}/c")]);
+        assert_eq!(read.agent, IdentityAgent::AtSocket(path.into()));
+        assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
+        assert_eq!(
+            OpenSshHostSettings::parse("identityagent $NOT_SET", &query_for("a")).agent,
+            IdentityAgent::None
+        );
+    }
+
+    #[test]
+    fn tokens_in_a_proxy_command_are_expanded() {
+        let text = "user admin\nhostname 10.0.0.5\nport 2222\nproxycommand nc -x p%% %h %p %r %n %C\n";
+        let read = OpenSshHostSettings::parse(text, &query_for("inner"));
+        assert_eq!(
+            read.proxy_command.as_deref(),
+            Some("nc -x p% 10.0.0.5 2222 admin inner %C")
+        );
+        assert_eq!(
+            OpenSshHostSettings::parse("proxycommand none\nproxyjump none", &query_for("a")),
+            OpenSshHostSettings {
+                host: "a".to_owned(),
+                ..OpenSshHostSettings::default()
+            }
+        );
+    }
+}

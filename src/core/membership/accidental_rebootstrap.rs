@@ -1,0 +1,147 @@
+//! Detects a plan that destroys a bootstrapped cluster and creates one in its place: the data would be moved aside, and
+//! the new cluster would be empty. Terraform plans this if a resource got another address without a `moved` block, or a
+//! cluster got another name.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedCluster {
+    pub name: String,
+    /// The locations of the cluster's servers, as far as they are known. They show whether two clusters share a server.
+    #[serde(rename = "places")]
+    pub server_locations: BTreeSet<String>,
+}
+
+impl PlannedCluster {
+    /// Whether the two clusters have a server in common.
+    #[must_use]
+    pub fn shares_servers(&self, other: &Self) -> bool {
+        !self.server_locations.is_disjoint(&other.server_locations)
+    }
+}
+
+/// The clusters of one plan. Each cluster is checked against those that were planned before it.
+#[derive(Debug, Default)]
+pub struct ClustersInPlan {
+    destroyed_with_tokens: Vec<(String, PlannedCluster)>,
+    retained_with_tokens: Vec<(String, PlannedCluster)>,
+    created: Vec<PlannedCluster>,
+}
+
+impl ClustersInPlan {
+    /// Records that the plan destroys a bootstrapped cluster. Returns the new cluster that the plan creates in its
+    /// place, if any.
+    pub fn record_destroy_and_find_successor(
+        &mut self,
+        token: &str,
+        cluster: PlannedCluster,
+    ) -> Option<PlannedCluster> {
+        self.reset_if_token_was_planned_before(token);
+        let in_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
+        let found = self.created.iter().find(in_place).cloned();
+        self.destroyed_with_tokens.push((token.to_owned(), cluster));
+        found
+    }
+
+    /// Records that the plan keeps a bootstrapped cluster. If Terraform replaces it, the plan of the new cluster
+    /// follows.
+    pub fn record_retained_cluster(&mut self, token: &str, cluster: PlannedCluster) {
+        self.reset_if_token_was_planned_before(token);
+        self.retained_with_tokens.push((token.to_owned(), cluster));
+    }
+
+    /// Records that the plan creates a cluster. Returns the bootstrapped cluster whose place it would take, if any.
+    pub fn record_create_and_find_predecessor(&mut self, cluster: PlannedCluster) -> Option<PlannedCluster> {
+        let destroyed = self
+            .destroyed_with_tokens
+            .iter()
+            .filter(|(_, old)| old.name == cluster.name || old.shares_servers(&cluster));
+        let retained = self
+            .retained_with_tokens
+            .iter()
+            .filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
+        let found = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
+        self.created.push(cluster);
+        found
+    }
+
+    /// Forgets all recorded clusters, because another run begins.
+    pub fn reset(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Forgets all recorded clusters if the one with this token is among them. A plan has each cluster once, so a
+    /// second time means that a new plan has begun.
+    fn reset_if_token_was_planned_before(&mut self, token: &str) {
+        let mut before = self.destroyed_with_tokens.iter().chain(&self.retained_with_tokens);
+        if before.any(|(known, _)| known == token) {
+            self.reset();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn planned_cluster(name: &str, places: &[&str]) -> PlannedCluster {
+        PlannedCluster {
+            name: name.to_owned(),
+            server_locations: places.iter().map(|place| (*place).to_owned()).collect(),
+        }
+    }
+
+    #[test]
+    fn a_rebootstrap_is_detected_in_either_planning_order() {
+        let (main, renamed) = (
+            planned_cluster("main", &["1", "2"]),
+            planned_cluster("prod", &["2", "3"]),
+        );
+        let mut plan = ClustersInPlan::default();
+        assert_eq!(plan.record_destroy_and_find_successor("t", main.clone()), None);
+        assert_eq!(
+            plan.record_create_and_find_predecessor(main.clone()),
+            Some(main.clone()),
+            "moved without `moved`"
+        );
+        let mut plan = ClustersInPlan::default();
+        assert_eq!(plan.record_create_and_find_predecessor(renamed.clone()), None);
+        assert_eq!(
+            plan.record_destroy_and_find_successor("t", main.clone()),
+            Some(renamed),
+            "renamed, on the same servers"
+        );
+        let mut plan = ClustersInPlan::default();
+        plan.record_retained_cluster("t", main.clone());
+        assert_eq!(
+            plan.record_create_and_find_predecessor(main.clone()),
+            Some(main.clone()),
+            "-replace"
+        );
+        // Clusters of the same name at other places, one after the other, need another plan only if one goes.
+        let elsewhere = planned_cluster("main", &["7"]);
+        let mut plan = ClustersInPlan::default();
+        plan.record_retained_cluster("t", main.clone());
+        assert_eq!(plan.record_create_and_find_predecessor(elsewhere.clone()), None);
+        let mut plan = ClustersInPlan::default();
+        plan.record_destroy_and_find_successor("t", main);
+        assert_eq!(
+            plan.record_create_and_find_predecessor(planned_cluster("other", &["9"])),
+            None
+        );
+        assert!(plan.record_create_and_find_predecessor(elsewhere).is_some());
+    }
+
+    #[test]
+    fn a_later_plan_ignores_the_clusters_of_an_earlier_one() {
+        let main = planned_cluster("main", &["1"]);
+        let mut plans = ClustersInPlan::default();
+        plans.record_retained_cluster("t", main.clone());
+        plans.record_create_and_find_predecessor(planned_cluster("other", &["2"]));
+        plans.record_retained_cluster("t", main.clone());
+        assert_eq!(plans.created, []);
+        assert_eq!(plans.record_destroy_and_find_successor("t", main), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! What a server must have before k3s starts there with given options.
+
+use super::cluster_wide_options::ClusterWideOptions;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(prefix = "k3s-")]
+pub enum StartRequirement {
+    #[error(
+        "has data, and no server of its cluster has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
+         Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. Turn the encryption on in \
+         four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
+         `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Change \
+         `restart_triggers` of the etcd_k3s_servers, and apply.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
+    )]
+    #[strum(serialize = "no-encryption-key")]
+    SecretsEncryptionKeyFile,
+    #[error(
+        "can't create a WireGuard interface, so flannel would make k3s and its etcd exit. k3s was not started or restarted. Run `modprobe wireguard` on \
+         the server, or install a kernel that has WireGuard (Linux 5.6, RHEL 9). Then apply again"
+    )]
+    #[strum(serialize = "no-wireguard")]
+    WireGuardSupport,
+    #[error(
+        "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run `ip \
+         -brief address` on the server, and set `flannel-iface` in `config` to one of the listed names. Then apply again"
+    )]
+    #[strum(serialize = "no-flannel-interface")]
+    FlannelInterfaceExists,
+}
+
+/// The requirements to check on a server before k3s starts with the desired options. `before` are its current options,
+/// and `runs_as_desired` means that it already runs with the desired ones.
+#[must_use]
+pub fn requirements_to_check(
+    desired: &ClusterWideOptions,
+    before: Option<&ClusterWideOptions>,
+    has_data: bool,
+    has_agent: bool,
+    runs_as_desired: bool,
+    names_interface: bool,
+) -> Vec<StartRequirement> {
+    let encrypts = |options: &ClusterWideOptions| options.has_value("secrets-encryption", "true");
+    let all = [
+        (
+            has_data && encrypts(desired) && !before.is_some_and(encrypts),
+            StartRequirement::SecretsEncryptionKeyFile,
+        ),
+        (
+            has_agent && !runs_as_desired && desired.has_value("flannel-backend", "wireguard-native"),
+            StartRequirement::WireGuardSupport,
+        ),
+        (
+            has_agent && !runs_as_desired && names_interface && !desired.has_value("flannel-backend", "none"),
+            StartRequirement::FlannelInterfaceExists,
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(holds, need)| holds.then_some(need))
+        .collect()
+}

@@ -1,0 +1,300 @@
+//! Whether a cluster may be rolled back to a snapshot, and on which server the new cluster begins.
+//!
+//! A rollback is a recovery whose data comes from a snapshot, so it may end a cluster that has a quorum. Its token
+//! follows from the old one.
+//!
+//! 1. The snapshot is brought to the first server. If a member is installed there, the snapshot is restored next to its
+//!    data. Nothing has stopped yet.
+//! 2. Each server gets the [`RollbackRecordOnServer`]. Its member is stopped permanently, its data is renamed, and it
+//!    gets the new token.
+//! 3. The first member starts with the restored data. If none is installed, its server gets a permit to bootstrap alone
+//!    from the snapshot.
+//!
+//! The other members join. Once a server has data under the new token, a later attempt restores nothing, and accepts
+//! only the recorded snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::member_state::StartFailure;
+use super::recovery::{
+    ObservedServer, RECOVERY_REVISION_BUMP, RecoveryRefusal, ServerStateForRecovery, check_member_may_be_stopped,
+};
+
+/// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
+const INITIAL_WAL_BYTES: u64 = 128_000_000;
+
+/// The rollback that the user requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RollbackRequest {
+    /// The token of the cluster that the rollback discards.
+    pub old_token: String,
+    /// The token of the new cluster.
+    pub new_token: String,
+    /// The servers that the user declares permanently lost.
+    pub servers_declared_lost: BTreeSet<String>,
+    pub snapshot: SnapshotInfo,
+    /// A revision that the old cluster has reached, according to its Terraform state.
+    pub revision_in_terraform_state: i64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotInfo {
+    pub sha256: String,
+    pub size_bytes: u64,
+    pub revision: i64,
+    /// The oldest minor version of etcd that can read the snapshot, if the snapshot records it.
+    pub min_etcd_minor_version: Option<u64>,
+}
+
+/// What a rollback writes on each server before it stops the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RollbackRecordOnServer {
+    /// The token of the new cluster.
+    pub new_cluster_token: String,
+    /// The snapshot's checksum.
+    pub snapshot_sha256: String,
+    /// The highest revision that the old cluster is known to have had. It is recorded because the old data can't be
+    /// queried after the rename.
+    pub old_cluster_max_revision: i64,
+    /// The server on which the new cluster begins.
+    pub restoring_server: String,
+}
+
+/// The etcd version and the quota of the member that is installed on a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InstalledVersionAndQuota {
+    pub minor_version: u64,
+    pub quota_bytes: u64,
+}
+
+/// What a rollback needs to know about a reachable server, beyond what a recovery needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RollbackServerFacts {
+    /// The member that is installed on the server; `None` if no member could start there without its own apply.
+    pub installed_member: Option<InstalledVersionAndQuota>,
+    /// The free space for the member's data, in bytes; `None` if it is unknown.
+    pub free_bytes: Option<u64>,
+    /// The revision in the database of a stopped member; `None` if it was not read.
+    pub stopped_member_revision: Option<i64>,
+    pub record: Option<RollbackRecordOnServer>,
+    /// Whether the server has new addresses, and a machine at the old ones still has data of the old cluster.
+    pub old_machine_has_data: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ObservedServers {
+    /// The observed state of the planned servers, the lost ones, and the voters that the state lacks, by name.
+    pub servers: BTreeMap<String, ObservedServer>,
+    pub rollback_facts_by_server: BTreeMap<String, RollbackServerFacts>,
+}
+
+/// How the first member of the new cluster gets its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoringMemberStatus {
+    /// The member is already installed. The rollback restores the snapshot, and starts the member.
+    AlreadyInstalled,
+    /// The member is not installed yet. Its own apply installs it, and restores the snapshot.
+    NotYetInstalled,
+    /// An earlier attempt has restored the snapshot.
+    SnapshotAlreadyRestored,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RollbackPlan {
+    /// The servers whose members are stopped permanently.
+    pub servers_to_stop: BTreeSet<String>,
+    pub restoring_member_status: RestoringMemberStatus,
+    pub record: RollbackRecordOnServer,
+}
+
+impl RollbackRecordOnServer {
+    /// The revision at which the new cluster begins.
+    pub fn new_cluster_start_revision(&self) -> i64 {
+        self.old_cluster_max_revision.saturating_add(RECOVERY_REVISION_BUMP)
+    }
+}
+
+type RefusalsByServer = BTreeMap<String, Vec<RecoveryRefusal>>;
+
+/// A reachable server that may take part in the rollback.
+struct ReachableServer<'a> {
+    name: &'a String,
+    contents: &'a ServerStateForRecovery,
+    rollback_facts: &'a RollbackServerFacts,
+}
+
+impl ReachableServer<'_> {
+    fn has_data_for_token(&self, token: &str) -> bool {
+        self.contents.member.has_data && self.contents.member.cluster_token.as_deref() == Some(token)
+    }
+
+    fn rollback_record_for_token(&self, token: &str) -> Option<&RollbackRecordOnServer> {
+        self.rollback_facts
+            .record
+            .as_ref()
+            .filter(|record| record.new_cluster_token == token)
+    }
+
+    /// The installed member, unless something other than damaged data keeps it from starting.
+    fn installed_member_if_startable(&self) -> Option<InstalledVersionAndQuota> {
+        let starts = matches!(
+            self.contents.member.start_failure,
+            None | Some(StartFailure::DataDamaged(_))
+        );
+        self.rollback_facts.installed_member.filter(|_| starts)
+    }
+}
+
+/// Decides the steps of a rollback.
+///
+/// # Errors
+///
+/// The reasons for refusing the rollback, for each server.
+pub(crate) fn decide_rollback(
+    rollback: &RollbackRequest,
+    observed: &ObservedServers,
+) -> Result<RollbackPlan, RefusalsByServer> {
+    let (mut refused, mut reached, none) = (RefusalsByServer::new(), Vec::new(), RollbackServerFacts::default());
+    let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
+    for (name, observation) in &observed.servers {
+        let rollback_facts = observed.rollback_facts_by_server.get(name).unwrap_or(&none);
+        match check_member_may_be_stopped(
+            observation,
+            rollback.servers_declared_lost.contains(name),
+            [&rollback.old_token, &rollback.new_token],
+        ) {
+            Ok(_) if rollback_facts.old_machine_has_data => refuse(name, RecoveryRefusal::OldMachineStillHasMember),
+            Ok(contents) => reached.extend(contents.map(|contents| ReachableServer {
+                name,
+                contents,
+                rollback_facts,
+            })),
+            Err(refusal) => refuse(name, refusal),
+        }
+    }
+    let (begun, old): (Vec<&ReachableServer>, Vec<&ReachableServer>) = reached
+        .iter()
+        .partition(|one| one.has_data_for_token(&rollback.new_token));
+    let steps = match begun.first() {
+        Some(_) => plan_resumed_rollback(rollback, &begun, &old, &mut refuse),
+        None => {
+            for name in rollback
+                .servers_declared_lost
+                .iter()
+                .filter(|name| !observed.servers.contains_key(*name))
+            {
+                refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
+            }
+            plan_new_rollback(rollback, &old, &mut refuse)
+        }
+    };
+    steps.filter(|_| refused.is_empty()).ok_or(refused)
+}
+
+fn plan_new_rollback(
+    rollback: &RollbackRequest,
+    all: &[&ReachableServer],
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) -> Option<RollbackPlan> {
+    let SnapshotInfo {
+        size_bytes: size,
+        min_etcd_minor_version,
+        ..
+    } = rollback.snapshot;
+    for one in all {
+        let needed_bytes = size.saturating_add(INITIAL_WAL_BYTES);
+        if let Some(free) = one.rollback_facts.free_bytes.filter(|free| *free < needed_bytes) {
+            refuse(
+                one.name,
+                RecoveryRefusal::NotEnoughFreeSpace {
+                    free_bytes: free,
+                    needed_bytes,
+                },
+            );
+        }
+    }
+    let first = all.iter().min_by_key(|one| {
+        let member_observation = &one.contents.member;
+        (
+            one.installed_member_if_startable().is_none(),
+            !member_observation.has_leader,
+            !member_observation.is_running,
+        )
+    })?;
+    if let Some(InstalledVersionAndQuota {
+        minor_version: minor,
+        quota_bytes: quota,
+    }) = first.installed_member_if_startable()
+    {
+        if let Some(needs) = min_etcd_minor_version.filter(|needs| minor < *needs) {
+            refuse(
+                first.name,
+                RecoveryRefusal::EtcdTooOldForSnapshot {
+                    installed_minor: minor,
+                    required_minor: needs,
+                },
+            );
+        }
+        if quota <= size {
+            refuse(
+                first.name,
+                RecoveryRefusal::QuotaTooSmallForSnapshot {
+                    quota,
+                    snapshot_size: size,
+                },
+            );
+        }
+    }
+    let revisions = all.iter().flat_map(|one| {
+        let recorded = one
+            .rollback_record_for_token(&rollback.new_token)
+            .map(|record| record.old_cluster_max_revision);
+        [
+            one.contents.revision,
+            one.rollback_facts.stopped_member_revision,
+            recorded,
+        ]
+    });
+    let known = rollback.revision_in_terraform_state.max(rollback.snapshot.revision);
+    Some(RollbackPlan {
+        servers_to_stop: all.iter().map(|one| one.name.clone()).collect(),
+        restoring_member_status: first
+            .installed_member_if_startable()
+            .map_or(RestoringMemberStatus::NotYetInstalled, |_| {
+                RestoringMemberStatus::AlreadyInstalled
+            }),
+        record: RollbackRecordOnServer {
+            new_cluster_token: rollback.new_token.clone(),
+            snapshot_sha256: rollback.snapshot.sha256.clone(),
+            old_cluster_max_revision: revisions.flatten().fold(known, i64::max),
+            restoring_server: first.name.clone(),
+        },
+    })
+}
+
+/// The steps that continue an interrupted rollback. `begun` are the servers that already have data of the new cluster.
+fn plan_resumed_rollback(
+    rollback: &RollbackRequest,
+    begun: &[&ReachableServer],
+    others: &[&ReachableServer],
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) -> Option<RollbackPlan> {
+    let record = begun
+        .iter()
+        .find_map(|one| one.rollback_record_for_token(&rollback.new_token));
+    let Some(record) = record.filter(|record| record.snapshot_sha256 == rollback.snapshot.sha256) else {
+        let sha256 = record.map(|record| record.snapshot_sha256.clone());
+        refuse(begun.first()?.name, RecoveryRefusal::RestoredFromOtherSnapshot(sha256));
+        return None;
+    };
+    // A member that is joining the new cluster keeps its permit.
+    let is_old = |one: &&&ReachableServer| one.contents.member.cluster_token.as_ref() != Some(&rollback.new_token);
+    Some(RollbackPlan {
+        servers_to_stop: others.iter().filter(is_old).map(|one| one.name.clone()).collect(),
+        restoring_member_status: RestoringMemberStatus::SnapshotAlreadyRestored,
+        record: record.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,50 @@
+//! The fleet: scripts on the other servers of a cluster, or on all of them.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+
+use super::etcd_admin::EtcdAdmin;
+use crate::membership::member::MemberRefusal;
+
+/// Runs scripts on the other servers of a cluster. No method fails: an unreachable server is left out. The queries have
+/// defaults for callers whose loop never uses them. Each default is the cautious result, with which a loop waits or
+/// refuses.
+#[async_trait]
+pub trait ClusterServerScripts: EtcdAdmin {
+    /// Closes stale peer connections on all servers, since such connections could keep members unhealthy for minutes.
+    /// `survey` names the members, if the caller has one.
+    async fn close_stale_connections(&self, survey: Option<&Self::MemberSurvey>);
+
+    /// Makes the other members close their connections to the member that the survey was made for, if that member does
+    /// not respond.
+    async fn disconnect_peers_from_silent_member(&self, survey: &Self::MemberSurvey) {
+        self.close_stale_connections(Some(survey)).await;
+    }
+
+    /// Returns whether the unhealthy members will stay down: their servers are unreachable, or their services are
+    /// stopped and they are not among the given servers, whose members this run starts. Also logs that this member
+    /// begins to wait.
+    async fn unhealthy_members_will_stay_down(&self, _refusal: &MemberRefusal, _coming: &BTreeSet<String>) -> bool {
+        false
+    }
+
+    /// Returns how many of the cluster's initial members have started, including this member.
+    async fn count_started_initial_members(&self) -> usize {
+        1
+    }
+
+    /// Returns those of the given servers that have no member, a member that was stopped with its data in place, or a
+    /// member that no Terraform object owns.
+    async fn find_servers_without_needed_member(&self, _servers: &BTreeSet<String>) -> ServersWithoutNeededMember {
+        ServersWithoutNeededMember::default()
+    }
+}
+
+/// The servers that have no member which the configuration still needs.
+#[derive(Clone, Debug, Default)]
+pub struct ServersWithoutNeededMember {
+    pub servers: BTreeSet<String>,
+    /// Whether one of these servers has a member that was stopped with its data left in place.
+    pub any_member_is_stopped_with_data: bool,
+}

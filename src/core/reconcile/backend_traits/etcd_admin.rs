@@ -1,0 +1,114 @@
+//! etcd's admin API. Each caller implements it, since each gets its certificate in another way and has its own errors.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use crate::membership::data_consistency::DataDivergence;
+use crate::membership::member_list::MemberList;
+use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::cluster_change_turn::{ClusterChangeTurn, ClusterLock};
+use crate::reconcile::cluster_session::ClusterSession;
+
+#[async_trait]
+pub trait EtcdAdmin: Sync {
+    /// The members' responses to a survey, with a client for further requests.
+    type MemberSurvey: Send + Sync;
+    type Lock: ClusterLock;
+    /// Why a step could not be performed.
+    type Error: Send;
+
+    /// Queries all members at once, on behalf of the member on the server `own`. Returns `None` if no member that is
+    /// part of a quorum responds.
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Self::MemberSurvey>, Self::Error>;
+    /// Returns the member list from a survey, which a quorum has confirmed.
+    fn member_list(&self, survey: &Self::MemberSurvey) -> MemberList;
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &Self::MemberSurvey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<Self::Lock, Self::Error>;
+    /// Transfers the leadership away from the member that the survey was made for, if that member is the leader. A
+    /// failure only costs an election. The default does nothing, and is for callers that survey on behalf of no member.
+    async fn move_leader_away_from_own_member(&self, _survey: &Self::MemberSurvey) {}
+    /// Compares the data of the responding voters, and returns how it diverges. Returns `None` if the voters agree, or
+    /// can't be compared. The default compares nothing, and is for callers that never restart or add a member, or
+    /// remove a running one.
+    async fn find_voter_data_divergence(&self, _survey: &Self::MemberSurvey) -> Option<DataDivergence> {
+        None
+    }
+}
+
+/// Removes members from the member list. This trait is separate from [`EtcdAdmin`], so that no Terraform action can
+/// remove a member.
+#[async_trait]
+pub trait RemoveMember: EtcdAdmin {
+    /// Requests the removal of a member, and retries until the member list no longer has it.
+    async fn remove_from_member_list(&self, survey: &Self::MemberSurvey, id: u64) -> Result<(), Self::Error>;
+}
+
+/// Surveys the members, and adds the cluster's lock to the turn. Returns `None` without a quorum: there is no lock
+/// then, and no step runs that needs one.
+///
+/// If the lock was just acquired, another process may have changed the cluster. In that case this surveys again, and
+/// runs `observe_again` at the same time.
+///
+/// # Errors
+///
+/// The error of the survey, of the lock, or of `observe_again`.
+pub async fn survey_members_under_cluster_lock<A: EtcdAdmin>(
+    admin: &A,
+    turn: &mut ClusterChangeTurn<A::Lock>,
+    own: Option<&str>,
+    limits: &DeadlineAndCancellation,
+    observe_again: impl Future<Output = Result<(), A::Error>>,
+) -> Result<Option<A::MemberSurvey>, A::Error> {
+    let Some(early) = admin.survey_members(own).await? else {
+        return Ok(None);
+    };
+    if !turn
+        .acquire_cluster_lock_unless_held(admin.acquire_cluster_lock(&early, limits))
+        .await?
+    {
+        return Ok(Some(early));
+    }
+    let (survey, observed) = tokio::join!(admin.survey_members(own), observe_again);
+    survey.and_then(|survey| observed.map(|()| survey))
+}
+
+/// The age beyond which a survey is too old to base a change on.
+const MAX_MEMBER_SURVEY_AGE: Duration = Duration::from_secs(2);
+
+pub enum VoterDataComparison {
+    /// No difference is known between the data of the listed members.
+    Same,
+    Different(Box<DataDivergence>),
+    /// The comparison took so long that the members have to be surveyed again.
+    TookTooLongForMemberSurvey,
+}
+
+/// Compares the voters' data, at most once in a Terraform run, because hashing reads each voter's whole database. Later
+/// calls reuse the result.
+pub async fn compare_voter_data_once_per_run<A: EtcdAdmin>(
+    admin: &A,
+    session: &ClusterSession,
+    survey: &A::MemberSurvey,
+) -> VoterDataComparison {
+    if !session.cluster_observations.has_compared_voter_data() {
+        let began = Instant::now();
+        session
+            .cluster_observations
+            .record_data_comparison(admin.find_voter_data_divergence(survey).await);
+        if began.elapsed() > MAX_MEMBER_SURVEY_AGE {
+            return VoterDataComparison::TookTooLongForMemberSurvey;
+        }
+    }
+    let found = session
+        .cluster_observations
+        .data_divergence()
+        .filter(|found| found.differing_members_are_still_listed(|id| admin.member_list(survey).contains_id(id)));
+    found.map_or(VoterDataComparison::Same, |found| {
+        VoterDataComparison::Different(Box::new(found))
+    })
+}

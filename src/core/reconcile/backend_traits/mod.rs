@@ -1,0 +1,12 @@
+//! The ports that several loops share: traits through which they reach etcd and the servers. Each loop adds a `Backend`
+//! for its own steps.
+//!
+#![doc = include_str!("overview.md")]
+
+mod cluster_servers;
+mod etcd_admin;
+
+pub use cluster_servers::{ClusterServerScripts, ServersWithoutNeededMember};
+pub use etcd_admin::{
+    EtcdAdmin, RemoveMember, VoterDataComparison, compare_voter_data_once_per_run, survey_members_under_cluster_lock,
+};

@@ -1,0 +1,67 @@
+//! The deadline and the cancellation of one Terraform call.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// How long to wait for unhealthy members to recover, if a step needs them.
+pub(crate) const PEER_HEALTH_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long to wait for unhealthy members before stale connections are closed, and between two such attempts. For
+/// comparison, a leader is elected within two seconds.
+const CLOSE_STALE_CONNECTIONS_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("stopped on request")]
+pub struct Interrupted;
+
+/// The deadline of one Terraform call, and the token that signals its cancellation.
+#[derive(Clone, Debug)]
+pub struct DeadlineAndCancellation {
+    /// The time by which the Terraform call must be complete.
+    pub deadline: Instant,
+    /// Cancelled if Terraform asks to stop.
+    pub stop_token: CancellationToken,
+}
+
+impl DeadlineAndCancellation {
+    /// Sleeps for `time`.
+    ///
+    /// # Errors
+    ///
+    /// [`Interrupted`], as soon as Terraform asks the provider to stop.
+    pub(crate) async fn sleep_unless_interrupted(&self, time: Duration) -> Result<(), Interrupted> {
+        tokio::select! {
+            biased;
+            () = self.stop_token.cancelled() => Err(Interrupted),
+            () = tokio::time::sleep(time) => Ok(()),
+        }
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.stop_token.is_cancelled()
+    }
+
+    pub fn time_remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+/// Measures the time since a wait for members began, or since stale connections were last closed.
+#[derive(Clone, Copy)]
+pub(crate) struct StaleConnectionCloseTimer(Instant);
+
+impl StaleConnectionCloseTimer {
+    pub(crate) fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Runs `close_stale` and restarts the timer, if [`CLOSE_STALE_CONNECTIONS_INTERVAL`] has passed.
+    pub(crate) async fn close_stale_connections_if_due(&mut self, close_stale: impl Future<Output = ()>) {
+        if self.0.elapsed() >= CLOSE_STALE_CONNECTIONS_INTERVAL {
+            close_stale.await;
+            *self = Self::start();
+        }
+    }
+}

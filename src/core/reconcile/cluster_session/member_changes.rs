@@ -1,0 +1,123 @@
+//! The members that this run creates, keeps or removes.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use tokio::sync::watch;
+
+use super::lock_ignoring_poison;
+use crate::membership::member_list::MemberList;
+
+#[derive(Default)]
+pub struct MemberChangesOfRun {
+    /// The members that are to be removed permanently, and will not come back in this run.
+    members_to_remove_permanently: watch::Sender<BTreeSet<String>>,
+    /// The members that are being removed at this moment.
+    removals_in_progress: watch::Sender<BTreeSet<String>>,
+    state: Mutex<MemberChangesOfRunState>,
+}
+
+#[derive(Default)]
+struct MemberChangesOfRunState {
+    /// The members that Terraform creates or updates in this run.
+    created_or_updated_members: BTreeSet<String>,
+    /// The member list that a quorum confirmed when this run began to stop all members with their data in place.
+    member_list_before_teardown: Option<MemberList>,
+}
+
+impl MemberChangesOfRun {
+    pub(super) fn clear(&self) {
+        self.members_to_remove_permanently.send_modify(BTreeSet::clear);
+        *lock_ignoring_poison(&self.state) = MemberChangesOfRunState::default();
+    }
+
+    /// Records that a member is to be removed permanently, and will not come back in this run.
+    pub(crate) fn announce_permanent_removal(&self, member: &str) {
+        lock_ignoring_poison(&self.state)
+            .created_or_updated_members
+            .remove(member);
+        self.members_to_remove_permanently.send_modify(|all| {
+            all.insert(member.to_owned());
+        });
+    }
+
+    /// Records that Terraform creates or updates a member in this run, which cancels its announced removal.
+    pub fn announce_create_or_update(&self, member: &str) {
+        let mut facts = lock_ignoring_poison(&self.state);
+        facts.created_or_updated_members.insert(member.to_owned());
+        facts.member_list_before_teardown = None;
+        drop(facts);
+        self.members_to_remove_permanently.send_modify(|all| {
+            all.remove(member);
+        });
+    }
+
+    /// Returns the members whose permanent removal Terraform has requested so far in this run.
+    pub fn members_to_remove_permanently(&self) -> BTreeSet<String> {
+        self.members_to_remove_permanently.borrow().clone()
+    }
+
+    /// Returns the members whose creation or update Terraform has requested so far in this run.
+    pub(crate) fn created_or_updated_members(&self) -> BTreeSet<String> {
+        lock_ignoring_poison(&self.state).created_or_updated_members.clone()
+    }
+
+    /// Whether the permanent removal of all these members has been announced.
+    pub(crate) fn are_all_removals_announced(&self, members: &BTreeSet<String>) -> bool {
+        self.members_to_remove_permanently.borrow().is_superset(members)
+    }
+
+    /// Waits until the permanent removal of all these members has been announced.
+    pub(crate) async fn wait_until_all_removals_announced(&self, members: &BTreeSet<String>) {
+        let mut leaving = self.members_to_remove_permanently.subscribe();
+        // The sender is `self`, and lives as long as this.
+        let _ = leaving.wait_for(|all| all.is_superset(members)).await;
+    }
+
+    /// Marks a member as being removed until the returned guard is dropped.
+    pub(crate) fn mark_removal_in_progress(&self, member: &str) -> RemovalInProgressGuard<'_> {
+        self.removals_in_progress.send_modify(|all| {
+            all.insert(member.to_owned());
+        });
+        RemovalInProgressGuard {
+            member_changes: self,
+            member: member.to_owned(),
+        }
+    }
+
+    /// Waits until no removal of this member is in progress. Returns `true` if one was in progress.
+    pub(crate) async fn wait_for_removal_to_end(&self, member: &str) -> bool {
+        let mut removing = self.removals_in_progress.subscribe();
+        let was = removing.borrow_and_update().contains(member);
+        if was {
+            // The sender is `self`, and lives as long as this.
+            let _ = removing.wait_for(|all| !all.contains(member)).await;
+        }
+        was
+    }
+
+    /// Records that all members in `list` are removed in this run, so they are stopped without changes of the member
+    /// list.
+    pub(crate) fn record_member_list_before_teardown(&self, list: &MemberList) {
+        lock_ignoring_poison(&self.state).member_list_before_teardown = Some(list.clone());
+    }
+
+    /// Returns the member list that a quorum confirmed when this run began to stop all members, or `None` if it has not
+    /// begun to.
+    pub(crate) fn member_list_before_teardown(&self) -> Option<MemberList> {
+        lock_ignoring_poison(&self.state).member_list_before_teardown.clone()
+    }
+}
+
+pub struct RemovalInProgressGuard<'a> {
+    member_changes: &'a MemberChangesOfRun,
+    member: String,
+}
+
+impl Drop for RemovalInProgressGuard<'_> {
+    fn drop(&mut self) {
+        self.member_changes.removals_in_progress.send_modify(|all| {
+            all.remove(&self.member);
+        });
+    }
+}

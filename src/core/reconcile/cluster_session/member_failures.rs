@@ -1,0 +1,52 @@
+//! The members that failed or were slow to become healthy in this run. The members that wait for them read this.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use super::lock_ignoring_poison;
+
+#[derive(Default)]
+pub struct MemberFailures {
+    state: Mutex<MemberFailuresState>,
+}
+
+#[derive(Default)]
+struct MemberFailuresState {
+    failed_members: BTreeSet<String>,
+    slow_member_blocking_others: Option<String>,
+}
+
+impl MemberFailures {
+    pub(super) fn clear(&self) {
+        *lock_ignoring_poison(&self.state) = MemberFailuresState::default();
+    }
+
+    /// Records that `member` holds the turn and has not become healthy in the usual time. Only the first such member is
+    /// kept.
+    pub(crate) fn record_slow_member_blocking_others(&self, member: &str) {
+        lock_ignoring_poison(&self.state)
+            .slow_member_blocking_others
+            .get_or_insert_with(|| member.to_owned());
+    }
+
+    /// Records that the call which reconciles `member` has ended. `is_up` is true if it succeeded.
+    pub(crate) fn record_reconcile_result(&self, member: &str, is_up: bool) {
+        let mut facts = lock_ignoring_poison(&self.state);
+        if is_up {
+            facts.failed_members.remove(member);
+            facts.slow_member_blocking_others.take_if(|overdue| overdue == member);
+        } else {
+            facts.failed_members.insert(member.to_owned());
+        }
+    }
+
+    /// Returns the first member that held the turn for unusually long, and has not become healthy since.
+    pub fn slow_member_blocking_others(&self) -> Option<String> {
+        lock_ignoring_poison(&self.state).slow_member_blocking_others.clone()
+    }
+
+    /// Returns the members whose create or update has failed in this run.
+    pub(crate) fn failed_members(&self) -> BTreeSet<String> {
+        lock_ignoring_poison(&self.state).failed_members.clone()
+    }
+}

@@ -1,0 +1,60 @@
+//! The messages and tasks that happen only once in a Terraform run, in the first call that reaches them.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use super::lock_ignoring_poison;
+
+#[derive(Default)]
+pub struct OncePerRunTracker {
+    state: Mutex<OncePerRunTrackerState>,
+}
+
+#[derive(Default)]
+struct OncePerRunTrackerState {
+    /// The first member whose change was refused in this run because other members were missing.
+    first_member_refused_for_down_peers: Option<String>,
+    reported_message_keys: BTreeSet<String>,
+    /// The servers on which this run has written, or is writing, the marker that the cluster was bootstrapped.
+    servers_marked_bootstrapped: BTreeSet<String>,
+}
+
+impl OncePerRunTracker {
+    pub(super) fn clear(&self) {
+        *lock_ignoring_poison(&self.state) = OncePerRunTrackerState::default();
+    }
+
+    /// Records that a member's change was refused because other members were missing. Returns the first member of the
+    /// cluster that was refused for this reason, unless that is this member.
+    pub fn record_refusal_and_get_earlier_member(&self, member: &str) -> Option<String> {
+        let mut facts = lock_ignoring_poison(&self.state);
+        let first = facts
+            .first_member_refused_for_down_peers
+            .get_or_insert_with(|| member.to_owned());
+        (first != member).then(|| first.clone())
+    }
+
+    /// Returns `true` for the first call in a run with the key `what`, and `false` after that, so that a message about
+    /// the cluster is reported only once.
+    pub fn mark_reported_if_first_in_run(&self, what: &str) -> bool {
+        lock_ignoring_poison(&self.state)
+            .reported_message_keys
+            .insert(what.to_owned())
+    }
+
+    /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if
+    /// another call has reserved it.
+    pub fn reserve_writing_bootstrapped_marker(&self, server: &str) -> bool {
+        lock_ignoring_poison(&self.state)
+            .servers_marked_bootstrapped
+            .insert(server.to_owned())
+    }
+
+    /// Releases the task of writing the bootstrap marker on `server` after it was not written, so that another call can
+    /// try.
+    pub fn release_bootstrapped_marker_reservation(&self, server: &str) {
+        lock_ignoring_poison(&self.state)
+            .servers_marked_bootstrapped
+            .remove(server);
+    }
+}

@@ -1,0 +1,187 @@
+//! The information that the plans of different blocks share within this process. Terraform plans one block at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::lock_ignoring_poison;
+use crate::membership::k3s::cluster_wide_options::ClusterWideOptions;
+use crate::membership::leaving::PlannedClusterOutcome;
+
+/// How long the plan of a member waits for Terraform to plan the cluster.
+const CLUSTER_PLAN_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct SharedPlanInfo {
+    /// Whether a plan in this process keeps the cluster, or `None` if the cluster has not been planned.
+    plan_keeps_cluster: watch::Sender<Option<bool>>,
+    state: Mutex<SharedPlanState>,
+}
+
+#[derive(Default)]
+struct SharedPlanState {
+    /// Whether this process has refreshed a member. If such a process also plans, it plans the cluster too.
+    has_refreshed_members: bool,
+    /// Whether a call has already timed out while it waited for the plan of the cluster.
+    wait_for_cluster_plan_timed_out: bool,
+    /// The roles, users and access control that plans in this process create (index 0) and delete (index 1).
+    planned_rbac_creates_and_deletes: [BTreeSet<String>; 2],
+    /// The keys, users and roles that a block of this plan creates or keeps.
+    declared_keys_users_and_roles: BTreeSet<String>,
+    /// The shared options that this process has planned for each k3s server, by its name.
+    k3s_cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
+    /// The servers that a plan in this process declares permanently lost.
+    servers_declared_lost: BTreeSet<String>,
+    planned_restore: Option<PlannedRestore>,
+    /// The servers whose members are in the state.
+    servers_with_member_in_state: BTreeSet<String>,
+}
+
+/// The snapshot that a plan bootstraps the cluster from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlannedRestore {
+    pub size_bytes: u64,
+    /// The oldest minor version of etcd that can read the snapshot, if the snapshot records it.
+    pub min_etcd_minor_version: Option<u64>,
+    /// Whether the snapshot replaces the data of an existing cluster.
+    pub is_rollback: bool,
+}
+
+impl SharedPlanInfo {
+    pub(super) fn clear(&self) {
+        self.plan_keeps_cluster.send_replace(None);
+        *lock_ignoring_poison(&self.state) = SharedPlanState::default();
+    }
+
+    /// Records that a plan in this process keeps the cluster.
+    pub fn record_plan_keeps_cluster(&self) {
+        self.plan_keeps_cluster.send_replace(Some(true));
+    }
+
+    /// Records that a plan in this process destroys the cluster, unless another plan has recorded that it is kept.
+    pub fn record_plan_destroys_cluster(&self) {
+        self.plan_keeps_cluster
+            .send_if_modified(|stays| stays.is_none() && stays.replace(false).is_none());
+    }
+
+    /// Whether a plan in this process keeps the cluster. It is `false` if the plan destroys the cluster, or if another
+    /// alias of the provider plans it.
+    pub fn plan_keeps_cluster(&self) -> bool {
+        *self.plan_keeps_cluster.borrow() == Some(true)
+    }
+
+    /// Records that this process has refreshed a member.
+    pub fn record_member_refresh(&self) {
+        lock_ignoring_poison(&self.state).has_refreshed_members = true;
+    }
+
+    /// Whether this process has refreshed a member. The process of an apply has not.
+    pub fn has_refreshed_members(&self) -> bool {
+        lock_ignoring_poison(&self.state).has_refreshed_members
+    }
+
+    /// Returns whether the cluster is kept or destroyed, for the plan of a member's delete. It waits briefly, since
+    /// Terraform may plan the cluster later; with a low `-parallelism` it does so only after this call.
+    ///
+    /// `terraform destroy` plans in a process that refreshes nothing, so such a process does not wait. But if
+    /// `skips_refresh` is true, the whole run skips the refresh, and may also be an apply.
+    pub async fn await_planned_cluster_outcome(&self, skips_refresh: bool) -> PlannedClusterOutcome {
+        let mut stays = self.plan_keeps_cluster.subscribe();
+        let may_stay = lock_ignoring_poison(&self.state).has_refreshed_members || skips_refresh;
+        if may_stay {
+            let _ = tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, stays.wait_for(Option::is_some)).await;
+        }
+        let stays = *stays.borrow_and_update();
+        match stays {
+            Some(true) => PlannedClusterOutcome::Stays,
+            None if may_stay => PlannedClusterOutcome::Unknown,
+            Some(false) | None => PlannedClusterOutcome::MayBeDestroyed,
+        }
+    }
+
+    /// Waits briefly for Terraform to plan the cluster. Terraform may never do so in this process, so after one timeout
+    /// later calls return at once.
+    pub async fn wait_for_cluster_plan(&self) {
+        let mut stays = self.plan_keeps_cluster.subscribe();
+        let has_waited = lock_ignoring_poison(&self.state).wait_for_cluster_plan_timed_out;
+        if !has_waited
+            && tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, stays.wait_for(Option::is_some))
+                .await
+                .is_err()
+        {
+            lock_ignoring_poison(&self.state).wait_for_cluster_plan_timed_out = true;
+        }
+    }
+
+    /// Records that a plan in this process deletes (if `goes` is true) or creates a Terraform object for a role, a user
+    /// or the access control. Returns `true` if both a create and a delete are planned for it.
+    pub fn record_rbac_plan_and_detect_recreate(&self, thing: &str, goes: bool) -> bool {
+        let mut facts = lock_ignoring_poison(&self.state);
+        facts.planned_rbac_creates_and_deletes[usize::from(goes)].insert(thing.to_owned());
+        facts
+            .planned_rbac_creates_and_deletes
+            .iter()
+            .all(|planned| planned.contains(thing))
+    }
+
+    /// Records that a block in this plan creates or keeps the named key, user or role. Returns `false` if another block
+    /// has declared it already.
+    pub fn try_declare_key_user_or_role(&self, thing: &str) -> bool {
+        lock_ignoring_poison(&self.state)
+            .declared_keys_users_and_roles
+            .insert(thing.to_owned())
+    }
+
+    /// Records the shared options that are planned for a k3s server, and returns those of the other servers planned so
+    /// far. Terraform plans one server at a time, so only later servers see the earlier ones.
+    pub fn record_k3s_options_and_get_other_servers(
+        &self,
+        server: &str,
+        own: &ClusterWideOptions,
+    ) -> BTreeMap<String, ClusterWideOptions> {
+        let mut facts = lock_ignoring_poison(&self.state);
+        let mut others = facts.k3s_cluster_wide_options_by_server.clone();
+        others.remove(server);
+        facts
+            .k3s_cluster_wide_options_by_server
+            .insert(server.to_owned(), own.clone());
+        others
+    }
+
+    /// Records that a plan in this process recovers the cluster without these servers.
+    pub fn record_servers_declared_lost(&self, servers: &BTreeSet<String>) {
+        lock_ignoring_poison(&self.state)
+            .servers_declared_lost
+            .clone_from(servers);
+    }
+
+    /// Whether a plan of this process recovers the cluster without this server.
+    pub fn is_server_declared_lost(&self, server: &str) -> bool {
+        lock_ignoring_poison(&self.state).servers_declared_lost.contains(server)
+    }
+
+    /// Records that Terraform's state has a member on this server.
+    pub fn record_member_in_state(&self, server: &str) {
+        lock_ignoring_poison(&self.state)
+            .servers_with_member_in_state
+            .insert(server.to_owned());
+    }
+
+    /// Whether Terraform's state has a member on this server, so that a create there is a replacement. Terraform does
+    /// not pass that information to the create.
+    pub fn has_member_in_state(&self, server: &str) -> bool {
+        lock_ignoring_poison(&self.state)
+            .servers_with_member_in_state
+            .contains(server)
+    }
+
+    pub fn record_planned_restore(&self, restore: Option<PlannedRestore>) {
+        lock_ignoring_poison(&self.state).planned_restore = restore;
+    }
+
+    pub fn planned_restore(&self) -> Option<PlannedRestore> {
+        lock_ignoring_poison(&self.state).planned_restore
+    }
+}

@@ -1,0 +1,107 @@
+//! Orders a member's step relative to the other members in the same run: the voters' data is compared first, and joins
+//! and restarts wait for each other.
+
+use super::*;
+use crate::reconcile::backend_traits::{VoterDataComparison, compare_voter_data_once_per_run};
+
+impl<B: Backend> MemberReconciler<'_, B> {
+    /// Returns `step`, or a refusal if it is a restart or a join and the voters hold different data. Returns `None` if
+    /// the comparison took so long that the step has to be decided again.
+    pub(super) async fn refuse_step_if_voters_data_differs<K: EtcdOrK3sMemberLogic<B>>(
+        &mut self,
+        step: Step<K::Operation>,
+    ) -> Option<Step<K::Operation>> {
+        let effect = match &step {
+            Step::InstallAndStart(StartMode::Restart | StartMode::RestartToWriteRaftSnapshot) => {
+                Some(RestartOrJoin::Restart)
+            }
+            Step::InstallAndStart(StartMode::Join) | Step::RemoveMemberThatLostData | Step::PromoteOtherLearner => {
+                Some(RestartOrJoin::Join)
+            }
+            Step::PerformOperation(operation) => K::classify_as_restart_or_join(operation),
+            _ => None,
+        };
+        let Some((effect, survey)) = effect.zip(self.member_survey.as_ref()) else {
+            return Some(step);
+        };
+        if effect == RestartOrJoin::Join {
+            let joins = &self.session.pending_joins;
+            let joining = self
+                .pending_join_guard
+                .get_or_insert_with(|| joins.mark_member_as_joining(&self.desired.server));
+            joining.set_waiting_for_restarts(false);
+        }
+        match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
+            VoterDataComparison::Same => Some(step),
+            VoterDataComparison::Different(found)
+                if effect == RestartOrJoin::Join
+                    && found
+                        .allows_join_on_server(&self.desired.server, self.backend.member_list(survey).leader_id) =>
+            {
+                Some(step)
+            }
+            // The entry of a member without data may keep a suspect from leaving.
+            VoterDataComparison::Different(found)
+                if matches!(step, Step::RemoveMemberThatLostData) && found.correct_group_is_known() =>
+            {
+                Some(step)
+            }
+            VoterDataComparison::Different(found) => Some(Step::Refuse(MemberRefusal::VotersDataDiffers(found))),
+            VoterDataComparison::TookTooLongForMemberSurvey => {
+                self.consume_member_survey();
+                None
+            }
+        }
+    }
+
+    /// Waits while other members join, and fails with `refusal` if no join is in progress for a while. Terraform may be
+    /// about to request a join, but with `-parallelism=1` or `-target` it does not.
+    pub(super) async fn wait_for_pending_joins(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.release_turn_and_cluster_lock().await;
+        while self.session.pending_joins.is_any_in_progress() && self.limits.time_remaining() > RETRY_INTERVAL * 2 {
+            self.last_awaited_join_or_restart_at = Some(Instant::now());
+            self.limits
+                .sleep_unless_interrupted(FAST_POLL_INTERVAL)
+                .await
+                .map_err(|_| self.interrupted_error())?;
+        }
+        self.sleep_or_refuse_if_peers_are_idle(refusal).await
+    }
+
+    /// Waits while other members restart, and fails with `refusal` if no restart is pending for a while. A restart may
+    /// give a member this member's version, or make it listen on the address that this member dials.
+    pub(super) async fn wait_for_pending_restarts(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.release_turn_and_cluster_lock().await;
+        self.mark_join_waiting_for_restarts();
+        if self.session.pending_restarts.is_any_pending() {
+            self.last_awaited_join_or_restart_at = Some(Instant::now());
+        }
+        self.sleep_or_refuse_if_peers_are_idle(refusal).await
+    }
+
+    pub(super) fn mark_join_waiting_for_restarts(&self) {
+        if let Some(joining) = &self.pending_join_guard {
+            joining.set_waiting_for_restarts(true);
+        }
+    }
+
+    async fn sleep_or_refuse_if_peers_are_idle(
+        &mut self,
+        refusal: MemberRefusal,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
+        let since = *self.last_awaited_join_or_restart_at.get_or_insert_with(Instant::now);
+        if since.elapsed() >= STOPPED_PEER_WAIT_TIMEOUT || self.limits.time_remaining() <= RETRY_INTERVAL * 2 {
+            return Err(ReconcileMemberError::Refused(refusal, None));
+        }
+        self.limits
+            .sleep_unless_interrupted(RETRY_INTERVAL)
+            .await
+            .map_err(|_| self.interrupted_error())
+    }
+}

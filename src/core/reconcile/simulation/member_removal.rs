@@ -1,0 +1,382 @@
+//! Performs the steps of removing a member on simulated servers, for the production loop in
+//! [`crate::reconcile::member_removal`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::call_outcome::{CallError, CallOutcome};
+use super::etcd::{InvariantViolation, MemberSurvey, Simulation};
+use super::machine::{Machine, ServerId, ServerSet};
+use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_sentinel, server_name};
+use super::shared_simulation::SharedSimulation;
+use crate::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
+use crate::membership::member_list::{MemberList, MemberListEntry};
+use crate::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember};
+use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::cluster_change_turn::ClusterLock;
+use crate::reconcile::member_list_change_retry::{MemberListChangeUnconfirmed, retry_until_member_list_confirms};
+use crate::reconcile::member_removal::{Backend, RemovalRequest, RemoveMemberError, remove_member};
+
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct RemovalBackend<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub process: &'a ProviderProcess,
+    pub server: ServerId,
+    /// The servers of the cluster, according to the member's state.
+    pub cluster_servers: &'a ServerSet,
+    /// The identity of the Terraform object that is being deleted.
+    pub terraform_object_id: &'a TerraformObjectId,
+    pub limits: DeadlineAndCancellation,
+}
+
+impl RemovalBackend<'_> {
+    /// Runs the production loop that removes the member from its cluster and from its server, and returns the outcome
+    /// of the delete.
+    pub(super) async fn run(
+        &self,
+        delete_reason: DeleteReason,
+        planned_cluster_outcome: PlannedClusterOutcome,
+    ) -> CallOutcome {
+        let desired = RemovalRequest {
+            server: server_name(self.server),
+            cluster_servers: self.cluster_servers.iter().copied().map(server_name).collect(),
+            delete_reason,
+            planned_cluster_outcome,
+        };
+        match remove_member(self, &self.process.session, &desired, &self.limits).await {
+            Ok(()) => CallOutcome::Done,
+            Err(RemoveMemberError::Refused(refusal)) => CallOutcome::Failed(CallError::MemberRemovalRefused(refusal)),
+            Err(RemoveMemberError::TimedOutWaitingForTurn(_)) => CallOutcome::Failed(CallError::TimedOut),
+            Err(RemoveMemberError::Interrupted) => CallOutcome::Interrupted {
+                member_is_running: false,
+            },
+            Err(RemoveMemberError::OwnedByNewerTerraformObject) => CallOutcome::Done,
+            Err(RemoveMemberError::StepFailed(why)) => CallOutcome::Failed(why),
+        }
+    }
+}
+
+impl ProviderProcess {
+    pub(super) fn deadline_and_cancellation_after(&self, timeout: Duration) -> DeadlineAndCancellation {
+        DeadlineAndCancellation {
+            deadline: Instant::now() + timeout,
+            stop_token: self.stop_token.clone(),
+        }
+    }
+}
+
+impl MemberSurvey {
+    /// Returns the name of each listed member's server, by member ID.
+    pub(super) fn server_names_by_id(&self) -> BTreeMap<u64, String> {
+        let names = self
+            .member_list
+            .iter()
+            .map(|(id, one)| (u64::from(*id), server_name(one.server)));
+        names.collect()
+    }
+
+    /// Converts the survey into the member list that the decisions take. Members on servers outside `servers`, the
+    /// servers in Terraform's state, are marked as unknown.
+    pub(super) fn to_member_list(&self, servers: &ServerSet) -> MemberList {
+        let entry = |(id, one): (&u32, &super::cluster_history::MemberEntry)| MemberListEntry {
+            id: u64::from(*id),
+            server: Some(server_name(one.server)),
+            server_is_in_terraform_state: servers.contains(&one.server),
+            has_peer_url_without_stable_name: false,
+            is_voter: one.is_voter,
+            has_started: one.has_started,
+            is_healthy: self.healthy_members.contains_key(id) || self.unqueried_connected_members.contains(id),
+            minor_version: self.healthy_members.get(id).copied(),
+        };
+        MemberList {
+            entries: self.member_list.iter().map(entry).collect(),
+            own_id: self.own_id.map(u64::from),
+            leader_id: self.leader.map(u64::from),
+        }
+    }
+}
+
+pub(super) struct HeldClusterLock {
+    simulation: SharedSimulation,
+    cluster_index: usize,
+    process_id: u32,
+}
+
+#[async_trait]
+impl ClusterLock for HeldClusterLock {
+    fn may_have_expired(&self) -> bool {
+        !self
+            .simulation
+            .lock()
+            .process_holds_cluster_lock(self.cluster_index, self.process_id)
+    }
+
+    async fn release(self) {
+        self.simulation.simulate_latency().await;
+        self.simulation
+            .lock()
+            .release_cluster_lock(self.cluster_index, self.process_id);
+    }
+}
+
+impl SharedSimulation {
+    /// Repeats a change of the member list until it is confirmed. `ask` makes the request, and returns whether the
+    /// simulated etcd applied it. Some responses are lost at random.
+    pub(super) async fn retry_until_member_list_confirms<M: Future<Output = ()>>(
+        &self,
+        limits: &DeadlineAndCancellation,
+        ask: impl Fn(&mut Simulation) -> Result<bool, InvariantViolation>,
+        close_stale: impl Fn() -> M,
+    ) -> Result<(), CallError> {
+        let made = AtomicBool::new(false);
+        let request = || async {
+            self.simulate_latency().await;
+            let mut simulation = self.lock();
+            let done = ask(&mut simulation).map_err(|violation| simulation.record_violation(violation))?;
+            made.fetch_or(done, Ordering::Relaxed);
+            (done && !simulation.rng.one_in(8)).then_some(()).ok_or(())
+        };
+        let is_listed = |_| async {
+            (!self.lock().rng.one_in(8))
+                .then(|| made.load(Ordering::Relaxed))
+                .ok_or(())
+        };
+        retry_until_member_list_confirms(limits, request, is_listed, close_stale)
+            .await
+            .map_err(|error| match error {
+                MemberListChangeUnconfirmed::Interrupted => CallError::Interrupted,
+                MemberListChangeUnconfirmed::TimedOut(_) => CallError::TimedOut,
+            })
+    }
+
+    /// Acquires the lock of the surveyed cluster, and retries until the deadline while it is not available.
+    pub(super) async fn acquire_cluster_lock(
+        &self,
+        process: &ProviderProcess,
+        survey: &MemberSurvey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<HeldClusterLock, CallError> {
+        loop {
+            self.simulate_latency().await;
+            if self.lock().try_take_cluster_lock(survey.cluster_index, process.id) {
+                return Ok(HeldClusterLock {
+                    simulation: self.clone(),
+                    cluster_index: survey.cluster_index,
+                    process_id: process.id,
+                });
+            }
+            if Instant::now() >= limits.deadline {
+                return Err(CallError::TimedOut);
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+#[async_trait]
+impl EtcdAdmin for RemovalBackend<'_> {
+    type MemberSurvey = MemberSurvey;
+    type Lock = HeldClusterLock;
+    type Error = CallError;
+
+    /// Surveys the members with a client certificate that is borrowed from a server. Returns `None` if no reachable
+    /// server has one.
+    async fn survey_members(&self, own: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
+        self.simulation.simulate_latency().await;
+        let simulation = self.simulation.lock();
+        let mut asked = self.cluster_servers.iter().map(|server| &simulation.machines[*server]);
+        if !asked.any(|machine| machine.is_up && machine.installed_settings.is_some()) {
+            return Ok(None);
+        }
+        Ok(simulation.survey_members(self.cluster_servers, server_id_or_sentinel(own)))
+    }
+
+    fn member_list(&self, survey: &MemberSurvey) -> MemberList {
+        survey.to_member_list(self.cluster_servers)
+    }
+
+    async fn acquire_cluster_lock(
+        &self,
+        survey: &MemberSurvey,
+        limits: &DeadlineAndCancellation,
+    ) -> Result<HeldClusterLock, CallError> {
+        self.simulation.acquire_cluster_lock(self.process, survey, limits).await
+    }
+
+    async fn find_voter_data_divergence(
+        &self,
+        survey: &MemberSurvey,
+    ) -> Option<crate::membership::data_consistency::DataDivergence> {
+        self.simulation.lock().find_voter_data_divergence(survey)
+    }
+
+    async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
+        let leading = survey.own_id.filter(|_| survey.own_id == survey.leader);
+        self.simulation.move_leader_away_from(survey, leading).await;
+    }
+}
+
+#[async_trait]
+impl RemoveMember for RemovalBackend<'_> {
+    async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
+        let id = u32::try_from(id).unwrap_or(u32::MAX);
+        self.simulation.lock().cancel_k3s_join(self.server);
+        let remove = |simulation: &mut Simulation| {
+            simulation.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.member_list.keys()));
+            let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.process.id);
+            if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, locked) {
+                simulation.record_violation(violation);
+            }
+            let owner = simulation
+                .member_owners_in_terraform_state
+                .get(&(survey.cluster_index, id, self.server))
+                .cloned();
+            let owner = owner.filter(|owner| !simulation.owners_not_recorded_in_etcd.contains(owner));
+            if survey.own_id == Some(id)
+                && is_superseded_by_newer_object(Some(self.terraform_object_id), owner.as_ref())
+            {
+                simulation.record_violation(format!(
+                    "the member of s{} is removed for an object that it does not belong to",
+                    self.server
+                ));
+            }
+            Ok(simulation.remove_member(survey.cluster_index, id))
+        };
+        self.simulation
+            .retry_until_member_list_confirms(&self.limits, remove, || async {})
+            .await
+    }
+}
+
+#[async_trait]
+impl ClusterServerScripts for RemovalBackend<'_> {
+    async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {}
+
+    async fn find_servers_without_needed_member(&self, asked: &BTreeSet<String>) -> ServersWithoutNeededMember {
+        self.simulation.simulate_latency().await;
+        let simulation = self.simulation.lock();
+        let holds_none = |machine: &Machine| {
+            machine.is_up
+                && (machine.left_running_by_delete
+                    || (!machine.is_running() && (machine.data.is_none() || machine.was_stopped_by_delete_with_data)))
+        };
+        let without = parse_server_names(asked)
+            .into_iter()
+            .filter(|one| holds_none(&simulation.machines[*one]));
+        let without: ServerSet = without.collect();
+        ServersWithoutNeededMember {
+            any_member_is_stopped_with_data: without
+                .iter()
+                .any(|one| simulation.machines[*one].was_stopped_by_delete_with_data),
+            servers: without.into_iter().map(server_name).collect(),
+        }
+    }
+}
+
+#[async_trait]
+impl Backend for RemovalBackend<'_> {
+    type ServerRemovalOutcome = ();
+
+    async fn connect_to_server_if_reachable(&self) -> Result<(), CallError> {
+        self.simulation.simulate_latency().await;
+        Ok(())
+    }
+
+    fn report_waiting_on_refusal(&self, refusal: &LeavingRefusal) {
+        let mut simulation = self.simulation.lock();
+        simulation.log_event(|| format!("s{} waits: {refusal:?}", self.server));
+        if matches!(refusal, LeavingRefusal::NewMembersNotJoinedYet { .. }) {
+            simulation.count_event("waited for a successor");
+        }
+    }
+
+    /// Whether another Terraform object owns the member, according to this process or to the cluster. The caller has
+    /// already checked the member's own server, if it is up.
+    async fn is_owned_by_newer_terraform_object(&self, survey: Option<&MemberSurvey>) -> Result<bool, CallError> {
+        self.simulation.simulate_latency().await;
+        if let Some(newest) = self.process.newest_terraform_object(self.server) {
+            return Ok(newest != *self.terraform_object_id);
+        }
+        let mut simulation = self.simulation.lock();
+        let Some((history, id)) = survey.and_then(|survey| Some((survey.cluster_index, survey.own_id?))) else {
+            return Ok(false);
+        };
+        let known = simulation.cluster_histories[history]
+            .member_owners_recorded_in_etcd
+            .get(&(id, self.server));
+        let other = !simulation.machines[self.server].is_up
+            && is_superseded_by_newer_object(Some(self.terraform_object_id), known);
+        if other {
+            simulation.count_event("left to the object that the cluster knows");
+            simulation.servers_spared_for_newer_owner.insert(self.server);
+        }
+        Ok(other)
+    }
+
+    async fn check_removable_from_server(&self, _: bool) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), CallError> {
+        self.simulation.simulate_latency().await;
+        let mut simulation = self.simulation.lock();
+        simulation.log_event(|| format!("s{} off its server: {how:?}", self.server));
+        if *how == LeaveDecision::LeaveRunningForClusterDelete && simulation.machines[self.server].is_running() {
+            simulation.count_event("left running");
+            simulation.machines[self.server].set_owning_terraform_object(None);
+            simulation.machines[self.server].left_running_by_delete = true;
+            // Its object is gone, so the delete of a deposed one takes the member from no other object.
+            simulation
+                .member_owners_in_terraform_state
+                .retain(|_, owner| owner != self.terraform_object_id);
+        } else if matches!(
+            how,
+            LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
+        ) {
+            let everyone: BTreeSet<String> = self.cluster_servers.iter().copied().map(server_name).collect();
+            let together = self
+                .process
+                .session
+                .member_changes
+                .are_all_removals_announced(&everyone);
+            simulation.count_event(if together { "stopped together" } else { "left to rest" });
+            // No turn is taken for it: the member that has the turn may have surveyed earlier.
+            simulation.injected_fault_count += 1;
+            stop_and_keep_data(&mut simulation, self.server);
+        } else {
+            uninstall_member(&mut simulation, self.server);
+            let machine = &mut simulation.machines[self.server];
+            machine.has_bootstrapped_marker |= machine.is_up && *how == LeaveDecision::RemoveFromMemberListAndStop;
+        }
+        Ok(())
+    }
+}
+
+/// Stops the member on a server that is up, and leaves its data in place.
+fn stop_and_keep_data(simulation: &mut Simulation, server: ServerId) {
+    let machine = &mut simulation.machines[server];
+    if machine.is_up {
+        machine.stop_and_keep_data();
+    }
+    simulation.members_have_events_to_process = true;
+}
+
+/// Removes a member's files and data from its server, and checks that the member has left the member list. An
+/// unreachable server is left unchanged, for which the real provider warns.
+fn uninstall_member(simulation: &mut Simulation, server: ServerId) {
+    if simulation.servers_in_active_member_list().contains(&server) {
+        simulation.record_violation(format!("s{server} has left, and is in the member list"));
+    }
+    if simulation.machines[server].is_up {
+        if let Err(violation) = simulation.check_data_removal_invariants(server) {
+            simulation.record_violation(violation);
+        }
+        simulation.machines[server].uninstall_member();
+    }
+}

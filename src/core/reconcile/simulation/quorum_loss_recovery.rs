@@ -1,0 +1,213 @@
+//! Performs the steps of a recovery on simulated servers, for the production code in
+//! [`crate::reconcile::quorum_loss_recovery`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::cluster_history::{ClusterHistory, MemberEntry, initial_member_id, voters};
+use super::etcd::Simulation;
+use super::machine::{MemberData, ProcessState, ServerId, ServerSet};
+use super::provider_process::{parse_server_names, server_name};
+use super::shared_simulation::SharedSimulation;
+use crate::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
+use crate::membership::voters_without_leader::MembersOwnVoterReport;
+use crate::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::reconcile::quorum_loss_recovery::Backend;
+
+pub(super) struct RecoveryBackend<'a> {
+    pub simulation: &'a SharedSimulation,
+    pub servers: ServerSet,
+    pub lost_servers: ServerSet,
+    pub survivor: ServerId,
+    /// The cluster that lost its quorum, as an index into `Simulation::cluster_histories`.
+    pub old_cluster_index: usize,
+    pub new_token: u32,
+}
+
+impl Simulation {
+    /// Returns what the member on `server` reports about the voters in its own member list, or `None` if it is not
+    /// running. It simulates the query in `fleet/members/local_member_list.rs`.
+    pub(super) fn query_own_voter_report(&self, server: ServerId) -> Option<MembersOwnVoterReport> {
+        let log = self.machines[server].data_if_running()?;
+        if log.log_length == 0 {
+            return Some(MembersOwnVoterReport::NoLogEntryApplied);
+        }
+        let list = self.cluster_histories[log.cluster_index].member_list_at_log_length(log.log_length);
+        Some(match list.get(&log.member_id).is_none_or(|own| own.is_voter) {
+            true => MembersOwnVoterReport::Voters(voters(list).map(|(_, one)| server_name(one.server)).collect()),
+            false => MembersOwnVoterReport::IsLearner,
+        })
+    }
+}
+
+impl RecoveryBackend<'_> {
+    /// Returns the servers that are not lost, and have intact data of the old cluster.
+    pub(super) fn servers_with_intact_old_cluster_data(&self, simulation: &Simulation) -> ServerSet {
+        let has_data = |server: &ServerId| {
+            simulation.machines[*server]
+                .intact_data()
+                .is_some_and(|log| log.cluster_index == self.old_cluster_index)
+        };
+        self.servers
+            .difference(&self.lost_servers)
+            .copied()
+            .filter(has_data)
+            .collect()
+    }
+
+    pub(super) async fn observe_servers(&self) -> BTreeMap<String, ObservedServer> {
+        self.simulation.simulate_latency().await;
+        let simulation = self.simulation.lock();
+        let observation = |server: ServerId| match &simulation.machines[server] {
+            machine if !self.servers.contains(&server) && machine.is_running() => {
+                ObservedServer::RespondingVoterNotInState
+            }
+            machine if self.servers.contains(&server) && machine.is_up => {
+                ObservedServer::Reachable(ServerStateForRecovery {
+                    adoption_is_unfinished: machine.has_foreign_service || machine.has_adoption_marker,
+                    member: machine.observe_member(),
+                    reported_voters: simulation.query_own_voter_report(server),
+                    revision: None,
+                    mount_point_inside_data_dir: None,
+                    has_data_of_recovered_cluster: machine
+                        .data
+                        .is_some_and(|log| log.cluster_index != self.old_cluster_index),
+                })
+            }
+            _ => ObservedServer::Unreachable("down".to_owned()),
+        };
+        let said: Vec<MembersOwnVoterReport> = self
+            .servers
+            .iter()
+            .filter_map(|server| simulation.query_own_voter_report(*server))
+            .collect();
+        (&self.servers | &parse_server_names(said.iter().filter_map(MembersOwnVoterReport::voters).flatten()))
+            .iter()
+            .map(|server| (server_name(*server), observation(*server)))
+            .collect()
+    }
+
+    /// Simulates a script on `server`. The server may go down before the script has any effect, or before it reports
+    /// its result.
+    pub(super) async fn run_script(&self, server: ServerId, run: impl FnOnce(&mut Simulation)) -> Result<(), String> {
+        self.simulation.simulate_latency().await;
+        let mut simulation = self.simulation.lock();
+        if !simulation.machines[server].is_up {
+            return Err("down".to_owned());
+        }
+        if !simulation.machines[server].crashes_in_next_script || simulation.rng.one_in(2) {
+            run(&mut simulation);
+        }
+        simulation
+            .crash_if_scheduled(server)
+            .map_err(|_| "went down".to_owned())
+    }
+}
+
+#[async_trait]
+impl Backend for RecoveryBackend<'_> {
+    type WalReplayProcess = ();
+
+    async fn observe(&self, _: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
+        self.observe_servers().await
+    }
+
+    async fn stop_members_and_rename_data(
+        &self,
+        _: &RecoveryRequest,
+        names: &BTreeSet<String>,
+    ) -> BTreeMap<String, ServerFailure> {
+        let mut failed = BTreeMap::new();
+        for server in parse_server_names(names) {
+            let fenced = self.run_script(server, |simulation| {
+                let of = &simulation.cluster_histories[self.old_cluster_index];
+                let with_data = self.servers_with_intact_old_cluster_data(simulation);
+                let has_own_data = |(id, one): &(_, &MemberEntry)| {
+                    with_data.contains(&one.server)
+                        && simulation.machines[one.server]
+                            .data
+                            .is_some_and(|log| log.member_id == *id)
+                };
+                if voters(of.member_list()).filter(has_own_data).count() >= of.quorum_size() {
+                    simulation.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
+                }
+                let machine = &mut simulation.machines[server];
+                machine.set_process_state(ProcessState::Stopped);
+                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.new_token));
+            });
+            failed.extend(fenced.await.err().map(|message| {
+                (
+                    server_name(server),
+                    ServerFailure {
+                        cause: FailureCause::ConnectionLost,
+                        message,
+                    },
+                )
+            }));
+        }
+        failed
+    }
+
+    async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<(), String> {
+        let starts = |simulation: &mut Simulation| {
+            let is_old = simulation.machines[self.survivor]
+                .data
+                .is_some_and(|log| log.cluster_index == self.old_cluster_index);
+            if let Some(Err(violation)) = is_old.then(|| simulation.restart_service(self.survivor)) {
+                simulation.record_violation(violation);
+            }
+        };
+        self.run_script(self.survivor, starts).await?;
+        let machine = &self.simulation.lock().machines[self.survivor];
+        let is_made = machine
+            .data
+            .is_some_and(|log| log.cluster_index != self.old_cluster_index);
+        (is_made || machine.is_running())
+            .then_some(())
+            .ok_or_else(|| "it does not start".to_owned())
+    }
+
+    async fn rebuild_from_survivor(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
+        let survivor = self.survivor;
+        self.run_script(survivor, |simulation| {
+            if let Some(other) = self
+                .servers_with_intact_old_cluster_data(simulation)
+                .iter()
+                .find(|other| **other != survivor)
+            {
+                simulation.record_violation(format!(
+                    "s{survivor} is recovered, and s{other} can still vote in the old cluster"
+                ));
+            }
+            let machine = &mut simulation.machines[survivor];
+            if let Some((log, files)) = machine.data.zip(machine.installed_settings)
+                && log.cluster_index == self.old_cluster_index
+            {
+                machine.data = Some(MemberData {
+                    cluster_index: simulation.cluster_histories.len(),
+                    member_id: initial_member_id(survivor),
+                    log_length: 1,
+                    ..log
+                });
+                machine.token = Some(self.new_token);
+                simulation.cluster_histories[self.old_cluster_index].is_lost_or_destroyed = true;
+                simulation.cluster_histories.push(ClusterHistory::new(
+                    self.new_token,
+                    &[(survivor, files.peer_port)].into(),
+                ));
+            }
+            if let Err(violation) = simulation.restart_service(survivor) {
+                simulation.record_violation(violation);
+            }
+        })
+        .await
+    }
+
+    async fn wait_until_survivor_leads(&self, _: &RecoveryRequest) -> Result<(), String> {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        let leads = self.simulation.lock().machines[self.survivor].knows_leader;
+        leads.then_some(()).ok_or_else(|| "no leader".to_owned())
+    }
+}

@@ -1,0 +1,106 @@
+//! Scenarios with a member whose data differs, or with a Terraform state that is older than its cluster. Both begin
+//! with a healthy cluster.
+
+use super::*;
+
+impl ScenarioStep {
+    /// Returns a copy of the step with only its changes of servers, options, version and members. Faults are left out,
+    /// since they could prevent the comparison of the data, which then blocks nothing.
+    fn with_only_config_changes(&self) -> Self {
+        Self {
+            add_or_remove_server_mask: self.add_or_remove_server_mask,
+            changes_options: self.changes_options,
+            changes_version: self.changes_version,
+            members_to_replace_mask: self.members_to_replace_mask,
+            parallelism: self.parallelism,
+            ..Self::default()
+        }
+    }
+}
+
+impl ScenarioRunner {
+    pub(super) async fn run_corrupt_member_event(
+        &mut self,
+        member: usize,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
+        let members = &self.config.member_servers;
+        let Some(&server) = members
+            .iter()
+            .nth(member % members.len())
+            .filter(|_| members.len() >= 3)
+        else {
+            return Ok(());
+        };
+        if let Some(log) = &mut self.simulation().machines[server].data {
+            log.has_corrupt_value = true;
+        }
+        let (before, scenario_step) = (self.config.clone(), scenario_step.with_only_config_changes());
+        self.apply_step_changes_to_config(&scenario_step, false);
+        self.run_scenario_step(&scenario_step).await?;
+        let (damaged, voters) = self.simulation().corrupt_voters_and_total();
+        if damaged.len() > 1 || (damaged.len() == 1 && voters < before.member_servers.len()) {
+            return Err(format!("the damage of s{server} is on {damaged:?} of {voters} voters"));
+        }
+        if !damaged.is_empty() {
+            // The advice of the refusal.
+            self.config = before;
+            self.let_cluster_settle()?;
+            self.replace_member(server, "damaged member replaced").await?;
+        }
+        match self.simulation().corrupt_voters_and_total().0 {
+            left if left.is_empty() => Ok(()),
+            left => Err(format!("the data of {left:?} still differs after its replacement")),
+        }
+    }
+
+    pub(super) async fn run_outdated_state_event(
+        &mut self,
+        rotates: bool,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
+        let older = (self.state.clone(), self.config.clone());
+        if rotates {
+            self.state.ca_generation += 1;
+            for server in &self.config.member_servers {
+                self.simulation().machines[*server].ca_generation = self.state.ca_generation;
+            }
+        } else {
+            let added = (0..MAX_SERVERS).filter(|server| !older.1.servers.contains(server));
+            self.config.servers.extend(added.take(2));
+            self.config.member_servers.clone_from(&self.config.servers);
+            if self.converge_repairing_copied_data().await? != ApplyOutcome::Converged {
+                return Ok(());
+            }
+        }
+        let newer = (
+            std::mem::replace(&mut self.state, older.0),
+            std::mem::replace(&mut self.config, older.1),
+        );
+        // A new port makes the cluster write its views, and new options make the members write their CA.
+        let scenario_step = ScenarioStep {
+            changes_options: rotates || scenario_step.changes_options,
+            new_peer_port_server_mask: scenario_step.new_peer_port_server_mask,
+            parallelism: scenario_step.parallelism,
+            ..ScenarioStep::default()
+        };
+        self.apply_step_changes_to_config(&scenario_step, false);
+        self.run_scenario_step(&scenario_step).await?;
+        self.simulation().count_event("older state applied");
+        let (listed, ports) = (
+            self.simulation().servers_in_active_member_list(),
+            self.config.peer_ports.clone(),
+        );
+        let forgets = |server: &&ServerId| {
+            listed
+                .iter()
+                .any(|voter| !self.simulation().machines[**server].hosts_entries.contains_key(voter))
+        };
+        if let Some(server) = self.config.servers.iter().find(forgets) {
+            return Err(format!("an older state takes the name of a voter from s{server}"));
+        }
+        (self.state, self.config) = newer;
+        self.config.peer_ports = ports;
+        Ok(())
+    }
+}

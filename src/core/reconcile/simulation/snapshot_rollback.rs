@@ -1,0 +1,116 @@
+//! Performs the steps of a rollback on simulated servers, for the production code in
+//! [`crate::reconcile::snapshot_rollback`].
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use super::etcd::Simulation;
+use super::machine::{ProcessState, ServerId};
+use super::provider_process::{parse_server_names, server_name};
+use super::quorum_loss_recovery::RecoveryBackend;
+use crate::membership::snapshot_rollback::{
+    InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
+    RollbackServerFacts,
+};
+use crate::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::reconcile::snapshot_rollback::Backend;
+
+/// The simulated backend for a rollback. It reuses the recovery's backend, with both the old and the planned servers in
+/// `servers`, and with `survivor` unused.
+pub(super) struct RollbackBackend<'a>(pub RecoveryBackend<'a>);
+
+pub(super) fn restoring_server_id(record: &RollbackRecordOnServer) -> ServerId {
+    parse_server_names([&record.restoring_server])
+        .pop_first()
+        .expect("a server")
+}
+
+#[async_trait]
+impl Backend for RollbackBackend<'_> {
+    async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
+        let servers = self.0.observe_servers().await;
+        let simulation = self.0.simulation.lock();
+        let facts = self.0.servers.iter().map(|server| {
+            let machine = &simulation.machines[*server];
+            let facts = RollbackServerFacts {
+                installed_member: machine.installed_settings.map(|files| InstalledVersionAndQuota {
+                    minor_version: files.minor_version,
+                    quota_bytes: u64::MAX,
+                }),
+                record: machine.rollback_record.clone(),
+                ..RollbackServerFacts::default()
+            };
+            (server_name(*server), facts)
+        });
+        ObservedServers {
+            servers,
+            rollback_facts_by_server: facts.collect(),
+        }
+    }
+
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        self.0.run_script(restoring_server_id(record), |_| {}).await
+    }
+
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        self.0.run_script(restoring_server_id(record), |_| {}).await
+    }
+
+    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
+        let mut failed = BTreeMap::new();
+        for server in parse_server_names(&steps.servers_to_stop) {
+            let fence = |simulation: &mut Simulation| {
+                let machine = &mut simulation.machines[server];
+                let is_new = machine
+                    .data
+                    .is_some_and(|log| log.cluster_index != self.0.old_cluster_index);
+                machine.set_process_state(ProcessState::Stopped);
+                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.0.new_token));
+                (
+                    machine.cluster_token_in_bootstrap_permit,
+                    machine.has_rollback_bootstrap_permit,
+                    machine.rollback_record,
+                ) = (None, false, Some(steps.record.clone()));
+                if is_new {
+                    simulation.record_violation(format!("s{server} loses the data of the new cluster"));
+                }
+            };
+            if let Err(message) = self.0.run_script(server, fence).await {
+                let cause = FailureCause::ConnectionLost;
+                failed.insert(server_name(server), ServerFailure { cause, message });
+            }
+        }
+        failed
+    }
+
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let server = restoring_server_id(record);
+        let start = |simulation: &mut Simulation| {
+            let restored = match (
+                simulation.machines[server].data,
+                simulation.machines[server].installed_settings,
+            ) {
+                (None, Some(files)) => simulation.restore_snapshot_as_sole_member(server, self.0.new_token, files),
+                _ => Ok(()),
+            };
+            simulation.machines[server].is_service_enabled = true;
+            if let Err(violation) = restored.and_then(|()| simulation.restart_service(server)) {
+                simulation.record_violation(violation);
+            }
+        };
+        self.0.run_script(server, start).await
+    }
+
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+        let permit = |simulation: &mut Simulation| {
+            simulation.cluster_histories[self.0.old_cluster_index].is_lost_or_destroyed = true;
+            let machine = &mut simulation.machines[restoring_server_id(record)];
+            (
+                machine.cluster_token_in_bootstrap_permit,
+                machine.has_rollback_bootstrap_permit,
+            ) = (Some(self.0.new_token), true);
+        };
+        self.0.run_script(restoring_server_id(record), permit).await
+    }
+}

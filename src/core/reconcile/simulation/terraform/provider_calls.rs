@@ -1,0 +1,182 @@
+//! The calls of one run, as many at once as Terraform may make.
+
+use std::cell::RefCell;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::super::call_outcome::CallOutcome;
+use super::super::member_removal::{self, RemovalBackend};
+use super::super::provider_process::{ProviderProcess, server_name};
+use super::super::shared_simulation::SharedSimulation;
+use super::{ActiveCall, CompletedCall, MemberDelete, PlannedCall, TerraformRun};
+use crate::membership::leaving::{DeleteReason, PlannedClusterOutcome};
+use crate::membership::member_state::ServersWithOtherClusterToken;
+use crate::membership::terraform_object_id::is_superseded_by_newer_object;
+
+/// The lowest `-parallelism` at which Terraform always plans the cluster while the plans of its members are still
+/// waiting for that.
+const MIN_PARALLELISM_TO_AWAIT_CLUSTER_PLAN: usize = 4;
+
+impl TerraformRun {
+    /// Starts a random pending call whose dependencies are done, and returns its number, its process and the call.
+    /// Returns `None` if no call is ready, or if the limit of `-parallelism` is reached.
+    fn start_next_call(&mut self, simulation: &SharedSimulation) -> Option<(usize, ProviderProcess, PlannedCall)> {
+        let ready: Vec<usize> = (0..self.pending_calls.len())
+            .filter(|at| self.dependencies_are_done(&self.pending_calls[*at]))
+            .collect();
+        if ready.is_empty() || self.active_calls.len() >= self.parallelism {
+            return None;
+        }
+        let at = simulation.lock().rng.random_below(ready.len());
+        let mut planned = self.pending_calls.remove(ready[at]);
+        let (active_call, server) = match &mut planned {
+            PlannedCall::DeleteMember(delete) => (
+                ActiveCall::DeleteMember(delete.server, delete.block_was_removed_from_config),
+                Some(delete.server),
+            ),
+            PlannedCall::Cluster(_) => (ActiveCall::Cluster, None),
+            PlannedCall::ApplyMember(server, up, planned) => {
+                // Fill in the initial members, which the plan did not know yet.
+                if let Some(cluster) = &self.state.cluster {
+                    up.initial_members.clone_from(&cluster.initial_members);
+                    planned.initial_members.clone_from(&cluster.initial_members);
+                }
+                if self.create_before_destroy_members.contains(server)
+                    && let Some(before) = self.state.members.remove(server)
+                {
+                    self.state.deposed_members.push((*server, before));
+                }
+                (ActiveCall::ApplyMember, Some(*server))
+            }
+        };
+        self.last_call_id += 1;
+        self.active_calls.insert(self.last_call_id, active_call);
+        Some((
+            self.last_call_id,
+            self.processes[self.process_index_for(server)].clone(),
+            planned,
+        ))
+    }
+
+    /// Runs all planned calls, as many at once as `-parallelism` allows, and records their results in the state.
+    pub(crate) async fn run_all_calls(run: &RefCell<Self>, simulation: &SharedSimulation) {
+        let mut calls = FuturesUnordered::new();
+        loop {
+            loop {
+                let begun = run.borrow_mut().start_next_call(simulation);
+                let Some((number, process, planned)) = begun else { break };
+                let plan = run.borrow().planned_cluster_outcome_known_to(&process, simulation);
+                let token = run.borrow().token;
+                calls.push(async move { (number, execute_call(planned, &process, simulation, plan, token).await) });
+            }
+            let Some((number, (made, outcome))) = calls.next().await else {
+                return;
+            };
+            let mut run = run.borrow_mut();
+            run.active_calls.remove(&number);
+            run.record_call_result(made, outcome, &mut simulation.lock());
+        }
+    }
+
+    /// Returns what `process` knew of the cluster's plan when it planned a member's delete. Only the process that plans
+    /// the cluster learns of that plan, and with a low `-parallelism` it may learn too late.
+    fn planned_cluster_outcome_known_to(
+        &self,
+        process: &ProviderProcess,
+        simulation: &SharedSimulation,
+    ) -> PlannedClusterOutcome {
+        let late = self.parallelism < MIN_PARALLELISM_TO_AWAIT_CLUSTER_PLAN
+            && !self.is_destroy_command
+            && simulation.lock().rng.one_in(2);
+        match self.planned_cluster {
+            Some(_) if process.id == self.processes[0].id && !late => PlannedClusterOutcome::Stays,
+            None if !late => PlannedClusterOutcome::MayBeDestroyed,
+            _ => PlannedClusterOutcome::Unknown,
+        }
+    }
+}
+
+impl MemberDelete {
+    fn servers_with_other_cluster_token(
+        &self,
+        simulation: &SharedSimulation,
+        token: u32,
+    ) -> ServersWithOtherClusterToken {
+        let simulation = simulation.lock();
+        let member_state = |server: &usize| (server_name(*server), simulation.machines[*server].member_state(token));
+        ServersWithOtherClusterToken::from_member_states(&self.cluster_servers.iter().map(member_state).collect())
+    }
+
+    /// Whether another Terraform object owns the member, according to this process or to the member's server. A server
+    /// that is down counts as no evidence.
+    async fn is_owned_by_newer_terraform_object(
+        &self,
+        simulation: &SharedSimulation,
+        process: &ProviderProcess,
+        token: u32,
+    ) -> bool {
+        simulation.simulate_latency().await;
+        let simulation = simulation.lock();
+        if let Some(newest) = process.newest_terraform_object(self.server) {
+            return newest != self.terraform_object_id;
+        }
+        let machine = &simulation.machines[self.server];
+        machine.is_up
+            && machine.token == Some(token)
+            && is_superseded_by_newer_object(
+                Some(&self.terraform_object_id),
+                machine.owning_terraform_object.as_ref(),
+            )
+    }
+}
+
+async fn execute_call(
+    planned: PlannedCall,
+    process: &ProviderProcess,
+    simulation: &SharedSimulation,
+    plan: PlannedClusterOutcome,
+    token: u32,
+) -> (CompletedCall, CallOutcome) {
+    simulation.simulate_latency().await;
+    match planned {
+        PlannedCall::DeleteMember(delete) => {
+            let made = CompletedCall::DeleteMember(delete.clone());
+            if delete.delete_reason == DeleteReason::PermanentRemoval
+                && (delete.has_newer_terraform_object
+                    || delete
+                        .is_owned_by_newer_terraform_object(simulation, process, token)
+                        .await)
+            {
+                simulation.lock().count_event("left to its new object");
+                if !delete.has_newer_terraform_object {
+                    simulation.lock().servers_spared_for_newer_owner.insert(delete.server);
+                }
+                return (made, CallOutcome::Done);
+            }
+            if delete
+                .servers_with_other_cluster_token(simulation, token)
+                .no_member_of_this_cluster_is_left
+            {
+                simulation.lock().count_event("left to another cluster");
+                return (made, CallOutcome::Done);
+            }
+            let leave = RemovalBackend {
+                simulation,
+                process,
+                server: delete.server,
+                cluster_servers: &delete.cluster_servers,
+                terraform_object_id: &delete.terraform_object_id,
+                limits: process.deadline_and_cancellation_after(member_removal::CALL_TIMEOUT),
+            };
+            (made, leave.run(delete.delete_reason, plan).await)
+        }
+        PlannedCall::Cluster(establish) => {
+            let (made, outcome) = establish.apply(simulation, process, token).await;
+            (CompletedCall::Cluster(made), outcome)
+        }
+        PlannedCall::ApplyMember(server, up, planned) => {
+            let outcome = up.apply(simulation, process, token).await;
+            (CompletedCall::ApplyMember(server, up, planned), outcome)
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Rollback: abandons a cluster, and starts a new one from a snapshot. Every step is safe to repeat.
+//! [`crate::membership::snapshot_rollback`] has the protocol.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+
+use super::cleanup::ServerFailure;
+use super::quorum_loss_recovery::RecoveryError;
+use crate::membership::snapshot_rollback::{
+    self, ObservedServers, RestoringMemberStatus, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
+};
+
+/// Performs the steps of a rollback to a snapshot, and makes no decisions. An error says why a step failed on the first
+/// server of the new cluster.
+#[async_trait]
+pub trait Backend: Sync {
+    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
+    /// Uploads the snapshot to the first server of the new cluster.
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    /// Restores the snapshot next to the data of the first member, which keeps running.
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    /// Writes the rollback's record on the servers, permanently stops their members, and renames their data. Returns
+    /// the servers on which that failed.
+    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure>;
+    /// Starts the first member with the restored data, and waits until it has a leader.
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    /// Writes the permit that lets the first server bootstrap a single-member cluster from the snapshot.
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+}
+
+/// Rolls a cluster back to a snapshot, and returns the record that was written on its servers.
+///
+/// # Errors
+///
+/// [`RecoveryError`]. Another attempt continues where this one stopped.
+pub async fn roll_back_to_snapshot<B: Backend>(
+    backend: &B,
+    rollback: &RollbackRequest,
+) -> Result<RollbackRecordOnServer, RecoveryError> {
+    let steps = snapshot_rollback::decide_rollback(rollback, &backend.observe(rollback).await)
+        .map_err(RecoveryError::Refused)?;
+    let record = &steps.record;
+    if steps.restoring_member_status != RestoringMemberStatus::SnapshotAlreadyRestored {
+        backend
+            .upload_snapshot(record)
+            .await
+            .map_err(RecoveryError::RestoreFailed)?;
+    }
+    if steps.restoring_member_status == RestoringMemberStatus::AlreadyInstalled {
+        backend
+            .restore_snapshot(record)
+            .await
+            .map_err(RecoveryError::RestoreFailed)?;
+    }
+    let failed = backend.stop_members_and_rename_data(&steps).await;
+    if !failed.is_empty() {
+        return Err(RecoveryError::StoppingOldMembersFailed(failed));
+    }
+    match steps.restoring_member_status {
+        RestoringMemberStatus::AlreadyInstalled => backend
+            .start_restored_member(record)
+            .await
+            .map_err(RecoveryError::SurvivorStepFailed)?,
+        RestoringMemberStatus::NotYetInstalled => backend
+            .issue_bootstrap_permit(record)
+            .await
+            .map_err(RecoveryError::SurvivorStepFailed)?,
+        // The member's own apply comes next. Only that can repair what keeps it from starting, and it reports a
+        // failure.
+        RestoringMemberStatus::SnapshotAlreadyRestored => drop(backend.start_restored_member(record).await),
+    }
+    Ok(steps.record)
+}

@@ -1,0 +1,38 @@
+//! This process's memory of one cluster: its session, and the connections that `reconcile` may not know.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::core::membership::member_state::MemberState;
+use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::etcd::api::MemberApi;
+
+#[derive(Default)]
+pub(super) struct ClusterSharedState {
+    pub session: Arc<ClusterSession>,
+    /// The shared connections, by the trusted client CAs in PEM, or `None` without TLS. After a CA is replaced, older
+    /// certificates no longer work.
+    pub etcd_connections_by_trusted_cas: HashMap<Option<String>, Arc<SharedEtcdConnection>>,
+}
+
+/// One connection to a cluster, shared by all its user and role blocks. A block holds a lock while it connects, so that
+/// the others wait for the outcome.
+#[derive(Default)]
+pub struct SharedEtcdConnection {
+    /// When the last connection attempt ended, with the member that responded or the reason why none did.
+    pub last_connection_attempt: Mutex<Option<(Instant, Result<MemberApi, String>)>>,
+    /// When a refresh gave up on reaching the cluster, and why.
+    pub last_outage: Mutex<Option<(Instant, ClusterOutage)>>,
+    /// The member states that the first delete of this run observed, by server.
+    pub member_states_at_first_delete: Mutex<BTreeMap<String, MemberState>>,
+}
+
+#[derive(Clone)]
+pub enum ClusterOutage {
+    /// The client certificates of etcd's user root have expired.
+    RootUserCertificatesExpired,
+    NoQuorum(String),
+}

@@ -1,0 +1,458 @@
+//! Sets up the SSH links of `outbound_only` servers ([`crate::core::topology::ssh_links`]).
+//!
+//! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
+
+mod diagnose;
+mod files;
+pub(crate) mod lockout_protection;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::ServerModel;
+use crate::config::warnings::SharedWarning;
+use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
+use crate::core::topology::ssh_links::{
+    SshLinkTraffic, SshLinksOfServer, relays_by_outbound_only_server, ssh_link_loopback_endpoint, ssh_links_by_server,
+};
+use crate::core::topology::{Endpoint, ServerName, Topology};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
+use crate::fleet::servers::ports_in_use;
+use crate::fleet::shell_fragments::KEY_FILE_IS_COMPLETE_FUNCTION;
+use crate::host::{
+    FileToWrite, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ShellFragment, server_text_sanitizing,
+};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+pub(crate) use diagnose::mark_dialed_pairs_with_failed_links;
+use files::{
+    ReportedSshLinkKeys, SSH_LINKS_CONFIG_DIR, SshTrustFile, link_to_peer_unit_name, link_to_relay_unit_name,
+    parse_ed25519_public_key, parse_keys_by_server, render_relay_authorized_keys, render_relay_sshd_config,
+    ssh_link_units_for_server,
+};
+
+/// The shell functions that remove SSH links from a server.
+const REMOVE_SSH_LINKS_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("ssh_links/forget.sh"), &[MOUNT_FUNCTIONS]);
+const KEYS_NEED_ROTATION_FUNCTION: &str = include_str!("ssh_links/keys_due.sh");
+const REPORT_DAMAGED_FILES_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("ssh_links/damaged.sh"), &[KEY_FILE_IS_COMPLETE_FUNCTION]);
+const GENERATE_KEYS_SCRIPT: ShellFragment = ShellFragment::commands(
+    include_str!("ssh_links/keys.sh"),
+    &[
+        PRIVILEGE_FUNCTIONS,
+        KEY_FILE_IS_COMPLETE_FUNCTION,
+        ports_in_use::REPORT_PORTS_IN_USE_FUNCTION,
+    ],
+);
+const AWAIT_SSH_LINKS_UP_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("ssh_links/await.sh"), &[PRIVILEGE_FUNCTIONS]);
+
+/// Sets up and removes the SSH links of one cluster.
+pub(crate) struct SshLinkReconciler<'a> {
+    pub connections: &'a Connections,
+    pub cluster: &'a ClusterModel,
+    pub topology: &'a Topology,
+    pub tunneled_traffic: SshLinkTraffic<'a>,
+    /// The value of the rotation trigger. Servers that have recorded a different one get new keys.
+    pub key_rotation_trigger: Option<&'a str>,
+    /// The servers that had links before this change.
+    pub servers_with_prior_ssh_links: BTreeSet<String>,
+    /// The links of servers that leave the cluster, which their relays still accept.
+    pub links_of_leaving_servers: lockout_protection::LinksKeptForLeavingServers,
+    pub timeout: Duration,
+}
+
+/// A link that did not come up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FailedSshLink {
+    /// The server whose member can't be reached.
+    pub target_server: String,
+    /// The server that can't reach that member.
+    pub source_server: String,
+    /// The `outbound_only` server that opens the link to the relay.
+    pub outbound_only_server: String,
+    pub relay_server: String,
+    pub relay_endpoint: Endpoint,
+    pub reason: String,
+    /// Whether a firewall may be the cause. Otherwise `reason` includes the remedy.
+    pub may_be_blocked_by_firewall: bool,
+}
+
+/// The value of the attribute `links`: the relays of each `outbound_only` server. Null if there are none.
+pub(crate) fn links_attribute_value(topology: &Topology) -> Value {
+    let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
+    let taken: BTreeMap<String, Value> = relays_by_outbound_only_server(topology)
+        .into_iter()
+        .map(|(name, relays)| (name.to_string(), list(relays)))
+        .collect();
+    if taken.is_empty() {
+        Value::Null
+    } else {
+        Value::Map(taken)
+    }
+}
+
+/// Refuses a plan of a cluster that cuts Terraform off from a server.
+pub(crate) fn check_plan_keeps_ssh_access(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
+    lockout_protection::check_relays_used_as_bastion_stay(connections, prior, planned)
+}
+
+/// The name that this cluster's links have in directories and units. For k3s it has the prefix `k3s_`, which is
+/// unambiguous since no cluster's name has an underscore.
+fn cluster_name_for_link_files(topology: &Topology, traffic: SshLinkTraffic<'_>) -> String {
+    match traffic {
+        SshLinkTraffic::EtcdPeers => topology.cluster_name().to_string(),
+        SshLinkTraffic::K3sWithMemberAddresses(_) => format!("k3s_{}", topology.cluster_name()),
+    }
+}
+
+/// Extends a script so that it reports `link-keys-due` if this server's link keys are due for rotation, and `stopped`
+/// for each of `$units` that has a damaged file.
+pub(crate) fn add_observe_steps(script: Script, topology: &Topology, traffic: SshLinkTraffic<'_>) -> Script {
+    let script = script.set(
+        "links",
+        format!(
+            "{SSH_LINKS_CONFIG_DIR}/{}",
+            cluster_name_for_link_files(topology, traffic)
+        ),
+    );
+    script
+        .line(KEYS_NEED_ROTATION_FUNCTION)
+        .line("if keys_are_due; then tell link-keys-due yes; fi")
+        .include(REPORT_DAMAGED_FILES_SCRIPT)
+}
+
+/// The warnings for a server with stopped link services, or with keys that are due for rotation.
+pub(crate) fn stopped_link_and_key_rotation_warnings(
+    server: &str,
+    stopped: &[String],
+    keys_due: bool,
+) -> Vec<Diagnostic> {
+    let stopped = (!stopped.is_empty()).then_some(SharedWarning::ConnectivityServicesStopped {
+        server,
+        stopped_services: stopped,
+    });
+    let due = keys_due.then_some(SharedWarning::SshLinkKeysDueForRotation { server });
+    stopped.into_iter().chain(due).map(Diagnostic::from).collect()
+}
+
+/// The names of the link services that a server should have.
+pub(crate) fn unit_names_for_server(topology: &Topology, traffic: SshLinkTraffic<'_>, server: &str) -> Vec<String> {
+    let all = ssh_links_by_server(topology, traffic);
+    let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
+        return Vec::new();
+    };
+    let units = ssh_link_units_for_server(
+        &cluster_name_for_link_files(topology, traffic),
+        links,
+        &topology.servers()[name],
+    );
+    units.into_iter().map(|unit| unit.name).collect()
+}
+
+/// The servers that take part in any SSH link.
+pub(crate) fn servers_with_links(topology: &Topology) -> BTreeSet<String> {
+    ssh_links_by_server(topology, SshLinkTraffic::EtcdPeers)
+        .keys()
+        .map(ToString::to_string)
+        .collect()
+}
+
+impl SshLinkReconciler<'_> {
+    /// Sets up all desired links, and removes those that are no longer needed. Returns the links that did not come up.
+    ///
+    /// Keys are rotated in two rounds: all servers accept the next keys before any server uses them.
+    pub(crate) async fn reconcile(&self) -> Vec<FailedSshLink> {
+        let mut all = ssh_links_by_server(self.topology, self.tunneled_traffic);
+        for (relay, outbound_servers) in &self.links_of_leaving_servers {
+            all.entry(relay.clone())
+                .or_default()
+                .accepted_servers_with_permissions
+                .extend(outbound_servers.clone());
+        }
+        let unlinked = self.servers_matching(|name| {
+            self.servers_with_prior_ssh_links.contains(name) && all.keys().all(|linked| linked.as_str() != name)
+        });
+        run_on_each_server(self.connections, &unlinked, self.timeout, false, |_, host| async move {
+            self.remove_from_host(&host).await
+        })
+        .await;
+        match self.install_keys_and_await_links_once(&all, false).await {
+            (down, true) if down.is_empty() => self.install_keys_and_await_links_once(&all, true).await.0,
+            (down, _) => down,
+        }
+    }
+
+    /// Closes the links that were kept for leaving servers, unless one of those servers is still in `remaining`.
+    pub(crate) async fn close_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
+        let mut outbound_servers = self.links_of_leaving_servers.values().flat_map(BTreeMap::keys);
+        if !self.links_of_leaving_servers.is_empty()
+            && !outbound_servers.any(|outbound_server| remaining.contains(outbound_server.as_str()))
+        {
+            let (servers_with_prior_ssh_links, links_of_leaving_servers) = (
+                self.servers_with_prior_ssh_links.clone(),
+                lockout_protection::LinksKeptForLeavingServers::new(),
+            );
+            SshLinkReconciler {
+                servers_with_prior_ssh_links,
+                links_of_leaving_servers,
+                ..*self
+            }
+            .reconcile()
+            .await;
+        }
+    }
+
+    /// Generates keys, installs files and waits for the links on all servers, once; `switch` starts to use the next
+    /// keys. Returns the links that are down, and whether there are next keys that all servers accept.
+    async fn install_keys_and_await_links_once(
+        &self,
+        all: &BTreeMap<ServerName, SshLinksOfServer>,
+        switch: bool,
+    ) -> (Vec<FailedSshLink>, bool) {
+        let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
+        let servers = self.servers_matching(|name| of.contains_key(name));
+        let keys = &run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
+            self.generate_and_read_keys(&host, switch).await
+        })
+        .await;
+        let having_keys = |relays: bool| {
+            self.servers_matching(|name| {
+                keys.get(name).is_some_and(Result::is_ok)
+                    && of[name].1.accepted_servers_with_permissions.is_empty() != relays
+            })
+        };
+        let (outbound_servers, relays) = (having_keys(false), having_keys(true));
+        let (mut put, mut down) = (ResultsByServer::new(), ResultsByServer::new());
+        // A connection keeps the permissions that it began with, so relays come first. But when keys switch, relays
+        // close links, and SSH to an `outbound_only` server may use one.
+        for servers in if switch {
+            [&outbound_servers, &relays]
+        } else {
+            [&relays, &outbound_servers]
+        } {
+            let work = |name, host| async move { self.install_on_host(&host, of[name].0, of[name].1, keys).await };
+            put.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
+        }
+        for servers in [&relays, &outbound_servers] {
+            let work = |name, host| async move { self.await_links_and_list_dead_endpoints(&host, of[name].1).await };
+            down.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
+        }
+        let accepted = put.values().flatten().count() == all.len()
+            && keys
+                .values()
+                .flatten()
+                .any(|keys| keys.own_client_public_keys.len() > 1 || keys.own_host_public_keys.len() > 1);
+        (self.diagnose_failed_links(all, keys, &put, &down).await, accepted)
+    }
+
+    fn cluster_name_for_link_files(&self) -> String {
+        cluster_name_for_link_files(self.topology, self.tunneled_traffic)
+    }
+
+    fn servers_matching(&self, desired: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| desired(name));
+        servers
+    }
+
+    /// Removes all link files and services from the servers that `on` selects. Relays come last, since the provider may
+    /// reach the other servers through them.
+    pub(crate) async fn remove_from_servers(&self, on: impl Fn(&str) -> bool) {
+        let all = ssh_links_by_server(self.topology, self.tunneled_traffic);
+        let taking = |name: &str| {
+            all.iter()
+                .any(|(server, links)| server.as_str() == name && !links.accepted_servers_with_permissions.is_empty())
+        };
+        for relays in [false, true] {
+            let servers = self.servers_matching(|name| {
+                on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name)
+            });
+            run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
+                self.remove_from_host(&host).await
+            })
+            .await;
+        }
+    }
+
+    async fn remove_from_host(&self, host: &Host) -> Result<(), RunError> {
+        let script = Script::new("removing SSH links")
+            .set("cluster", self.cluster_name_for_link_files())
+            .include(REMOVE_SSH_LINKS_FUNCTIONS)
+            .line("forget_links \"$cluster\"");
+        host.run_checked(&script).await.map(drop)
+    }
+
+    async fn generate_and_read_keys(&self, host: &Host, switch: bool) -> Result<ReportedSshLinkKeys, RunError> {
+        let script = Script::new("making keys for links")
+            .set("cluster", self.cluster_name_for_link_files())
+            .set(
+                "generation",
+                format!("({})", self.key_rotation_trigger.unwrap_or_default()),
+            )
+            .set("switch", if switch { "yes" } else { "" })
+            .include(PRIVILEGE_FUNCTIONS)
+            .set("link_port", self.tunneled_traffic.relay_ssh_port().to_string())
+            .include(ports_in_use::REPORT_PORTS_IN_USE_FUNCTION)
+            .line(KEYS_NEED_ROTATION_FUNCTION)
+            .include(GENERATE_KEYS_SCRIPT);
+        let output = host.run_checked(&script).await?;
+        let mut trusted_keys_by_file_and_server = parse_keys_by_server(
+            output.multiline_value("let-in").unwrap_or_default(),
+            SshTrustFile::AuthorizedKeys,
+        );
+        trusted_keys_by_file_and_server.append(&mut parse_keys_by_server(
+            output.multiline_value("believed").unwrap_or_default(),
+            SshTrustFile::KnownHosts,
+        ));
+        Ok(ReportedSshLinkKeys {
+            own_client_public_keys: output
+                .values("key")
+                .filter_map(parse_ed25519_public_key)
+                .take(2)
+                .collect(),
+            own_host_public_keys: output
+                .values("host_key")
+                .filter_map(parse_ed25519_public_key)
+                .take(2)
+                .collect(),
+            trusted_keys_by_file_and_server,
+            other_process_on_relay_port: ports_in_use::parse_ports_in_use(&output)
+                .pop()
+                .map(|(_, process)| process),
+            missing_required_command: output.value("lacks").map(server_text_sanitizing::sanitize_name),
+        })
+    }
+
+    async fn install_on_host(
+        &self,
+        host: &Host,
+        server: &ServerName,
+        links: &SshLinksOfServer,
+        keys: &ResultsByServer<ReportedSshLinkKeys>,
+    ) -> Result<(), RunError> {
+        let cluster = &self.cluster_name_for_link_files();
+        let Some(place) = self.topology.servers().get(server) else {
+            return Ok(());
+        };
+        // For a server that could not be queried, the keys that this server already knows stay.
+        let key = |kind: SshTrustFile, name: &str| {
+            let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
+            let fresh = own.map(|keys| match kind {
+                SshTrustFile::AuthorizedKeys => keys.own_client_public_keys.clone(),
+                SshTrustFile::KnownHosts => keys.own_host_public_keys.clone(),
+            });
+            let here = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
+            fresh
+                .filter(|keys| !keys.is_empty())
+                .or_else(|| {
+                    here?
+                        .trusted_keys_by_file_and_server
+                        .get(&(kind, name.to_owned()))
+                        .cloned()
+                })
+                .unwrap_or_default()
+        };
+        let relays: BTreeSet<&ServerName> = links
+            .connections_to_relays
+            .keys()
+            .chain(links.peers_reached_via_relays.values().flat_map(BTreeMap::keys))
+            .collect();
+        let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
+            for key in key(SshTrustFile::KnownHosts, relay.as_str()) {
+                let _ = writeln!(text, "{relay} {key}");
+            }
+            text
+        });
+        let at = |name: &str| format!("{SSH_LINKS_CONFIG_DIR}/{cluster}/{name}");
+        let link = include_str!("ssh_links/link.sh").replace("@CLUSTER@", cluster.as_str());
+        let units = ssh_link_units_for_server(cluster, links, place);
+        let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
+        let mut script = Script::new("making links")
+            .set("cluster", cluster.as_str())
+            .set("units", names.join(" "))
+            .include(REMOVE_SSH_LINKS_FUNCTIONS)
+            .line("# shellcheck disable=SC2086\ndrop_links \"$cluster\" $units; again=; settings=")
+            .write_file(&FileToWrite::owned_by_root(
+                at("run"),
+                0o755,
+                format!("#!/bin/sh\n# Managed by Terraform.\n{link}"),
+            ))
+            .write_file(&FileToWrite::owned_by_root(at("known_hosts"), 0o644, believed))
+            .set("keys", at("authorized_keys"))
+            .line("former=$(cat \"$keys\" 2>/dev/null || true)")
+            .write_file(&FileToWrite::owned_by_root(
+                at("authorized_keys"),
+                0o644,
+                render_relay_authorized_keys(links, |name| key(SshTrustFile::AuthorizedKeys, name)),
+            ))
+            .line("changed=0")
+            .write_file(&FileToWrite::owned_by_root(
+                at("sshd_config"),
+                0o644,
+                render_relay_sshd_config(cluster, self.tunneled_traffic.relay_ssh_port(), links),
+            ))
+            .line("if [ $changed = 1 ]; then settings=\"etcd-links@$cluster.service\"; fi");
+        for unit in &units {
+            script = script
+                .line("changed=0")
+                .write_file(&unit.unit_file(cluster))
+                .line(format!("if [ $changed = 1 ]; then again=\"$again {} \"; fi", unit.name));
+        }
+        script = script
+            .line(include_str!("ssh_links/begin.sh"))
+            .line(include_str!("ssh_links/end_links.sh"));
+        host.run_checked(&script).await.map(drop)
+    }
+
+    /// The servers whose SSH port is forwarded to this relay, each with the local address on the relay that leads
+    /// there.
+    fn relay_addresses_of_forwarded_ssh_ports<'l>(
+        &self,
+        links: &'l SshLinksOfServer,
+    ) -> Vec<(&'l ServerName, SocketAddr)> {
+        let end = |name| {
+            Some((
+                name,
+                ssh_link_loopback_endpoint(self.topology.servers().get(name)?.forwarded_sshd_port_on_relay()?),
+            ))
+        };
+        let outbound_servers = links
+            .accepted_servers_with_permissions
+            .keys()
+            .filter(|name| links.local_forwarded_endpoints_by_peer.contains_key(*name));
+        outbound_servers.filter_map(end).collect()
+    }
+
+    /// Waits for the local ends of a server's links, and returns those that don't listen or that lead to no SSH server.
+    async fn await_links_and_list_dead_endpoints(
+        &self,
+        host: &Host,
+        links: &SshLinksOfServer,
+    ) -> Result<BTreeSet<SocketAddr>, RunError> {
+        let places: Vec<String> = links
+            .local_forwarded_endpoints_by_peer
+            .values()
+            .map(ToString::to_string)
+            .collect();
+        if places.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let ssh_places: Vec<String> = self
+            .relay_addresses_of_forwarded_ssh_ports(links)
+            .iter()
+            .map(|(_, place)| place.to_string())
+            .collect();
+        let script = Script::new("waiting for links")
+            .set("places", places.join(" "))
+            .set("ssh_places", ssh_places.join(" "))
+            .include(AWAIT_SSH_LINKS_UP_SCRIPT);
+        let output = host.run_checked(&script).await?;
+        Ok(output.values("down").filter_map(|place| place.parse().ok()).collect())
+    }
+}

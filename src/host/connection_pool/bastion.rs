@@ -1,0 +1,117 @@
+//! Connects to a server through its bastion.
+//!
+//! libssh2 opens one channel at a time, and can't give one up. So a dead machine blocks a connection to the bastion for
+//! minutes. That connection is then left to the dead machine, and the other machines get a new one.
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{ConnectOptions, Connection, ConnectionRole, SshConnectionPool, Tunnel};
+use crate::host::connecting::DIAL_TIMEOUT;
+use crate::host::errors::{ConnectError, TunnelError};
+use crate::host::shell_tunnel;
+use crate::host::ssh::{ConnectionStatus, SessionSocket};
+use crate::host::target::SshTarget;
+
+/// How long the dial to one server may block the bastion's shared connection before other servers get a new one.
+const MAX_SHARED_BASTION_BLOCKING_TIME: Duration = Duration::from_secs(1);
+const SSH_LINK_DOWN_HINT: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
+    SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards";
+
+impl SshConnectionPool {
+    /// Opens the socket for an SSH session with `target` through its bastion. The future is boxed because a bastion may
+    /// have a bastion.
+    pub(super) fn dial_through_bastion<'a>(
+        &'a self,
+        bastion: &'a SshTarget,
+        target: &'a SshTarget,
+        until: Instant,
+        status: Arc<ConnectionStatus>,
+    ) -> Pin<Box<dyn Future<Output = Result<SessionSocket, ConnectError>> + Send + 'a>> {
+        Box::pin(async move {
+            let server = || target.to_string();
+            let in_bastion = |source| ConnectError::BastionConnectionFailed {
+                server: server(),
+                source: Box::new(source),
+            };
+            let refused = |detail: String| ConnectError::BastionCannotReachServer {
+                server: server(),
+                bastion: bastion.to_string(),
+                detail,
+            };
+            let opened = self
+                .open_bastion_tunnel(bastion, target, until)
+                .await
+                .map_err(in_bastion)?;
+            let (connection, tunnel) = opened.ok_or_else(|| refused("no answer in time".to_owned()))?;
+            if let Err(TunnelError::Refused {
+                detail,
+                is_forwarding_prohibited: true,
+                ..
+            }) = &tunnel
+                && shell_tunnel::cannot_start_bash(&connection.ssh).await
+            {
+                return Err(ConnectError::BastionForbidsForwarding {
+                    server: server(),
+                    bastion: bastion.to_string(),
+                    detail: detail.clone(),
+                });
+            }
+            let tunnel = tunnel.map_err(|error| match error {
+                TunnelError::Connect(source) => in_bastion(source),
+                TunnelError::Refused { detail, .. } if ["127.0.0.1", "localhost"].contains(&target.host.as_str()) => {
+                    refused(detail + SSH_LINK_DOWN_HINT)
+                }
+                TunnelError::Refused { detail, .. } => refused(detail),
+                TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
+            })?;
+            SessionSocket::spawn_relay_to(tunnel, status).map_err(|error| refused(error.to_string()))
+        })
+    }
+
+    /// Requests a tunnel from the bastion to `target`. Returns the bastion connection and the result, or `None` on a
+    /// timeout.
+    async fn open_bastion_tunnel(
+        &self,
+        bastion: &SshTarget,
+        target: &SshTarget,
+        until: Instant,
+    ) -> Result<Option<(Connection, Result<Tunnel, TunnelError>)>, ConnectError> {
+        let (shared, own) = (self.get_or_create_entry(bastion), self.get_or_create_entry(target));
+        let Ok(turn) = timeout_at(until, shared.bastion_tunnel_opening_lock.lock()).await else {
+            return Ok(None);
+        };
+        let options = ConnectOptions {
+            timeout: until.saturating_duration_since(Instant::now()),
+            retry_until_timeout: false,
+        };
+        let host = self.connect_in_role(bastion, options, ConnectionRole::Bastion).await?;
+        let stalled = own
+            .bastion_connection_blocked_by_dial
+            .lock()
+            .await
+            .clone()
+            .filter(|kept| kept.ssh.status().close_reason().is_none());
+        let (connection, turn) = match stalled {
+            Some(kept) => {
+                drop(turn);
+                (kept, None)
+            }
+            None => (host.reuse_or_reconnect().await?, Some(turn)),
+        };
+        let until = until.min(Instant::now() + DIAL_TIMEOUT);
+        let mut opening = pin!(host.open_tunnel_over(connection.clone(), &target.host, target.port));
+        if let Some(_turn) = turn {
+            if let Ok(tunnel) = timeout(MAX_SHARED_BASTION_BLOCKING_TIME, &mut opening).await {
+                return Ok(Some((connection, tunnel)));
+            }
+            *shared.connection.lock().await = None;
+            *own.bastion_connection_blocked_by_dial.lock().await = Some(connection.clone());
+        }
+        Ok(timeout_at(until, opening).await.ok().map(|tunnel| (connection, tunnel)))
+    }
+}

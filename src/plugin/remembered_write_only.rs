@@ -1,0 +1,379 @@
+//! Remembered attributes: write-only attributes whose values the provider keeps in private state. Pure.
+//!
+//! A block that takes a whole other object would have all of it in its state, and every plan would show it. Such an
+//! attribute is write-only for Terraform: it is null in each plan and state. Between runs its value is in private
+//! state, which no plan shows. Before a block is called, [`restore_values_from_private_state`] puts the value back, and
+//! afterward [`take_values_for_private_state`] removes it again, so blocks see it like any other attribute. Terraform
+//! needs a visible difference to plan a change, so a short computed text, the revision, changes with the value.
+//!
+//! A state of an older provider version has the value itself. A state upgrade has no private state, so
+//! [`move_values_to_carry_over_attributes`] puts the value into a sensitive attribute until the next refresh or change.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value as Json;
+use sha2::{Digest as _, Sha256};
+
+use super::codec::{decode_stored_state_leniently, object_type_of_attributes};
+use super::path::{Path, Step};
+use super::plan;
+use super::schema::{Attribute, AttributeKind, CompanionAttributeNames, Schema, Type};
+use super::value::{Value, from_value};
+
+/// The prefix of a private state that has remembered values. The values fill the first line, and the block's own
+/// private state follows.
+const SAVED_VALUES_LINE_PREFIX: &[u8] = b"remembered=";
+
+/// The values of remembered attributes by name, as private state has them.
+pub(crate) type SavedWriteOnlyValues = BTreeMap<String, Json>;
+
+/// A state with its remembered values restored, as the block sees it.
+pub(crate) struct StateWithSavedValues {
+    /// The state, including the values of remembered attributes.
+    pub state: Value,
+    /// The block's own part of the private state.
+    pub block_private_state: Vec<u8>,
+    /// The remembered values from the private state.
+    pub saved_values: SavedWriteOnlyValues,
+    /// The name of a remembered attribute whose value is neither in the state nor in private state, if there is one.
+    pub attribute_with_lost_value: Option<&'static str>,
+}
+
+fn attributes_kept_in_private_state(schema: &Schema) -> impl Iterator<Item = (&Attribute, CompanionAttributeNames)> {
+    schema
+        .attributes
+        .iter()
+        .filter_map(|one| Some((one, one.kept_in_private_state?)))
+}
+
+fn attribute_type(one: &Attribute) -> Type {
+    match object_type_of_attributes(std::slice::from_ref(one)) {
+        Type::Object(mut types) => types.remove(one.name).unwrap_or(Type::Dynamic),
+        other => other,
+    }
+}
+
+#[must_use]
+pub(crate) fn keeps_attributes_in_private_state(schema: &Schema) -> bool {
+    attributes_kept_in_private_state(schema).next().is_some()
+}
+
+/// Whether `value` has null for a remembered attribute that the configuration sets. That shows that this Terraform
+/// supports write-only attributes.
+#[must_use]
+pub(crate) fn terraform_nulled_write_only_values(schema: &Schema, config: &Value, value: &Value) -> bool {
+    !value.is_null()
+        && attributes_kept_in_private_state(schema)
+            .any(|(one, _)| !config.entry(one.name).is_null() && value.entry(one.name).is_null())
+}
+
+/// Restores the remembered values into a state, from private state or from the attributes that carry them over a state
+/// upgrade.
+#[must_use]
+pub(crate) fn restore_values_from_private_state(
+    schema: &Schema,
+    mut state: Value,
+    private: &[u8],
+) -> StateWithSavedValues {
+    let (saved_values, block_private_state) = decode_private_state(private);
+    let mut attribute_with_lost_value = None;
+    if !state.is_null() {
+        for (one, next) in attributes_kept_in_private_state(schema) {
+            let r#type = attribute_type(one);
+            if state.entry(one.name).is_null() {
+                let carried = state.entry(next.state_upgrade_carry_over_attribute).as_str();
+                let carried = carried.and_then(|text| serde_json::from_str(text).ok());
+                let value = [saved_values.get(one.name), carried.as_ref()]
+                    .into_iter()
+                    .flatten()
+                    .find_map(|json| decode_stored_state_leniently(json, &r#type).ok())
+                    .unwrap_or_default();
+                if value.is_null() {
+                    attribute_with_lost_value = Some(one.name);
+                }
+                state.set_entry(one.name, value);
+            }
+            state.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+        }
+    }
+    StateWithSavedValues {
+        state,
+        block_private_state,
+        saved_values,
+        attribute_with_lost_value,
+    }
+}
+
+/// Copies remembered attributes from the configuration into a plan in which they are null.
+pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Value, config: &Value) {
+    if planned.is_null() {
+        return;
+    }
+    for (one, next) in attributes_kept_in_private_state(schema) {
+        if planned.entry(one.name).is_null() {
+            let this = std::slice::from_ref(one);
+            let mut value = Value::object([(one.name, config.entry(one.name).clone())]);
+            plan::fill_defaults(this, &mut value, config);
+            plan::set_write_only_to_null(this, &mut value);
+            planned.set_entry(one.name, value.entry(one.name).clone());
+        }
+        planned.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+    }
+}
+
+/// Copies the nested attributes whose changes are ignored from the plan into the prior state, so that no block sees a
+/// change in them.
+pub(crate) fn copy_ignored_changes_into_prior(schema: &Schema, prior: &mut Value, planned: &Value) {
+    for (one, next) in attributes_kept_in_private_state(schema) {
+        let mut value = prior.entry(one.name).clone();
+        let now = planned
+            .entry(one.name)
+            .as_map()
+            .and_then(|all| all.get(next.attribute_whose_changes_are_ignored));
+        if let Some(now) = now.filter(|_| !value.is_null()) {
+            value.set_entry(next.attribute_whose_changes_are_ignored, now.unknown_as_null());
+            prior.set_entry(one.name, value);
+        }
+    }
+}
+
+fn without_change_ignored_attribute(value: &Value, next: CompanionAttributeNames) -> Value {
+    let mut value = value.clone();
+    if let Value::Map(attributes) = &mut value {
+        attributes.remove(next.attribute_whose_changes_are_ignored);
+    }
+    value
+}
+
+/// Sets the revision text of each remembered attribute. If a state in `before` has the same value, its revision is
+/// kept.
+pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, before: &[&Value]) {
+    if value.is_null() {
+        return;
+    }
+    for (one, next) in attributes_kept_in_private_state(schema) {
+        let now = &without_change_ignored_attribute(value.entry(one.name), next);
+        let text = if now.is_null() {
+            Value::Null
+        } else if now.is_wholly_known() {
+            reuse_or_format_revision_text(one, now, next, before).into()
+        } else {
+            Value::Unknown
+        };
+        value.set_entry(next.revision_text_attribute, text);
+        value.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+    }
+}
+
+fn reuse_or_format_revision_text(
+    one: &Attribute,
+    now: &Value,
+    next: CompanionAttributeNames,
+    before: &[&Value],
+) -> String {
+    let previous = || {
+        before.iter().filter_map(|before| {
+            Some((
+                before.entry(one.name),
+                before.entry(next.revision_text_attribute).as_str()?,
+            ))
+        })
+    };
+    if let Some((_, text)) = previous().find(|(value, _)| without_change_ignored_attribute(value, next) == *now) {
+        return text.to_owned();
+    }
+    let text = |digits| format_revision_text(one, now, digits);
+    let short = text(8);
+    if previous().any(|(_, previous)| previous == short) {
+        return text(32);
+    }
+    short
+}
+
+/// Formats a revision such as `main, 3 servers, 4f2a91c0`: the value's name, the number of entries in its maps of
+/// objects, and a digest of the whole value.
+fn format_revision_text(one: &Attribute, value: &Value, digits: usize) -> String {
+    let title = one
+        .kept_in_private_state
+        .and_then(|remembered| value.entry(remembered.revision_label_attribute).as_str());
+    let mut parts: Vec<String> = title.map(str::to_owned).into_iter().collect();
+    if let AttributeKind::SingleNested(attributes) = &one.kind {
+        for map in attributes
+            .iter()
+            .filter(|nested| matches!(nested.kind, AttributeKind::MapNested(_)))
+        {
+            let count = value.entry(map.name).as_map().map_or(0, BTreeMap::len);
+            let name = if count == 1 {
+                map.name.trim_end_matches('s')
+            } else {
+                map.name
+            };
+            parts.push(format!("{count} {name}"));
+        }
+    }
+    let text = without_nulls(to_lossless_json(value)).to_string();
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(text.as_bytes()));
+    parts.push(digest[..digits].to_owned());
+    parts.join(", ")
+}
+
+/// Converts a value to JSON with fractions as strings, since parsing a JSON number may lose the last digit. Rust
+/// formats them, since `serde_json` may end with another digit.
+fn to_lossless_json(value: &Value) -> Json {
+    fn floats_to_strings(json: Json) -> Json {
+        match json {
+            Json::Number(number) if number.is_f64() => number.as_f64().unwrap_or_default().to_string().into(),
+            Json::Array(items) => items.into_iter().map(floats_to_strings).collect(),
+            Json::Object(entries) => entries
+                .into_iter()
+                .map(|(name, value)| (name, floats_to_strings(value)))
+                .collect(),
+            other => other,
+        }
+    }
+    floats_to_strings(from_value(value).unwrap_or_default())
+}
+
+/// Removes null attributes at any depth, so that a digest stays the same when a newer provider version adds attributes.
+fn without_nulls(json: Json) -> Json {
+    match json {
+        Json::Array(items) => items.into_iter().map(without_nulls).collect(),
+        Json::Object(entries) => entries
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+            .map(|(name, value)| (name, without_nulls(value)))
+            .collect(),
+        other => other,
+    }
+}
+
+/// Sets the remembered attributes of a plan or state to null, and returns their values.
+pub(crate) fn take_values_for_private_state(schema: &Schema, value: &mut Value) -> SavedWriteOnlyValues {
+    let mut saved = SavedWriteOnlyValues::new();
+    if value.is_null() {
+        return saved;
+    }
+    for (one, _) in attributes_kept_in_private_state(schema) {
+        let taken = value.entry(one.name);
+        if !taken.is_null() {
+            saved.insert(one.name.to_owned(), to_lossless_json(&taken.unknown_as_null()));
+        }
+        value.set_entry(one.name, Value::Null);
+    }
+    saved
+}
+
+/// Moves the remembered values of an older state into their carry-over attributes, since a state upgrade has no private
+/// state.
+pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut Value) {
+    if state.is_null() {
+        return;
+    }
+    update_revisions_of_non_null_values(schema, state);
+    for (name, json) in take_values_for_private_state(schema, state) {
+        if let Some((_, next)) = attributes_kept_in_private_state(schema).find(|(one, _)| one.name == name) {
+            state.set_entry(next.state_upgrade_carry_over_attribute, json.to_string());
+        }
+    }
+}
+
+/// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
+pub(crate) fn keep_carry_over_if_plan_is_empty(schema: &Schema, stored: &Value, planned: &mut Value) {
+    let carries = |(_, next): &(&Attribute, CompanionAttributeNames)| {
+        !stored.entry(next.state_upgrade_carry_over_attribute).is_null()
+    };
+    if attributes_kept_in_private_state(schema).any(|one| carries(&one)) {
+        let mut same = planned.clone();
+        for (_, next) in attributes_kept_in_private_state(schema) {
+            same.set_entry(
+                next.state_upgrade_carry_over_attribute,
+                stored.entry(next.state_upgrade_carry_over_attribute).clone(),
+            );
+        }
+        if plan::values_equal(&object_type_of_attributes(&schema.attributes), stored, &same) {
+            *planned = same;
+        }
+    }
+}
+
+fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
+    let before = state.clone();
+    update_revision_attributes(schema, state, &[&before]);
+    for (one, next) in attributes_kept_in_private_state(schema) {
+        if before.entry(one.name).is_null() {
+            for name in [next.revision_text_attribute, next.state_upgrade_carry_over_attribute] {
+                state.set_entry(name, before.entry(name).clone());
+            }
+        }
+    }
+}
+
+/// Encodes the remembered values and the block's own private state into one private state.
+#[must_use]
+pub(crate) fn encode_private_state(saved: &SavedWriteOnlyValues, own: &[u8]) -> Vec<u8> {
+    if saved.is_empty() {
+        return own.to_vec();
+    }
+    let json = serde_json::to_vec(saved).unwrap_or_default();
+    [SAVED_VALUES_LINE_PREFIX, STANDARD.encode(json).as_bytes(), b"\n", own].concat()
+}
+
+fn decode_private_state(private: &[u8]) -> (SavedWriteOnlyValues, Vec<u8>) {
+    let sealed = private.strip_prefix(SAVED_VALUES_LINE_PREFIX);
+    let parts = sealed.and_then(|rest| {
+        let end = rest.iter().position(|byte| *byte == b'\n')?;
+        Some((&rest[..end], &rest[end + 1..]))
+    });
+    let Some((line, own)) = parts else {
+        return (SavedWriteOnlyValues::new(), private.to_vec());
+    };
+    let json = STANDARD.decode(line).ok();
+    let saved = json.and_then(|json| serde_json::from_slice(&json).ok());
+    (saved.unwrap_or_default(), own.to_vec())
+}
+
+/// Joins the revision texts of all remembered attributes of a state. `None` if it has no revision.
+#[must_use]
+pub(crate) fn joined_revision_texts(schema: &Schema, state: &Value) -> Option<String> {
+    let texts: Vec<&str> = attributes_kept_in_private_state(schema)
+        .filter_map(|(_, next)| state.entry(next.revision_text_attribute).as_str())
+        .collect();
+    (!texts.is_empty()).then(|| texts.join("\n"))
+}
+
+/// Returns an object with only the remembered attributes of a state.
+#[must_use]
+pub(crate) fn select_values_kept_in_private_state(schema: &Schema, state: &Value) -> Value {
+    let values =
+        attributes_kept_in_private_state(schema).map(|(one, _)| (one.name.to_owned(), state.entry(one.name).clone()));
+    Value::Map(values.collect())
+}
+
+/// Fills the null remembered attributes of a state or configuration from `values`.
+#[must_use]
+pub(crate) fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Value) -> Value {
+    for (one, _) in attributes_kept_in_private_state(schema) {
+        if state.entry(one.name).is_null() {
+            state.set_entry(one.name, values.entry(one.name).clone());
+        }
+    }
+    state
+}
+
+/// Maps a path inside a remembered attribute, which Terraform can't see, to the path of its revision. Other paths stay
+/// unchanged.
+#[must_use]
+pub(crate) fn redirect_path_to_revision_attribute(schema: &Schema, path: Path) -> Path {
+    let Some(Step::Attribute(first)) = path.steps().first() else {
+        return path;
+    };
+    match attributes_kept_in_private_state(schema).find(|(one, _)| one.name == first) {
+        Some((_, next)) => Path::from_attribute(next.revision_text_attribute),
+        None => path,
+    }
+}
+
+#[cfg(test)]
+mod tests;

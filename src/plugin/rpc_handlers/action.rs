@@ -1,0 +1,129 @@
+//! The RPCs about actions.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use tokio::sync::mpsc;
+
+use super::streaming::EventStream;
+use super::{Service, encode_deferral};
+use crate::block::{ProgressReporter, Provider};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::invoke_action::event::{self, Completed};
+use crate::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
+use crate::schema::run_validators;
+use crate::{protobuf_encoding, terminal_text_sanitizing};
+
+impl Service {
+    pub(super) async fn validate_action(
+        &self,
+        request: validate_action_config::Request,
+    ) -> Result<Diagnostics, Diagnostics> {
+        let entry = self.catalog.action(&request.action_type)?;
+        let config = entry.decode_config(request.config.as_ref())?;
+        let task = move |provider: Arc<dyn Provider>, _| {
+            async move {
+                let mut found = run_validators(&entry.schema.attributes, &config);
+                found.append(entry.implementation(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
+        };
+        Ok(self
+            .run_in_task_catching_panics("ValidateActionConfig", &request.action_type, task)
+            .await?)
+    }
+
+    pub(super) async fn handle_plan_action(
+        &self,
+        request: plan_action::Request,
+    ) -> Result<plan_action::Response, Diagnostics> {
+        let entry = self.catalog.action(&request.action_type)?;
+        let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
+        let defers = entry.implementation(&*self.provider).reason_to_defer(&config);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
+            return Ok(plan_action::Response {
+                deferred: Some(deferred),
+                ..Default::default()
+            });
+        }
+        let task = move |provider: Arc<dyn Provider>, context| {
+            async move {
+                // Terraform validates an action only while the attributes of resources are unknown.
+                let found = entry.implementation(&*provider).validate(&config).await;
+                if found.has_errors() {
+                    return found;
+                }
+                entry.implementation(&*provider).plan(&context, config).await
+            }
+            .boxed()
+        };
+        let diagnostics = self
+            .run_in_task_catching_panics("PlanAction", &request.action_type, task)
+            .await?;
+        Ok(plan_action::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(diagnostics),
+            deferred: None,
+        })
+    }
+
+    pub(super) fn stream_action_events(&self, request: invoke_action::Request) -> EventStream<invoke_action::Event> {
+        let service = self.clone();
+        let (says, lines) = mpsc::unbounded_channel();
+        let work = async move { service.run_action(request, ProgressReporter::new(says)).await };
+        let line = |said: String| {
+            event::Type::Progress(event::Progress {
+                message: terminal_text_sanitizing::sanitize_line(&said),
+            })
+        };
+        let completed = |diagnostics| {
+            event::Type::Completed(Completed {
+                diagnostics: protobuf_encoding::encode_diagnostics(diagnostics),
+            })
+        };
+        super::streaming::stream_events(
+            work,
+            lines,
+            move |said| invoke_action::Event {
+                r#type: Some(line(said)),
+            },
+            move |diagnostics| {
+                Some(invoke_action::Event {
+                    r#type: Some(completed(diagnostics)),
+                })
+            },
+        )
+    }
+
+    async fn run_action(&self, request: invoke_action::Request, progress: ProgressReporter) -> Diagnostics {
+        let name = request.action_type;
+        let config = self.catalog.action(&name).and_then(|entry| {
+            let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
+            if config.is_wholly_known() {
+                return Ok((entry, config));
+            }
+            Err(Diagnostic::error(
+                format!("{name}: something in the configuration is not known yet"),
+                "An action can only be invoked with known values. First apply the resources that the action depends on.",
+            )
+            .into())
+        });
+        let (entry, config) = match config {
+            Ok(known) => known,
+            Err(failed) => return failed,
+        };
+        let task = move |provider: Arc<dyn Provider>, context| {
+            async move {
+                entry
+                    .implementation(&*provider)
+                    .invoke(&context, config, &progress)
+                    .await
+            }
+            .boxed()
+        };
+        self.run_in_task_catching_panics("InvokeAction", &name, task)
+            .await
+            .unwrap_or_else(Into::into)
+    }
+}

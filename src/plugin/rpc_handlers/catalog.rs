@@ -1,0 +1,218 @@
+//! The provider's blocks by name, with their schemas worked out once.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::block::{Action, DataSource, EphemeralResource, Function, ListResource, Provider, Resource};
+use crate::codec::{decode_optional, object_type_of_attributes};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::proto::tfplugin6 as pb;
+use crate::schema::{Attribute, AttributeKind, Presence, Schema, Type};
+use crate::value::Value;
+
+use super::schema_mismatch_error;
+
+/// The catalog entries for one kind of block, by type name.
+pub(super) type EntriesByName<B> = HashMap<&'static str, Arc<BlockEntry<B>>>;
+
+pub(super) struct Catalog {
+    pub(super) provider_schema: Schema,
+    pub(super) provider_config_type: Type,
+    pub(super) resources: HashMap<&'static str, Arc<ResourceEntry>>,
+    pub(super) data_sources: EntriesByName<dyn DataSource>,
+    pub(super) actions: EntriesByName<dyn Action>,
+    pub(super) ephemeral_resources: EntriesByName<dyn EphemeralResource>,
+    pub(super) list_resources: EntriesByName<dyn ListResource>,
+    pub(super) functions: HashMap<&'static str, FunctionEntry>,
+}
+
+pub(super) struct ResourceEntry {
+    index_in_provider: usize,
+    pub(super) name: &'static str,
+    pub(super) schema: Schema,
+    pub(super) r#type: Type,
+    pub(super) identity_attributes: Vec<Attribute>,
+    pub(super) identity_type: Type,
+}
+
+/// The catalog entry of a block that has only a name and a schema: a data source, an action, an ephemeral resource or a
+/// list resource.
+pub(super) struct BlockEntry<B: ?Sized + 'static> {
+    index_in_provider: usize,
+    get_blocks_of_this_kind: fn(&dyn Provider) -> &[Box<B>],
+    pub(super) name: &'static str,
+    pub(super) schema: Schema,
+    pub(super) r#type: Type,
+}
+
+#[derive(Clone)]
+pub(super) struct FunctionEntry {
+    index_in_provider: usize,
+    pub(super) parameter_types: Vec<Type>,
+    pub(super) optional_parameter_type: Option<Type>,
+    pub(super) return_type: Type,
+}
+
+impl Catalog {
+    pub(super) fn from_provider(provider: &dyn Provider) -> Self {
+        let schema = provider.schema();
+        let resources = provider.resources().iter().enumerate();
+        let functions = provider.functions().iter().enumerate();
+        Self {
+            provider_config_type: object_type_of_attributes(&schema.attributes),
+            provider_schema: schema,
+            resources: resources
+                .map(|(at, one)| (one.name(), Arc::new(ResourceEntry::new(at, &**one))))
+                .collect(),
+            data_sources: index_by_name(provider, |all| all.data_sources(), |one| (one.name(), one.schema())),
+            actions: index_by_name(
+                provider,
+                |all| all.actions(),
+                |one| (one.name(), with_computed_made_optional(one.schema())),
+            ),
+            ephemeral_resources: index_by_name(
+                provider,
+                |all| all.ephemeral_resources(),
+                |one| (one.name(), one.schema()),
+            ),
+            list_resources: index_by_name(
+                provider,
+                |all| all.list_resources(),
+                |one| (one.name(), with_computed_made_optional(one.schema())),
+            ),
+            functions: functions
+                .map(|(at, one)| (one.name(), FunctionEntry::new(at, &**one)))
+                .collect(),
+        }
+    }
+
+    pub(super) fn resource(&self, name: &str) -> Result<Arc<ResourceEntry>, Diagnostics> {
+        self.resources
+            .get(name)
+            .cloned()
+            .ok_or_else(|| unknown_block_type_error("resource", name))
+    }
+
+    pub(super) fn data_source(&self, name: &str) -> Result<Arc<BlockEntry<dyn DataSource>>, Diagnostics> {
+        find_entry(&self.data_sources, "data source", name)
+    }
+
+    pub(super) fn action(&self, name: &str) -> Result<Arc<BlockEntry<dyn Action>>, Diagnostics> {
+        find_entry(&self.actions, "action", name)
+    }
+
+    pub(super) fn ephemeral(&self, name: &str) -> Result<Arc<BlockEntry<dyn EphemeralResource>>, Diagnostics> {
+        find_entry(&self.ephemeral_resources, "ephemeral resource", name)
+    }
+
+    pub(super) fn list(&self, name: &str) -> Result<Arc<BlockEntry<dyn ListResource>>, Diagnostics> {
+        find_entry(&self.list_resources, "list resource", name)
+    }
+}
+
+fn find_entry<B: ?Sized>(all: &EntriesByName<B>, kind: &str, name: &str) -> Result<Arc<BlockEntry<B>>, Diagnostics> {
+    all.get(name)
+        .cloned()
+        .ok_or_else(|| unknown_block_type_error(kind, name))
+}
+
+fn index_by_name<B: ?Sized>(
+    provider: &dyn Provider,
+    get_blocks_of_this_kind: fn(&dyn Provider) -> &[Box<B>],
+    facts: impl Fn(&B) -> (&'static str, Schema),
+) -> EntriesByName<B> {
+    let entries = get_blocks_of_this_kind(provider)
+        .iter()
+        .enumerate()
+        .map(|(index_in_provider, one)| {
+            let (name, schema) = facts(one);
+            let entry = BlockEntry {
+                index_in_provider,
+                get_blocks_of_this_kind,
+                name,
+                r#type: object_type_of_attributes(&schema.attributes),
+                schema,
+            };
+            (name, Arc::new(entry))
+        });
+    entries.collect()
+}
+
+/// Makes all optional-computed attributes merely optional, for blocks that compute nothing. The provider applies their
+/// defaults itself.
+fn with_computed_made_optional(schema: Schema) -> Schema {
+    fn convert_attributes(attributes: Vec<Attribute>) -> Vec<Attribute> {
+        attributes.into_iter().map(convert_attribute).collect()
+    }
+    fn convert_attribute(mut attribute: Attribute) -> Attribute {
+        if attribute.presence == Presence::OptionalComputed {
+            attribute.presence = Presence::Optional;
+        }
+        attribute.kind = match attribute.kind {
+            AttributeKind::Plain(r#type) => AttributeKind::Plain(r#type),
+            AttributeKind::SingleNested(nested) => AttributeKind::SingleNested(convert_attributes(nested)),
+            AttributeKind::ListNested(nested) => AttributeKind::ListNested(convert_attributes(nested)),
+            AttributeKind::SetNested(nested) => AttributeKind::SetNested(convert_attributes(nested)),
+            AttributeKind::MapNested(nested) => AttributeKind::MapNested(convert_attributes(nested)),
+        };
+        attribute
+    }
+    Schema {
+        attributes: convert_attributes(schema.attributes),
+        ..schema
+    }
+}
+
+impl ResourceEntry {
+    fn new(index_in_provider: usize, resource: &dyn Resource) -> Self {
+        let (schema, identity_attributes) = (resource.schema(), resource.identity_attributes());
+        Self {
+            index_in_provider,
+            name: resource.name(),
+            r#type: object_type_of_attributes(&schema.attributes),
+            identity_type: object_type_of_attributes(&identity_attributes),
+            schema,
+            identity_attributes,
+        }
+    }
+
+    pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Resource {
+        &*provider.resources()[self.index_in_provider]
+    }
+}
+
+impl<B: ?Sized> BlockEntry<B> {
+    pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a B {
+        &(self.get_blocks_of_this_kind)(provider)[self.index_in_provider]
+    }
+
+    /// Decodes the block's configuration from a request, without applying defaults.
+    pub(super) fn decode_config(&self, message: Option<&pb::DynamicValue>) -> Result<Value, Diagnostics> {
+        decode_optional(message, &self.r#type)
+            .map_err(|error| schema_mismatch_error(self.name, "configuration", &error))
+    }
+}
+
+impl FunctionEntry {
+    fn new(index_in_provider: usize, function: &dyn Function) -> Self {
+        Self {
+            index_in_provider,
+            parameter_types: function.parameters().into_iter().map(|one| one.r#type).collect(),
+            optional_parameter_type: function.optional_last_parameter().map(|one| one.r#type),
+            return_type: function.return_type(),
+        }
+    }
+
+    pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Function {
+        &*provider.functions()[self.index_in_provider]
+    }
+}
+
+/// The error for a block that the provider doesn't have.
+pub(super) fn unknown_block_type_error(kind: &str, name: &str) -> Diagnostics {
+    Diagnostic::error(
+        format!("Unknown {kind} type {name:?}"),
+        format!("This version of the provider has no {kind} of this name. A newer version may have one: see its documentation."),
+    )
+    .into()
+}

@@ -1,0 +1,81 @@
+//! The RPCs about data sources.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+
+use super::{Service, encode_deferral, schema_mismatch_error};
+use crate::block::Provider;
+use crate::codec::encode;
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::{read_data_source, validate_data_resource_config};
+use crate::schema::run_validators;
+use crate::value::Value;
+use crate::{protobuf_encoding, terminal_text_sanitizing};
+
+impl Service {
+    pub(super) async fn validate_data_source(
+        &self,
+        request: validate_data_resource_config::Request,
+    ) -> Result<Diagnostics, Diagnostics> {
+        let entry = self.catalog.data_source(&request.type_name)?;
+        let config = entry.decode_config(request.config.as_ref())?;
+        let task = move |provider: Arc<dyn Provider>, _| {
+            async move {
+                let mut found = run_validators(&entry.schema.attributes, &config);
+                found.append(entry.implementation(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
+        };
+        Ok(self
+            .run_in_task_catching_panics("ValidateDataResourceConfig", &request.type_name, task)
+            .await?)
+    }
+
+    pub(super) async fn handle_read_data_source(
+        &self,
+        request: read_data_source::Request,
+    ) -> Result<read_data_source::Response, Diagnostics> {
+        let entry = self.catalog.data_source(&request.type_name)?;
+        let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), self.provider.reason_to_defer()) {
+            let unknown = plan::plan_from_schema(&entry.schema, &Value::Null, config.clone(), &config);
+            let state = encode(&unknown, &entry.r#type)
+                .map_err(|error| schema_mismatch_error(entry.name, "data that are read later", &error))?;
+            return Ok(read_data_source::Response {
+                state: Some(state),
+                deferred: Some(deferred),
+                ..Default::default()
+            });
+        }
+        // Terraform reads the data source of a `check` block while it still deletes resources.
+        let (block, changes) = (Arc::clone(&entry), Arc::clone(&self.apply_tracker));
+        let task = move |provider: Arc<dyn Provider>, context| {
+            async move {
+                changes
+                    .read_while_no_apply_runs(|| block.implementation(&*provider).read(&context, config.clone()))
+                    .await
+            }
+            .boxed()
+        };
+        let mut answer = self
+            .run_in_task_catching_panics("ReadDataSource", &request.type_name, task)
+            .await?;
+        if !answer.state.is_wholly_known() && !answer.diagnostics.has_errors() {
+            answer.diagnostics.push(Diagnostic::error(
+                format!("{}: the result has unknown values", entry.name),
+                "This is a bug in the provider; please report it.",
+            ));
+        }
+        terminal_text_sanitizing::sanitize_computed_attributes(&entry.schema.attributes, &mut answer.state);
+        let state = encode(&answer.state.unknown_as_null(), &entry.r#type)
+            .map_err(|error| schema_mismatch_error(entry.name, "data that were read", &error))?;
+        Ok(read_data_source::Response {
+            state: Some(state),
+            diagnostics: protobuf_encoding::encode_diagnostics(answer.diagnostics),
+            deferred: None,
+        })
+    }
+}

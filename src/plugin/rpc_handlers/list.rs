@@ -1,0 +1,117 @@
+//! The RPCs about list resources.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use tokio::sync::mpsc;
+
+use super::Service;
+use super::catalog::ResourceEntry;
+use super::streaming::{self, EventStream};
+use crate::block::{ListRequest, ListResult, ListResultSender, Provider};
+use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::plan;
+use crate::proto::tfplugin6::{list_resource, validate_list_resource_config};
+use crate::schema::run_validators;
+use crate::value::Value;
+use crate::{protobuf_encoding, terminal_text_sanitizing, verbatim_user_data};
+
+impl Service {
+    pub(super) async fn validate_list(
+        &self,
+        request: validate_list_resource_config::Request,
+    ) -> Result<Diagnostics, Diagnostics> {
+        let entry = self.catalog.list(&request.type_name)?;
+        let config = entry.decode_config(request.config.as_ref())?;
+        let task = move |provider: Arc<dyn Provider>, _| {
+            async move {
+                let mut found = run_validators(&entry.schema.attributes, &config);
+                found.append(entry.implementation(&*provider).validate(&config).await);
+                found
+            }
+            .boxed()
+        };
+        Ok(self
+            .run_in_task_catching_panics("ValidateListResourceConfig", &request.type_name, task)
+            .await?)
+    }
+
+    pub(super) fn stream_list_events(&self, request: list_resource::Request) -> EventStream<list_resource::Event> {
+        let (service, shows) = (self.clone(), self.clone());
+        let (adds, coming) = mpsc::unbounded_channel();
+        let resource = self.catalog.resource(&request.type_name).ok();
+        let work = async move { service.run_list(request, ListResultSender::new(adds)).await };
+        let event = move |found| {
+            shows
+                .encode_list_result(resource.as_deref(), found)
+                .unwrap_or_else(diagnostics_event)
+        };
+        streaming::stream_events(work, coming, event, |diagnostics| {
+            (!diagnostics.is_empty()).then(|| diagnostics_event(diagnostics))
+        })
+    }
+
+    async fn run_list(&self, request: list_resource::Request, findings: ListResultSender) -> Diagnostics {
+        let name = request.type_name;
+        let ready = self.catalog.list(&name).and_then(|entry| {
+            let config = entry.decode_config(request.config.as_ref())?;
+            let config = plan::config_with_defaults(&entry.schema, &config);
+            Ok((entry, config))
+        });
+        let (entry, config) = match ready {
+            Ok(ready) => ready,
+            Err(failed) => return failed,
+        };
+        let query = ListRequest {
+            config,
+            includes_resource_state: request.include_resource_object,
+            limit: usize::try_from(request.limit).ok().filter(|limit| *limit > 0),
+        };
+        let task = move |provider: Arc<dyn Provider>, context| {
+            async move { entry.implementation(&*provider).list(&context, query, &findings).await }.boxed()
+        };
+        self.run_in_task_catching_panics("ListResource", &name, task)
+            .await
+            .unwrap_or_else(Into::into)
+    }
+
+    fn encode_list_result(
+        &self,
+        entry: Option<&ResourceEntry>,
+        found: ListResult,
+    ) -> Result<list_resource::Event, Diagnostics> {
+        let Some(entry) = entry else {
+            return Err(Diagnostic::error(
+                "The list returned a type that is not a managed resource",
+                "This is a bug in the provider; please report it.",
+            )
+            .into());
+        };
+        let mut diagnostics = found.diagnostics;
+        let resource = found.resource_state.map(|mut state| {
+            diagnostics.append(verbatim_user_data::withhold_unsafe_strings(
+                &entry.schema.attributes,
+                &mut state,
+                &Value::Null,
+            ));
+            entry.sanitize_state(&mut state);
+            self.terraform_client
+                .move_write_only_to_private_state(entry, &mut state, Vec::new(), &[]);
+            entry.encode("resource that was found", &state)
+        });
+        Ok(list_resource::Event {
+            identity: Some(entry.encode_identity(&found.identity)?),
+            display_name: terminal_text_sanitizing::sanitize_line(&found.display_name),
+            resource_object: resource.transpose()?,
+            diagnostic: protobuf_encoding::encode_diagnostics(diagnostics),
+        })
+    }
+}
+
+/// Creates a list event that has only diagnostics and no result.
+fn diagnostics_event(diagnostics: Diagnostics) -> list_resource::Event {
+    list_resource::Event {
+        diagnostic: protobuf_encoding::encode_diagnostics(diagnostics),
+        ..Default::default()
+    }
+}
