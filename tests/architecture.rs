@@ -554,8 +554,8 @@ fn files_have_no_import_cycle() {
     let mut code = code_by_module();
     assert_eq!(modules_in_cycles(import_graph(&code)), Imports::new());
     code.insert(
-        "backend/etcd/member/model".into(),
-        "use super::{file, observe::ObserveOptions};".into(),
+        "backend/etcd/member/derived_settings".into(),
+        "use super::{desired_file, observe::ObserveOptions};".into(),
     );
     assert!(
         !modules_in_cycles(import_graph(&code)).is_empty(),

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 /// The warnings that are given once for a cluster, or with the same text for all of its servers.
 const CLUSTER_WIDE_WARNINGS: &[&str] = &[
-    "CertificatesExpired",
-    "DatabaseNearlyFull",
-    "MembersStillRun",
-    "SecretsNotEncrypted",
+    "certificates-expired",
+    "database-nearly-full",
+    "members-still-run",
+    "secrets-not-encrypted",
 ];
 
 struct Warning {
-    /// The name of the warning's enum variant, from which its code follows.
-    variant: String,
+    /// The warning's code, without the prefix of its enum.
+    code: String,
     is_about_one_server: bool,
     summary: String,
 }
@@ -25,6 +25,23 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     entries
         .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
         .collect()
+}
+
+/// The code that strum gives a variant: its `serialize`, or else its name in kebab case.
+fn code_of_variant(source: &str, variant: &str) -> String {
+    let pins = source.split("#[strum(serialize = \"").skip(1);
+    let mut pins = pins.filter_map(|pin| pin.split_once("\")] "));
+    if let Some((code, _)) = pins.find(|(_, rest)| rest.split([' ', '(', ',']).next() == Some(variant)) {
+        return code.to_owned();
+    }
+    let mut code = String::new();
+    for letter in variant.chars() {
+        if letter.is_uppercase() && !code.is_empty() {
+            code.push('-');
+        }
+        code.push(letter.to_ascii_lowercase());
+    }
+    code
 }
 
 /// The summaries in the match arms of one file.
@@ -42,7 +59,7 @@ fn warnings_in(source: &str) -> Vec<Warning> {
             .or_else(|| after("warning(code, \""))?;
         let mut words = pattern.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
         Some(Warning {
-            variant: words.next()?.to_owned(),
+            code: code_of_variant(&code, words.next()?),
             is_about_one_server: words.any(|field| field == "server"),
             summary: summary.split('"').next()?.to_owned(),
         })
@@ -61,20 +78,20 @@ fn warnings() -> Vec<Warning> {
 
 #[test]
 fn different_codes_have_different_summaries() {
-    let mut variants: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut codes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for warning in warnings() {
         // Two placeholders may get the same value.
         let text: String = warning.summary.split(['{', '}']).step_by(2).collect();
-        variants.entry(text).or_default().insert(warning.variant);
+        codes.entry(text).or_default().insert(warning.code);
     }
-    variants.retain(|_, variants| variants.len() > 1);
-    assert!(variants.is_empty(), "{variants:#?}");
+    codes.retain(|_, codes| codes.len() > 1);
+    assert!(codes.is_empty(), "{codes:#?}");
 }
 
 #[test]
 fn a_warning_about_one_server_names_it() {
     let mut unnamed = warnings();
     unnamed.retain(|one| one.is_about_one_server && !one.summary.contains("{server}"));
-    let unnamed: BTreeSet<&str> = unnamed.iter().map(|one| one.variant.as_str()).collect();
+    let unnamed: BTreeSet<&str> = unnamed.iter().map(|one| one.code.as_str()).collect();
     assert_eq!(Vec::from_iter(unnamed), CLUSTER_WIDE_WARNINGS);
 }

@@ -54,7 +54,8 @@ impl ClusterHealthChecks<'_> {
         .await
     }
 
-    /// Surveys the cluster for a member that does not run, and may have been the leader a moment ago.
+    /// Queries all members on behalf of the stopped member on `server`. That member may just have been the leader, so
+    /// this retries once if the others have a quorum.
     pub async fn survey_allowing_for_election(&self, server: &str, id: Option<u64>) -> Option<Survey> {
         let survey = || survey_cluster_for_member(self.etcd_client, server, id, self.etcd_client.topology());
         match survey().await {

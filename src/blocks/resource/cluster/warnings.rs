@@ -334,7 +334,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::ServerNotCleanedUp {
                 cluster,
-                server: name,
+                server,
                 reason,
             } => {
                 let layout = ClusterName::parse(cluster)
@@ -348,7 +348,7 @@ impl From<Warning<'_>> for Diagnostic {
                      {reason}\nA new machine at its address needs nothing. If the old machine comes back, run the command from the warning about its \
                      member there, as root. If there is no such warning, run:\n\n  {command}"
                 );
-                Diagnostic::warning(code, format!("Server {name} was not cleaned up"), detail)
+                Diagnostic::warning(code, format!("Server {server} was not cleaned up"), detail)
             }
             Warning::ServerOfAnotherCluster {
                 server,
