@@ -1,5 +1,5 @@
-# Publishes the release of a tag such as v0.1.0. The registries of Terraform and OpenTofu take it from there.
-# It needs the secret GPG_PRIVATE_KEY, whose public key the registries know.
+# Publishes the release of a tag such as v0.1.0 on GitHub. It needs the secret GPG_PRIVATE_KEY.
+# The registries list a release only after the steps in .release/README.md.
 name: release
 
 on:
@@ -19,7 +19,7 @@ jobs:
       id-token: write # provenance
       attestations: write
     steps:
-      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       # The programs for other systems run in emulators (.release/try).
@@ -28,7 +28,7 @@ jobs:
         env:
           GPG_PRIVATE_KEY: ${{ secrets.GPG_PRIVATE_KEY }}
           GH_TOKEN: ${{ github.token }}
-      - uses: actions/attest-build-provenance@977bb373ede98d70efdf65b84cb5f73e068dcc2a # v3
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
           subject-path: |
             target/dist/*.zip
