@@ -14,26 +14,32 @@ download() (
   trap 'rm -f "$said"' EXIT
   trap '' XFSZ
   ulimit -f $(($3 * 2048))
-  failed=
   longest=${step_seconds:-0}
   if [ "$longest" -lt 900 ]; then longest=900; fi
   # Every user can read the arguments of a process, and an address may have a password in it.
   if command -v curl >/dev/null 2>&1; then
-    printf 'url = "%s"\n' "$(printf %s "$1" | tr -d '\n' | sed 's/[\\"]/\\&/g')" |
-      curl -fsSL --proto "=$over" --proto-redir "=$over" --max-redirs 10 --connect-timeout 20 --retry 3 --max-time "$longest" -o "$2" --config - 2>"$said" || failed=yes
+    # What went into a pipe can't be taken back, so a transfer that has timed out is not repeated.
+    get() {
+      printf 'url = "%s"\n' "$(printf %s "$1" | tr -d '\n' | sed 's/[\\"]/\\&/g')" |
+        curl -fsSL --proto "=$over" --proto-redir "=$over" --max-redirs 10 --connect-timeout 20 --retry 3 --retry-max-time "$longest" --max-time "$longest" --config -
+    }
   elif command -v wget >/dev/null 2>&1; then
-    case $1 in
-      # Busybox can't take it so.
-      *@* | *\?*) printf '%s\n' "$1" | wget -q -S -T 60 -O "$2" -i - 2>"$said" || failed=yes ;;
-      *) wget -q -S -T 60 -O "$2" "$1" 2>"$said" || failed=yes ;;
-    esac
-    # It follows redirects to wherever they lead, so what they brought is thrown away.
-    if [ $over = https ] && grep -qi '^ *location: *http:' "$said"; then
-      rm -f "$2"
-      fail 69 "$shown can't be fetched from this server: it was redirected to an address without TLS"
-    fi
+    get() {
+      case $1 in
+        # Busybox can't take it so.
+        *@* | *\?*) printf '%s\n' "$1" | wget -q -S -T 60 -O - -i - ;;
+        *) wget -q -S -T 60 -O - "$1" ;;
+      esac
+    }
   else
     fail 72 "there is neither curl nor wget on this server; install one, or use \`upload\` or \`host_path\`"
+  fi
+  # AppArmor lets curl write only below home and temporary directories, even through a descriptor that it inherits. So it gets pipes.
+  failed=$({ { { get "$1" || echo yes >&3; } | cat >"$2" || echo yes >&3; } 2>&1 | cat >"$said" || :; } 3>&1)
+  # wget follows redirects to wherever they lead, so what they brought is thrown away.
+  if [ $over = https ] && grep -qi '^ *location: *http:' "$said"; then
+    rm -f "$2"
+    fail 69 "$shown can't be fetched from this server: it was redirected to an address without TLS"
   fi
   if [ -z "$failed" ]; then exit 0; fi
   if [ -f "$2" ] && [ "$(wc -c <"$2")" -ge $(($3 * 1048576)) ]; then fail 69 "$shown is larger than $3 MiB, which is more than any release"; fi

@@ -205,7 +205,14 @@ pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
     if has("you must have a tty") {
         return BecomeRootError::SudoNeedsTerminal;
     }
-    if let Some(message) = line_with(&["is not in the sudoers file", "is not allowed to", "may not run sudo"]) {
+    // The last one is the refusal of sudo-rs.
+    let refusals = [
+        "is not in the sudoers file",
+        "is not allowed to",
+        "may not run sudo",
+        "I'm afraid I can't do that",
+    ];
+    if let Some(message) = line_with(&refusals) {
         return BecomeRootError::NoSudoRights { message };
     }
     if let Some(message) = line_with(&["doas: "]) {
@@ -423,6 +430,12 @@ mod tests {
                 "bob is not in the sudoers file.\n",
                 BecomeRootError::NoSudoRights {
                     message: "bob is not in the sudoers file.".to_owned(),
+                },
+            ),
+            (
+                "sudo: I'm sorry bob. I'm afraid I can't do that\n",
+                BecomeRootError::NoSudoRights {
+                    message: "sudo: I'm sorry bob. I'm afraid I can't do that".to_owned(),
                 },
             ),
             (

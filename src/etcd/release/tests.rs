@@ -368,6 +368,24 @@ fn a_server_downloads_verifies_and_unpacks_an_archive() {
     assert_eq!(left.len(), 1, "{left:?}");
 }
 
+/// AppArmor's profile lets curl write only below home and temporary directories, also through inherited descriptors.
+#[test]
+fn a_curl_that_may_write_no_file_downloads_the_archive() {
+    let files = FakeFileServer::start();
+    let good = build_fake_archive(ALL_BINARIES);
+    files.set_file("/etcd.tar.gz", &good);
+    let dir = tempfile::tempdir().unwrap();
+    let bin = dir.path().join("bin");
+    link_tools_except_downloaders(&bin);
+    let confined = "#!/bin/sh\ncase \" $* \" in *' -o '*) exit 23 ;; esac\n\
+        [ -p /dev/stdout ] && [ -p /dev/stderr ] || exit 23\nexec /usr/bin/curl \"$@\"\n";
+    fs::write(bin.join("curl"), confined).unwrap();
+    fs::set_permissions(bin.join("curl"), fs::Permissions::from_mode(0o755)).unwrap();
+    let (target, url) = (dir.path().join("3.6.14"), files.url("/etcd.tar.gz"));
+    let output = run_fetch_etcd(Some(&bin), &target, &url, &sha256_hex(&good), ALL_BINARIES);
+    assert_eq!(stdout_of_success(&output), "changed");
+}
+
 #[test]
 fn wget_works_too_and_having_no_downloader_is_reported() {
     let files = FakeFileServer::start();
