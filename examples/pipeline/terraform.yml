@@ -1,19 +1,27 @@
-# Copy this file to .github/workflows/. One job saves a plan, and another job applies it after an approval.
+# Copy this file to .github/workflows/. A push saves a plan. When you have read it, start the workflow by hand with that run's ID, to apply it.
+#
+# Nothing applies by itself: on GitHub Free, Pro and Team, a private repository has no required reviewers, so each push would apply unreviewed.
 #
 # The repository needs:
 # - a remote backend with locking, and its credentials in both jobs;
-# - the files .terraform.lock.hcl and known_hosts, and a registry or mirror that gives both jobs the same build of the provider;
-# - the environments "plan" and "production". Limit both to the branch main, and give "production" required reviewers;
-# - the secrets SSH_PRIVATE_KEY and PLAN_PASSPHRASE (from `openssl rand -base64 32`), the same in both environments;
+# - the file known_hosts, and a registry or mirror that gives both jobs the same build of the provider;
+# - the file .terraform.lock.hcl, with the runners' platform, or else `-lockfile=readonly` fails. On a Mac, run:
+#     terraform providers lock -platform=linux_amd64 -platform=darwin_arm64
+# - the environments "plan" and "production". Where GitHub offers it, limit both to the branch main;
+# - the secrets SSH_PRIVATE_KEY and PLAN_PASSPHRASE (from `openssl rand -base64 32`), for the repository or the same in both environments;
 # - runners that reach the servers by SSH.
 #
-# After a failed apply, start a new run. "Re-run failed jobs" would use the old plan.
+# After a failed apply, start the workflow without an ID, for a new plan. "Re-run failed jobs" would use the old plan.
 name: Terraform
 
 on:
   push:
     branches: [main]
   workflow_dispatch:
+    inputs:
+      plan_run:
+        description: The ID of the run whose plan to apply. Leave it empty to plan.
+        type: string
 
 permissions:
   contents: read
@@ -31,11 +39,12 @@ env:
 
 jobs:
   plan:
+    if: inputs.plan_run == ''
     runs-on: ubuntu-latest
     environment: plan
     steps:
-      - uses: actions/checkout@v4
-      - uses: hashicorp/setup-terraform@v3
+      - uses: actions/checkout@v7
+      - uses: hashicorp/setup-terraform@v4
         with:
           terraform_version: ${{ env.TERRAFORM_VERSION }}
           terraform_wrapper: false
@@ -47,25 +56,31 @@ jobs:
       - run: gpg --batch --passphrase-fd 0 --output tfplan.gpg --symmetric tfplan <<<"${PLAN_PASSPHRASE:?}"
         env:
           PLAN_PASSPHRASE: ${{ secrets.PLAN_PASSPHRASE }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: plan
           path: tfplan.gpg
           retention-days: 1
+      - run: echo "To apply this plan within a day, run the workflow with plan_run = $GITHUB_RUN_ID" >>"$GITHUB_STEP_SUMMARY"
 
   apply:
-    needs: plan
+    if: inputs.plan_run != ''
     runs-on: ubuntu-latest
     environment: production
+    permissions:
+      actions: read # the plan of the other run
+      contents: read
     steps:
-      - uses: actions/checkout@v4
-      - uses: hashicorp/setup-terraform@v3
+      - uses: actions/checkout@v7
+      - uses: hashicorp/setup-terraform@v4
         with:
           terraform_version: ${{ env.TERRAFORM_VERSION }}
           terraform_wrapper: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: plan
+          run-id: ${{ inputs.plan_run }}
+          github-token: ${{ github.token }}
       - run: gpg --batch --passphrase-fd 0 --output tfplan --decrypt tfplan.gpg <<<"${PLAN_PASSPHRASE:?}"
         env:
           PLAN_PASSPHRASE: ${{ secrets.PLAN_PASSPHRASE }}

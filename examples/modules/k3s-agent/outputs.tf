@@ -13,8 +13,9 @@ output "script" {
   sensitive   = true
   # No value can be read as shell code: JSON is one line, and the others are quoted.
   value = replace(templatefile("${path.module}/install.sh.tftpl", {
-    options       = jsonencode(local.options)
-    k3s_version   = replace(var.server.running_version, "'", "'\\''")
-    installer_url = replace(var.installer_url, "'", "'\\''")
+    options         = jsonencode(local.options)
+    k3s_version     = replace(var.server.running_version, "'", "'\\''")
+    installer_url   = replace(var.installer_url, "'", "'\\''")
+    timeout_seconds = var.timeout_seconds
   }), "\r\n", "\n")
 }

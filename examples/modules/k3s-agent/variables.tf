@@ -42,3 +42,15 @@ variable "server" {
     error_message = "Set `agent_token` of the etcd_k3s_cluster. The server token would give the agent control of the cluster."
   }
 }
+
+variable "timeout_seconds" {
+  description = "How long the script waits for the installer and for the agent to join."
+  type        = number
+  default     = 600
+  nullable    = false
+
+  validation {
+    condition     = var.timeout_seconds >= 1
+    error_message = "The timeout has to be at least 1 second."
+  }
+}

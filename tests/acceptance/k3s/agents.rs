@@ -123,7 +123,8 @@ fn the_script_of_the_module_installs_an_agent_of_the_servers_version() -> Result
     let terraform = Terraform::new(&lab, "1.15")?;
     let module = format!(
         "module \"agent\" {{\n source = {}\n server = etcd_k3s_server.this[\"a1\"]\n name = \"a2\"\n same_network = true\n \
-         private_address = \"10.0.0.12\"\n config = {{ node-label = [{SHELL_INJECTION_LABEL:?}] }}\n installer_url = \"file:///root/it's\"\n}}\n\
+         private_address = \"10.0.0.12\"\n config = {{ node-label = [{SHELL_INJECTION_LABEL:?}] }}\n installer_url = \"file:///root/it's\"\n \
+         timeout_seconds = 10\n}}\n\
          output \"script\" {{\n sensitive = true\n value = module.agent.script\n}}\n",
         crate::usage::modules::module_source(&terraform, "modules/k3s-agent")?
     );
@@ -160,5 +161,14 @@ fn the_script_of_the_module_installs_an_agent_of_the_servers_version() -> Result
     assert_eq!(options["node-label"][0], SHELL_INJECTION_LABEL);
     let [url, token] = ["server", "token"].map(|name| options[name].as_str().unwrap_or_default());
     ensure!(admits_agent(&lab, "a2", url, token)?);
+
+    // As k3s' installer does, this one waits for an agent that never becomes ready.
+    let waits = "systemd-run --quiet --unit k3s-agent --service-type notify sh -c 'echo no route to the server; exec sleep 600'";
+    lab.write_file("a2", "/root/it's", waits.as_bytes())?;
+    let output = lab.exec("a2", "timeout 100 sh </root/agent.sh")?;
+    ensure!(
+        output.code == 1 && output.stderr.contains("no route to the server"),
+        "{output:?}"
+    );
     Ok(())
 }
