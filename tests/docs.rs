@@ -293,6 +293,21 @@ fn examples_have_balanced_brackets() {
     }
 }
 
+/// The acceptance tests follow the README.
+#[test]
+fn get_started_has_the_readmes_first_cluster() {
+    let (readme, guide) = (read("README.md"), read("docs/guides/get-started.md"));
+    let (_, section) = readme.split_once("## First cluster").unwrap();
+    let blocks = section.split("```").skip(1).step_by(2);
+    let parts: Vec<&str> = blocks
+        .flat_map(|block| block.split_once('\n').unwrap().1.split("\n\n"))
+        .collect();
+    assert!(parts.len() > 5);
+    for part in parts {
+        assert!(guide.contains(part), "get-started.md lacks:\n{part}");
+    }
+}
+
 #[test]
 fn the_readmes_configuration_has_balanced_brackets() {
     let readme = read("README.md");
