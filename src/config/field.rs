@@ -1,4 +1,4 @@
-//! Typed access to the attributes of a declaration ([`super::declare`]).
+//! Typed access to the attributes of a declaration (`super::declare`).
 //!
 //! Plans and states stay [`Value`]s, since any part of them may be unknown. A [`Field`] names one part, and knows its
 //! type.

@@ -4,7 +4,7 @@
 use crate::host::{PRIVILEGE_FUNCTIONS, ShellFragment};
 
 /// The shell functions `version_of`, `version_of_process`, `known_program` and `loose_program`, which identify an etcd
-/// binary safely. They need [`PRIVILEGE_FUNCTIONS`](crate::host::PRIVILEGE_FUNCTIONS).
+/// binary safely. They need [`PRIVILEGE_FUNCTIONS`].
 pub const BINARY_VERSION_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("program.sh"), &[PRIVILEGE_FUNCTIONS]);
 

@@ -120,7 +120,7 @@ pub fn required_binaries(version: &Version) -> &'static [&'static str] {
 /// it is unpacked, puts the binaries into `FOLDER` in one rename, and prints `changed`. An empty `SHA256` means the
 /// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error
 /// gives the reason. The binaries may be at the top of the archive, or in one directory. It needs
-/// [`DOWNLOAD_FUNCTION`](crate::host::DOWNLOAD_FUNCTION).
+/// [`DOWNLOAD_FUNCTION`].
 pub const FETCH_ETCD_FUNCTION: ShellFragment =
     ShellFragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 

@@ -61,7 +61,7 @@ impl Script {
         self
     }
 
-    /// Raises the script's time limit to at least `time`, unless [`Self::timeout`] has fixed it.
+    /// Raises the script's time limit to at least `time`, unless [`Self::with_fixed_timeout`] has fixed it.
     #[must_use]
     pub fn extend_timeout_unless_fixed(mut self, time: Duration) -> Self {
         if !self.has_fixed_timeout {

@@ -1,10 +1,11 @@
 //! Terraform's plugin protocol. This crate knows nothing about etcd.
 //!
 //! Blocks use [`value`], [`selector`], [`schema`], [`path`], [`diagnostics`] and the traits of [`block`]. The other
-//! modules connect those to Terraform: [`process_entry`] (the process), `handshake`, `listener`, `tls` and
-//! `go_plugin_services` (what go-plugin expects), [`rpc_handlers`] (the RPCs), [`plan`] and `remembered` (behavior that
-//! all blocks share), [`codec`] and `wire` (values, schemas and diagnostics as messages), [`terminal_text_sanitizing`]
-//! (sanitizing text for a terminal), `verbatim` (the user's data, which is never altered), and `log`.
+//! modules connect those to Terraform: [`process_entry`], [`handshake`], [`listener`], [`tls`] and `go_plugin_services`
+//! are what go-plugin expects of the process, and [`rpc_handlers`] serves its calls. `plan` and `remembered_write_only`
+//! have the behavior that all blocks share, and [`codec`] and [`protobuf_encoding`] turn values, schemas and
+//! diagnostics into messages. [`terminal_text_sanitizing`] makes text safe for a terminal, while [`verbatim_user_data`]
+//! keeps the user's data unaltered.
 
 pub mod block;
 pub mod codec;

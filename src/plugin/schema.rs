@@ -71,7 +71,7 @@ pub struct Attribute {
     /// Whether the value is kept out of plan and state (Terraform 1.11 and later).
     pub write_only: bool,
     /// Set if the attribute is write-only, and the provider keeps its value in private state between runs
-    /// ([`super::remembered_write_only`]).
+    /// (`super::remembered_write_only`).
     pub kept_in_private_state: Option<CompanionAttributeNames>,
     /// The deprecation message, if the attribute is deprecated.
     pub deprecation: Option<&'static str>,

@@ -252,7 +252,7 @@ impl PreflightReport {
         self.issues_with_severity(desired).map(|note| note.code).collect()
     }
 
-    /// The messages of the issues of this severity that are not in the [`failed_pairs_table()`]. An error begins with
+    /// The messages of the issues of this severity that are not in the table of failed pairs. An error begins with
     /// the name of its server.
     pub fn text_messages_with_severity(&self, desired: Severity) -> impl Iterator<Item = &str> {
         self.issues_with_severity(desired).filter_map(|note| match &note.body {

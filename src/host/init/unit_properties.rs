@@ -123,7 +123,7 @@ impl<'a> UnitProperties<'a> {
         matches!(self.active_state(), None | Some("inactive" | "failed"))
     }
 
-    /// Whether the init system has restarted the service at least [`FREQUENT_RESTART_THRESHOLD`] times.
+    /// Whether the init system has restarted the service at least `FREQUENT_RESTART_THRESHOLD` times.
     pub fn was_restarted_often(self) -> bool {
         self.restart_count()
             .is_some_and(|times| times >= FREQUENT_RESTART_THRESHOLD)

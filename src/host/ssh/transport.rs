@@ -59,7 +59,7 @@ pub(crate) enum RemainingAuthMethods {
 }
 
 /// The sockets, request queue and settings with which a transport serves the channels of a
-/// [`super::SshConnectionFailed`].
+/// [`super::SshConnection`].
 pub(crate) struct IoThreadContext {
     /// A clone of the socket that the session uses.
     pub(super) session_socket: SessionSocket,

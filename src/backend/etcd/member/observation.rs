@@ -90,12 +90,12 @@ pub(crate) struct ObservedMemberServer {
     /// The version of etcd that a stopped member ran last.
     pub last_run_version: Option<String>,
     /// The member ID in the member's data. For a running member, it is read only with
-    /// [`ObserveOptions::read_member_id_from_wal`].
+    /// `ObserveOptions::read_member_id_from_wal`.
     pub member_id_in_data: Option<u64>,
     /// A port of the member that another process has, and that process.
     pub conflicting_port_and_process: Option<(u16, String)>,
     /// Whether the member runs, and no connection to its peer port is open. Checked only with
-    /// [`ObserveOptions::check_incoming_peer_connections`].
+    /// `ObserveOptions::check_incoming_peer_connections`.
     pub has_no_incoming_peer_connections: bool,
     /// The SHA-256 of each requested file that exists, by path.
     pub file_checksums: BTreeMap<String, String>,

@@ -50,7 +50,7 @@ pub(crate) fn check_minor_version_step(from: &str, to: &str) -> Result<(), Versi
     Ok(())
 }
 
-/// Checks a change of version like [`check_minor_version_step`]. If the server `has_etcd`, it also checks that the
+/// Checks a change of version like `check_minor_version_step`. If the server `has_etcd`, it also checks that the
 /// embedded etcd can be upgraded.
 ///
 /// # Errors

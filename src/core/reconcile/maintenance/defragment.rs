@@ -1,4 +1,4 @@
-//! Defragments members on request. [`maintenance::next_defragment_step`] decides.
+//! Defragments members on request. `maintenance::next_defragment_step` decides.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Restarts members on request. The rules are the same as for a restart after a configuration change: [`next_step`]
+//! Restarts members on request. The rules are the same as for a restart after a configuration change: `next_step`
 //! decides.
 
 use std::collections::BTreeSet;
