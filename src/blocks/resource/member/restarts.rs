@@ -130,9 +130,11 @@ pub(super) fn plan_last_change_and_restart_reasons(
     } else {
         None
     };
+    // A member in a crash loop has no process that a promise could keep.
+    let is_running = ServiceState::Running.is_service_attribute_of(prior);
     let reasons = effect
         .restart_reasons()
-        .filter(|_| doubt.is_none() && !private.has_flag(PrivateFlag::RefreshCouldNotObserveServer));
+        .filter(|_| is_running && doubt.is_none() && !private.has_flag(PrivateFlag::RefreshCouldNotObserveServer));
     private.planned_restart_reasons = reasons.map(|reasons| {
         reasons
             .into_iter()
