@@ -14,7 +14,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 fn a_server_is_restarted_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     let lab = k3s_lab("k3s-believed", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let three = K3sConfiguration::new(&lab, &HOSTS)?;
+    let three = K3sConfiguration::new(&lab, &HOSTS)?.with_cluster(RECONNECT_ATTRIBUTE, "false");
     terraform.write_config_and_init(&three.render())?;
     terraform.apply()?;
     let addresses = assert_one_cluster(&lab, &HOSTS)?;

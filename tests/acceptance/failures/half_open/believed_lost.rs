@@ -1,5 +1,8 @@
 //! etcd counts a peer as lost although it is connected to it. A message that found no stream went over a separate
 //! connection, which fails after the streams are back. The wrong count lasts as long as the streams.
+//!
+//! The service that closes silent connections would end that connection before the streams are back. So it is switched
+//! off here, except on etcd 3.4, which has none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,9 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use etcd_lab::{Delay, Lab, LabSpec};
 use serde_json::Value;
 
-use super::{CLOSE_STALE_CONNECTIONS_SCRIPT, THREE_HOSTS};
+use super::{CLOSE_STALE_CONNECTIONS_SCRIPT, THREE_HOSTS, config_without_reconnect};
 use crate::harness::configuration::Configuration;
-use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{eventually, member_start_times, run_etcdctl, wait_until};
 use crate::lab_prefix;
 
@@ -294,7 +297,7 @@ fn a_change_continues_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
         .only_hosts(&THREE_HOSTS)
         .start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
-    let plain = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
+    let plain = config_without_reconnect(&lab, None)?;
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &plain)?;
     let pair = LeaderAndPeer::for_main_cluster(&lab);
     pair.make_a1_count_b1_as_lost()?;
