@@ -140,9 +140,10 @@ fn build_root_dir(dir: &Path, root: &Path, public_key: &Path, (release, packages
         Command::new("rm").args(["-rf", "--one-file-system"]).arg(&unfinished),
         "",
     )?;
-    let mut command = Command::new("sh");
+    // In a mount namespace of its own, a build that is killed leaves no mounts behind.
+    let mut command = Command::new("unshare");
     command
-        .args(["-s", "--"])
+        .args(["--mount", "sh", "-s", "--"])
         .arg(&unfinished)
         .arg(public_key)
         .arg(PASSWORD)
