@@ -1,5 +1,7 @@
 # Stops the member of a cluster that is given up, for good: nothing starts it with this data again. The data is renamed. Given:
 # cluster, stamp. Needs host/privilege.sh.
+# The script of an apply that was killed may still be waiting for the member to stop.
+alone_on "restoring-$cluster" 600
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
 locate_data "$cluster"
