@@ -1,4 +1,4 @@
-# The files and units of scheduled snapshots (`etcd/scheduled.rs`). Safe to repeat, also if there are none. Needs etcd/snapshot/name.sh.
+# The files and units of scheduled snapshots (`etcd/scheduled_snapshots.rs`). Safe to repeat, also if there are none. Needs etcd/snapshot/name.sh.
 # rest_snapshots CLUSTER: takes none any more until the member is brought up again.
 rest_snapshots() {
   if has_unit "etcd-snapshot@$1.timer"; then

@@ -1,4 +1,4 @@
-# Writes a small object into the bucket, with the functions of `etcd/scheduled/bucket.sh`. Given: cluster, server, authority (in PEM, or empty),
+# Writes a small object into the bucket, with the functions of `etcd/scheduled_snapshots/bucket.sh`. Given: cluster, server, authority (in PEM, or empty),
 # founded_empty (a time, or empty). Tells `s3` why it can't, and `earlier` the key of a snapshot from before that time.
 if ! command -v curl >/dev/null; then
   tell s3 "the server has no curl, which writes to the bucket"
