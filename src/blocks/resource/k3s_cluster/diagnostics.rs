@@ -106,7 +106,7 @@ fn bootstrap_refusal_errors(
         .iter()
         .flat_map(|(server, all)| all.iter().map(move |one| (server, one)));
     let all = all.map(|(server, refusal)| {
-        let mut detail = format!("Server {server} {refusal}.\nNothing was changed on any server.");
+        let mut detail = format!("Server {server} {refusal}.\nThis step changed nothing on any server.");
         if std::mem::take(&mut is_there) {
             detail.push_str(&earlier_cluster_advice::keep_existing_cluster_advice(
                 Distribution::K3s,
