@@ -28,6 +28,7 @@ use crate::blocks::resource::cluster::ClusterResource;
 use crate::blocks::resource::k3s_cluster::K3sClusterResource;
 use crate::blocks::resource::k3s_server::K3sServerResource;
 use crate::blocks::resource::key::KeyResource;
+use crate::blocks::resource::key_prefix::KeyPrefixResource;
 use crate::blocks::resource::member::MemberResource;
 use crate::blocks::resource::role::RoleResource;
 use crate::blocks::resource::server::ServerResource;
@@ -55,6 +56,7 @@ pub fn provider() -> impl Provider {
             Box::new(MemberResource::new(Arc::clone(&connections))),
             Box::new(SnapshotResource::new(Arc::clone(&connections))),
             Box::new(KeyResource::new(Arc::clone(&connections))),
+            Box::new(KeyPrefixResource::new(Arc::clone(&connections))),
             Box::new(RoleResource::new(Arc::clone(&connections))),
             Box::new(UserResource::new(Arc::clone(&connections))),
             Box::new(AuthResource::new(Arc::clone(&connections))),

@@ -80,10 +80,10 @@ pub(crate) fn restore_values_from_private_state(
     let (saved_values, block_private_state) = decode_private_state(private);
     let mut attribute_with_lost_value = None;
     if !state.is_null() {
-        for (one, next) in attributes_kept_in_private_state(schema) {
+        for (one, companions) in attributes_kept_in_private_state(schema) {
             let r#type = attribute_type(one);
             if state.entry(one.name).is_null() {
-                let carried = state.entry(next.state_upgrade_carry_over_attribute).as_str();
+                let carried = state.entry(companions.state_upgrade_carry_over_attribute).as_str();
                 let carried = carried.and_then(|text| serde_json::from_str(text).ok());
                 let value = [saved_values.get(one.name), carried.as_ref()]
                     .into_iter()
@@ -95,7 +95,7 @@ pub(crate) fn restore_values_from_private_state(
                 }
                 state.set_entry(one.name, value);
             }
-            state.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+            state.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
         }
     }
     StateWithSavedValues {
@@ -111,7 +111,7 @@ pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Val
     if planned.is_null() {
         return;
     }
-    for (one, next) in attributes_kept_in_private_state(schema) {
+    for (one, companions) in attributes_kept_in_private_state(schema) {
         if planned.entry(one.name).is_null() {
             let this = std::slice::from_ref(one);
             let mut value = Value::object([(one.name, config.entry(one.name).clone())]);
@@ -119,30 +119,39 @@ pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Val
             plan::set_write_only_to_null(this, &mut value);
             planned.set_entry(one.name, value.entry(one.name).clone());
         }
-        planned.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+        planned.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
     }
 }
 
 /// Copies the nested attributes whose changes are ignored from the plan into the prior state, so that no block sees a
 /// change in them.
 pub(crate) fn copy_ignored_changes_into_prior(schema: &Schema, prior: &mut Value, planned: &Value) {
-    for (one, next) in attributes_kept_in_private_state(schema) {
+    for (one, companions) in attributes_kept_in_private_state(schema) {
         let mut value = prior.entry(one.name).clone();
         let now = planned
             .entry(one.name)
             .as_map()
-            .and_then(|all| all.get(next.attribute_whose_changes_are_ignored));
+            .and_then(|all| all.get(companions.attribute_whose_changes_are_ignored));
         if let Some(now) = now.filter(|_| !value.is_null()) {
-            value.set_entry(next.attribute_whose_changes_are_ignored, now.unknown_as_null());
+            value.set_entry(companions.attribute_whose_changes_are_ignored, now.unknown_as_null());
             prior.set_entry(one.name, value);
         }
     }
 }
 
-fn without_change_ignored_attribute(value: &Value, next: CompanionAttributeNames) -> Value {
+fn narrowed(attribute: &Attribute, value: &Value) -> Value {
     let mut value = value.clone();
+    if let Some(narrow) = attribute.narrow {
+        narrow(&mut value);
+    }
+    value
+}
+
+/// The parts of a remembered value whose changes cause an update.
+fn tracked_parts(attribute: &Attribute, value: &Value, companions: CompanionAttributeNames) -> Value {
+    let mut value = narrowed(attribute, value);
     if let Value::Map(attributes) = &mut value {
-        attributes.remove(next.attribute_whose_changes_are_ignored);
+        attributes.remove(companions.attribute_whose_changes_are_ignored);
     }
     value
 }
@@ -153,35 +162,35 @@ pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, bef
     if value.is_null() {
         return;
     }
-    for (one, next) in attributes_kept_in_private_state(schema) {
-        let now = &without_change_ignored_attribute(value.entry(one.name), next);
+    for (one, companions) in attributes_kept_in_private_state(schema) {
+        let now = &tracked_parts(one, value.entry(one.name), companions);
         let text = if now.is_null() {
             Value::Null
         } else if now.is_wholly_known() {
-            reuse_or_format_revision_text(one, now, next, before).into()
+            reuse_or_format_revision_text(one, now, companions, before).into()
         } else {
             Value::Unknown
         };
-        value.set_entry(next.revision_text_attribute, text);
-        value.set_entry(next.state_upgrade_carry_over_attribute, Value::Null);
+        value.set_entry(companions.revision_text_attribute, text);
+        value.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
     }
 }
 
 fn reuse_or_format_revision_text(
     one: &Attribute,
     now: &Value,
-    next: CompanionAttributeNames,
+    companions: CompanionAttributeNames,
     before: &[&Value],
 ) -> String {
     let previous = || {
         before.iter().filter_map(|before| {
             Some((
                 before.entry(one.name),
-                before.entry(next.revision_text_attribute).as_str()?,
+                before.entry(companions.revision_text_attribute).as_str()?,
             ))
         })
     };
-    if let Some((_, text)) = previous().find(|(value, _)| without_change_ignored_attribute(value, next) == *now) {
+    if let Some((_, text)) = previous().find(|(value, _)| tracked_parts(one, value, companions) == *now) {
         return text.to_owned();
     }
     let text = |digits| format_revision_text(one, now, digits);
@@ -258,7 +267,14 @@ pub(crate) fn take_values_for_private_state(schema: &Schema, value: &mut Value) 
     for (one, _) in attributes_kept_in_private_state(schema) {
         let taken = value.entry(one.name);
         if !taken.is_null() {
-            saved.insert(one.name.to_owned(), to_lossless_json(&taken.unknown_as_null()));
+            let json = to_lossless_json(&narrowed(one, taken).unknown_as_null());
+            // What was dropped is null, and would still take up its name in each object's state.
+            let json = if one.narrow.is_some() {
+                without_nulls(json)
+            } else {
+                json
+            };
+            saved.insert(one.name.to_owned(), json);
         }
         value.set_entry(one.name, Value::Null);
     }
@@ -273,23 +289,23 @@ pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut 
     }
     update_revisions_of_non_null_values(schema, state);
     for (name, json) in take_values_for_private_state(schema, state) {
-        if let Some((_, next)) = attributes_kept_in_private_state(schema).find(|(one, _)| one.name == name) {
-            state.set_entry(next.state_upgrade_carry_over_attribute, json.to_string());
+        if let Some((_, companions)) = attributes_kept_in_private_state(schema).find(|(one, _)| one.name == name) {
+            state.set_entry(companions.state_upgrade_carry_over_attribute, json.to_string());
         }
     }
 }
 
 /// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
 pub(crate) fn keep_carry_over_if_plan_is_empty(schema: &Schema, stored: &Value, planned: &mut Value) {
-    let carries = |(_, next): &(&Attribute, CompanionAttributeNames)| {
-        !stored.entry(next.state_upgrade_carry_over_attribute).is_null()
+    let carries = |(_, companions): &(&Attribute, CompanionAttributeNames)| {
+        !stored.entry(companions.state_upgrade_carry_over_attribute).is_null()
     };
     if attributes_kept_in_private_state(schema).any(|one| carries(&one)) {
         let mut same = planned.clone();
-        for (_, next) in attributes_kept_in_private_state(schema) {
+        for (_, companions) in attributes_kept_in_private_state(schema) {
             same.set_entry(
-                next.state_upgrade_carry_over_attribute,
-                stored.entry(next.state_upgrade_carry_over_attribute).clone(),
+                companions.state_upgrade_carry_over_attribute,
+                stored.entry(companions.state_upgrade_carry_over_attribute).clone(),
             );
         }
         if plan::values_equal(&object_type_of_attributes(&schema.attributes), stored, &same) {
@@ -301,9 +317,12 @@ pub(crate) fn keep_carry_over_if_plan_is_empty(schema: &Schema, stored: &Value, 
 fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
     let before = state.clone();
     update_revision_attributes(schema, state, &[&before]);
-    for (one, next) in attributes_kept_in_private_state(schema) {
+    for (one, companions) in attributes_kept_in_private_state(schema) {
         if before.entry(one.name).is_null() {
-            for name in [next.revision_text_attribute, next.state_upgrade_carry_over_attribute] {
+            for name in [
+                companions.revision_text_attribute,
+                companions.state_upgrade_carry_over_attribute,
+            ] {
                 state.set_entry(name, before.entry(name).clone());
             }
         }
@@ -338,7 +357,7 @@ fn decode_private_state(private: &[u8]) -> (SavedWriteOnlyValues, Vec<u8>) {
 #[must_use]
 pub(crate) fn joined_revision_texts(schema: &Schema, state: &Value) -> Option<String> {
     let texts: Vec<&str> = attributes_kept_in_private_state(schema)
-        .filter_map(|(_, next)| state.entry(next.revision_text_attribute).as_str())
+        .filter_map(|(_, companions)| state.entry(companions.revision_text_attribute).as_str())
         .collect();
     (!texts.is_empty()).then(|| texts.join("\n"))
 }
@@ -370,7 +389,7 @@ pub(crate) fn redirect_path_to_revision_attribute(schema: &Schema, path: Path) -
         return path;
     };
     match attributes_kept_in_private_state(schema).find(|(one, _)| one.name == first) {
-        Some((_, next)) => Path::from_attribute(next.revision_text_attribute),
+        Some((_, companions)) => Path::from_attribute(companions.revision_text_attribute),
         None => path,
     }
 }

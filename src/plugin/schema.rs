@@ -73,6 +73,8 @@ pub struct Attribute {
     /// Set if the attribute is write-only, and the provider keeps its value in private state between runs
     /// (`super::remembered_write_only`).
     pub kept_in_private_state: Option<CompanionAttributeNames>,
+    /// Reduces a remembered value to the parts that the block needs. Other parts are not kept, and cause no update.
+    pub narrow: Option<fn(&mut Value)>,
     /// The deprecation message, if the attribute is deprecated.
     pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
@@ -99,6 +101,7 @@ impl Attribute {
             sensitive: false,
             write_only: false,
             kept_in_private_state: None,
+            narrow: None,
             deprecation: None,
             default: None,
             requires_replace: false,
@@ -183,6 +186,13 @@ impl Attribute {
     #[must_use]
     pub fn write_only_kept_in_private_state(mut self, next_to_it: CompanionAttributeNames) -> Self {
         self.kept_in_private_state = Some(next_to_it);
+        self
+    }
+
+    /// Sets [`Self::narrow`]. The function has to leave its own result unchanged.
+    #[must_use]
+    pub fn narrowed_by(mut self, narrow: fn(&mut Value)) -> Self {
+        self.narrow = Some(narrow);
         self
     }
 

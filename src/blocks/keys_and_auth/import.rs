@@ -5,7 +5,7 @@ use crate::blocks::import::{import_id, read_cluster};
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::schema::access::{AUTH, user_role_or_key_name};
+use crate::config::schema::access::{AUTH, entity_name};
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -33,7 +33,7 @@ pub fn identity_from_state(state: &Value, named: bool) -> Value {
         servers: Value::Null
     });
     if named {
-        identity.set(IDENTITY.name(), user_role_or_key_name(state).clone());
+        identity.set(IDENTITY.name(), entity_name(state).clone());
     }
     identity
 }

@@ -11,6 +11,8 @@ use crate::plugin::terminal_text_sanitizing;
 pub fn removal_command(cluster: &str, kind: &str, name: &str) -> String {
     let command = match kind {
         "auth" => return format!("sudo etcdctl-{cluster} auth disable"),
+        // `del --prefix` would also delete the keys of others.
+        "key_prefix" => return removal_command(cluster, "key", name) + "NAME    # for each name in the resource",
         "key" => "del".to_owned(),
         other => format!("{other} delete"),
     };

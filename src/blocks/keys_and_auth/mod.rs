@@ -1,5 +1,5 @@
-//! The code that `etcd_role`, `etcd_user`, `etcd_auth` and `etcd_key` share: connecting to their cluster as root, and
-//! performing calls.
+//! The code that `etcd_role`, `etcd_user`, `etcd_auth`, `etcd_key` and `etcd_key_prefix` share: connecting to their
+//! cluster as root, and performing calls.
 
 mod connecting;
 pub mod create_or_update;
@@ -7,6 +7,7 @@ pub mod import;
 pub mod manual_commands;
 pub mod ownership_claims;
 mod planning;
+pub mod prefix_records;
 mod terraform_responses;
 pub(crate) mod warnings;
 
@@ -83,6 +84,14 @@ pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: 
     }
 }
 
+/// The members that run etcd 3.4. They store an empty password if a 3.5 member receives the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MembersOn34 {
+    None,
+    Some,
+    All,
+}
+
 /// The cluster whose keys, users and roles a block reads or changes.
 pub struct TargetCluster<'a> {
     connections: &'a Connections,
@@ -117,24 +126,14 @@ impl<'a> TargetCluster<'a> {
         })
     }
 
-    /// Refuses calls that set a password while members of 3.4 and 3.5 run together.
+    /// Finds out which members run etcd 3.4.
     ///
     /// # Errors
     ///
-    /// [`AccessRefusal::PasswordWithEtcd34And35Members`].
-    pub async fn refuse_password_if_mixed_versions(
-        &self,
-        api: &MemberApi,
-        calls: &[AuthApiRequest],
-    ) -> Result<(), AccessError> {
-        let has_password = |call: &AuthApiRequest| {
-            matches!(
-                call,
-                AuthApiRequest::AddUser { has_password: true, .. } | AuthApiRequest::ChangePassword(_)
-            )
-        };
-        if !calls.iter().any(has_password) || api.is_cluster_newer_than_3_4(QUERY_TIMEOUT).await? {
-            return Ok(());
+    /// If no member responds.
+    pub async fn members_on_3_4(&self, api: &MemberApi) -> Result<MembersOn34, AccessError> {
+        if api.is_cluster_newer_than_3_4(QUERY_TIMEOUT).await? {
+            return Ok(MembersOn34::None);
         }
         let etcd_client =
             client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
@@ -148,10 +147,11 @@ impl<'a> TargetCluster<'a> {
         };
         let old = responses.iter().filter(|(.., status)| is_old(&status.version)).count();
         // A member that does not respond may be the last one of 3.4.
-        match old == responses.len() || (old == 0 && responses.len() == servers.len()) {
-            true => Ok(()),
-            false => Err(AccessRefusal::PasswordWithEtcd34And35Members.into()),
-        }
+        Ok(match old {
+            0 if responses.len() == servers.len() => MembersOn34::None,
+            1.. if old == responses.len() => MembersOn34::All,
+            _ => MembersOn34::Some,
+        })
     }
 
     /// Returns the servers whose client certificate is not that of etcd's user root. With access control, the provider

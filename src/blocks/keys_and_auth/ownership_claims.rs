@@ -19,7 +19,14 @@ use crate::plugin::value::Value;
 
 use super::QUERY_TIMEOUT;
 use crate::config::field::Field;
-use crate::config::schema::access::{AUTH, USER, user_role_or_key_name};
+use crate::config::schema::access::{AUTH, USER, entity_name};
+use crate::core::access::{AccessRefusal, Owner, RESERVED_PREFIX};
+
+/// The prefix of the ownership records of one kind, in the cluster of this block.
+pub fn record_directory(kind: &str, block: &Value) -> String {
+    let cluster = block.known(AUTH.cluster().name()).unwrap_or_default();
+    format!("{RESERVED_PREFIX}{cluster}/objects/{kind}/")
+}
 
 /// A key, a user, a role or the access control of a cluster: an entity in etcd that a Terraform object can own.
 pub struct KeyOrAuthEntity {
@@ -39,7 +46,7 @@ impl fmt::Display for KeyOrAuthEntity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.name.as_str() {
             "" => f.write_str("access control"),
-            name => write!(f, "the {} {name:?}", self.kind),
+            name => write!(f, "the {} {name:?}", self.kind.replace('_', " ")),
         }
     }
 }
@@ -48,11 +55,8 @@ impl KeyOrAuthEntity {
     /// Returns the entity of this kind that a plan or state describes.
     pub fn from_block(kind: &str, block: &Value) -> Self {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
-        let name = user_role_or_key_name(block).as_str().unwrap_or_default().to_owned();
-        let owner_record_etcd_key = format!(
-            "terraform-provider-etcd/{}/objects/{kind}/{name}",
-            text(AUTH.cluster().name())
-        );
+        let name = entity_name(block).as_str().unwrap_or_default().to_owned();
+        let owner_record_etcd_key = record_directory(kind, block) + &name;
         let password = if block.get(USER.password_wo_version()).is_null() {
             ""
         } else {
@@ -153,16 +157,19 @@ impl KeyOrAuthEntity {
     ///
     /// If etcd does not respond.
     pub async fn read_owner_record(&self, api: &MemberApi) -> Result<Option<OwnerRecord>, ApiError> {
-        Ok(api
-            .get_key_entry(&self.owner_record_etcd_key, QUERY_TIMEOUT)
-            .await?
-            .map(|entry| OwnerRecord {
-                owner: TerraformObjectId::parse(&String::from_utf8_lossy(&entry.value.unwrap_or_default())),
-                written_at_revision: entry.mod_revision,
-                was_restored_from_snapshot: self
-                    .restored_snapshot_revision
-                    .is_some_and(|restored| entry.mod_revision <= restored),
-            }))
+        let entry = api.get_key_entry(&self.owner_record_etcd_key, QUERY_TIMEOUT).await?;
+        Ok(entry.map(|entry| self.parse_record(&entry.value.unwrap_or_default(), entry.mod_revision)))
+    }
+
+    /// Interprets a record of this entity's cluster that names `owner`, and was written at `revision`.
+    pub fn parse_record(&self, owner: &[u8], revision: i64) -> OwnerRecord {
+        OwnerRecord {
+            owner: TerraformObjectId::parse(&String::from_utf8_lossy(owner)),
+            written_at_revision: revision,
+            was_restored_from_snapshot: self
+                .restored_snapshot_revision
+                .is_some_and(|restored| revision <= restored),
+        }
     }
 
     async fn read_owner(&self, api: &MemberApi) -> Result<Option<TerraformObjectId>, ApiError> {
@@ -254,7 +261,8 @@ impl KeyOrAuthEntity {
     }
 }
 
-/// The value of the claim key of an entity whose delete left it to the next object. No object ID has this text.
+/// The record of an entity that the next create may change: a delete left it, or a create has not finished it. No
+/// object ID has this text.
 const LEFT_TO_NEXT_OWNER_MARKER: &str = "left";
 
 /// The contents of the key in etcd that names the owner of an entity.
@@ -269,22 +277,30 @@ pub struct OwnerRecord {
 }
 
 impl OwnerRecord {
-    /// Whether the delete of the entity's previous object left it to the next one.
-    pub fn is_left_to_next_owner(&self) -> bool {
-        self.owner
-            .as_ref()
-            .is_some_and(|object| object.to_string() == LEFT_TO_NEXT_OWNER_MARKER)
-    }
-
-    /// Returns whether this run keeps the object that the record names ([`RunNoteEvent::Comes`]), or deletes or
-    /// replaces it ([`RunNoteEvent::Goes`]).
-    pub(crate) fn planned_event_for_owner(&self) -> Option<RunNoteEvent> {
-        let object = RunNoteSubject::Object(self.owner.as_ref()?.to_string());
-        run_notes::last_event_in_run(&run_notes::current_run_id()?, &object)
+    /// Who the record's owner is to the object `own`. `key_revision` is the revision of the key that the record is for.
+    pub fn classify(&self, own: Option<&TerraformObjectId>, key_revision: Option<i64>) -> Owner {
+        let Some(owner) = &self.owner else {
+            return Owner::Unclaimed;
+        };
+        let snapshot = self.was_restored_from_snapshot.then_some(Owner::Snapshot {
+            terraform_wrote_value: key_revision == Some(self.written_at_revision),
+        });
+        if Some(owner) == own {
+            return snapshot.unwrap_or(Owner::ThisResource);
+        }
+        if owner.to_string() == LEFT_TO_NEXT_OWNER_MARKER {
+            return Owner::Predecessor;
+        }
+        let object = RunNoteSubject::Object(owner.to_string());
+        match run_notes::current_run_id().and_then(|run| run_notes::last_event_in_run(&run, &object)) {
+            Some(RunNoteEvent::Comes) => Owner::OtherBlockInThisConfig,
+            Some(_) => Owner::Predecessor,
+            None => snapshot.unwrap_or(Owner::OtherTerraformObject),
+        }
     }
 }
 
-/// Records in the run's notes what this run does with a Terraform object, for [`OwnerRecord::planned_event_for_owner`].
+/// Records in the run's notes what this run does with a Terraform object, for [`OwnerRecord::classify`].
 pub(crate) fn record_object_event_in_run_notes(object: Option<&TerraformObjectId>, event: RunNoteEvent) {
     if let Some(object) = object {
         run_notes::append_note(&RunNoteSubject::Object(object.to_string()), event);
@@ -298,9 +314,8 @@ pub struct EntityOwnershipClaim<'a> {
     provisional_owner_guard: Option<ProvisionalOwnerGuard<'a>>,
     /// Whether the private state is to keep the object's ID: it had one, or the ID has been written to etcd.
     should_save_object_id: bool,
-    /// The ownership record that this claim replaced in etcd: `Some(None)` if there was none, and `None` if nothing was
-    /// written.
-    overwritten_owner_record: Option<Option<OwnerRecord>>,
+    /// The ownership record that [`Self::find_owner`] has read.
+    record: Option<OwnerRecord>,
 }
 
 impl<'a> EntityOwnershipClaim<'a> {
@@ -329,54 +344,80 @@ impl<'a> EntityOwnershipClaim<'a> {
             terraform_object_id,
             provisional_owner_guard,
             should_save_object_id,
-            overwritten_owner_record: None,
+            record: None,
         })
     }
 
-    /// Connects to the cluster, runs `work`, and returns the private state to keep with the outcome. `work` has to call
-    /// [`Self::take_ownership`] first.
+    /// Connects to the cluster, runs `work`, and returns the private state to keep with the outcome.
     pub async fn connect_and_run_with_claim(
         mut self,
         cluster: Result<TargetCluster<'a>, AccessError>,
         deadline: Instant,
         work: impl AsyncFnOnce(&TargetCluster<'a>, &MemberApi, &mut Self) -> Result<(), AccessError>,
     ) -> (Vec<u8>, Result<(), AccessError>) {
-        let entered = async {
+        let connect_and_work = async {
             let cluster = cluster?;
             let api = cluster.connect_with_retries(deadline).await?;
-            Ok((cluster, api))
+            work(&cluster, &api, &mut self).await
         };
-        let (api, outcome) = match entered.await {
-            Ok((cluster, api)) => {
-                let outcome = work(&cluster, &api, &mut self).await;
-                (Some(api), outcome)
-            }
-            Err(error) => (None, Err(error)),
-        };
-        (self.finish_and_get_private_state(api.as_ref(), &outcome).await, outcome)
+        let outcome = connect_and_work.await;
+        if let Some(guard) = self.provisional_owner_guard.filter(|_| outcome.is_ok()) {
+            guard.commit();
+        }
+        let id = self.should_save_object_id.then_some(self.terraform_object_id);
+        (PrivateState::with_only_object_id(id).encode(), outcome)
     }
 
-    /// Writes this object as the entity's owner, before anything else is changed. If there is no record yet, only a
-    /// create with `first_note` writes one.
+    /// Reads who owns the entity, before the entity itself is read. An object that is in the state counts as the owner.
+    ///
+    /// # Errors
+    ///
+    /// If etcd does not respond.
+    pub async fn find_owner(&mut self, api: &MemberApi) -> Result<Owner, ApiError> {
+        self.record = self.entity.read_owner_record(api).await?;
+        Ok(match &self.record {
+            _ if self.provisional_owner_guard.is_none() => Owner::ThisResource,
+            Some(record) => record.classify(Some(&self.terraform_object_id), None),
+            None => Owner::Unclaimed,
+        })
+    }
+
+    /// Marks an entity that a create is about to add as unfinished, until [`Self::take_ownership`]. After an
+    /// interruption the next create has another ID, and still completes the entity.
+    ///
+    /// # Errors
+    ///
+    /// If the write fails, or another create has written the record since [`Self::find_owner`].
+    pub async fn mark_unfinished(&self, api: &MemberApi) -> Result<(), AccessError> {
+        if self.provisional_owner_guard.is_none() {
+            return Ok(());
+        }
+        let key = self.entity.owner_record_etcd_key();
+        let unchanged = [(key, self.record.as_ref().map_or(0, |record| record.written_at_revision))];
+        let mark = [(key, Some(LEFT_TO_NEXT_OWNER_MARKER.as_bytes()))];
+        match api.compare_and_swap(&unchanged, &mark, QUERY_TIMEOUT).await? {
+            Some(_) => Ok(()),
+            None => Err(AccessRefusal::KeyChangedConcurrently.into()),
+        }
+    }
+
+    /// Records this object as the entity's owner. It is the last step, so a failure leaves the previous owner.
     ///
     /// # Errors
     ///
     /// If the write to etcd fails.
-    pub async fn take_ownership(&mut self, api: &MemberApi, first_note: bool) -> Result<(), ApiError> {
-        let before = self.entity.read_owner_record(api).await?;
-        let write = match before.as_ref().and_then(|note| note.owner.as_ref()) {
-            Some(owner) => {
-                *owner != self.terraform_object_id
-                    || before.as_ref().is_some_and(|note| note.was_restored_from_snapshot)
+    pub async fn take_ownership(&mut self, api: &MemberApi) -> Result<(), ApiError> {
+        let is_due = match &self.record {
+            Some(record) => {
+                record.owner.as_ref() != Some(&self.terraform_object_id) || record.was_restored_from_snapshot
             }
-            None => first_note && self.provisional_owner_guard.is_some(),
+            None => self.should_save_object_id,
         };
-        if write {
-            let object = self.terraform_object_id.to_string();
-            api.put(&self.entity.owner_record_etcd_key, object.as_bytes(), QUERY_TIMEOUT)
+        if is_due {
+            let id = self.terraform_object_id.to_string();
+            api.put(&self.entity.owner_record_etcd_key, id.as_bytes(), QUERY_TIMEOUT)
                 .await?;
             self.should_save_object_id = true;
-            self.overwritten_owner_record = Some(before);
         }
         Ok(())
     }
@@ -392,58 +433,5 @@ impl<'a> EntityOwnershipClaim<'a> {
     /// Tells the claim that the caller has written the ownership record itself.
     pub fn mark_owner_record_written(&mut self) {
         self.should_save_object_id = true;
-    }
-
-    /// Whether no object has owned the entity before. Valid after [`Self::take_ownership`].
-    pub fn is_first_owner(&self) -> bool {
-        matches!(self.overwritten_owner_record, Some(None))
-    }
-
-    /// Leaves a first ownership record in etcd even if the create fails, so that the next create recognizes a half-made
-    /// entity.
-    pub fn keep_first_owner_record_on_failure(&mut self) {
-        self.overwritten_owner_record.take_if(|note| note.is_none());
-    }
-
-    /// Whether the previous object left the entity to this block, by its delete or in a snapshot. Valid after
-    /// [`Self::take_ownership`].
-    pub fn was_left_by_previous_owner(&self) -> bool {
-        matches!(&self.overwritten_owner_record, Some(Some(note)) if note.is_left_to_next_owner())
-            || self.was_restored_from_snapshot()
-    }
-
-    /// Whether the entity came with a snapshot, in which another object owned it. Valid after [`Self::take_ownership`].
-    pub fn was_restored_from_snapshot(&self) -> bool {
-        matches!(&self.overwritten_owner_record, Some(Some(note)) if note.was_restored_from_snapshot)
-    }
-
-    /// Ends the claim, and returns the private state to keep. After a failed create Terraform keeps the previous
-    /// object, so its ownership record is restored.
-    async fn finish_and_get_private_state(self, api: Option<&MemberApi>, outcome: &Result<(), AccessError>) -> Vec<u8> {
-        let Some(creating) = self.provisional_owner_guard else {
-            return PrivateState::with_only_object_id(
-                Some(self.terraform_object_id).filter(|_| self.should_save_object_id),
-            )
-            .encode();
-        };
-        if outcome.is_ok() {
-            creating.commit();
-        } else if let (Some(api), Some(before)) = (api, &self.overwritten_owner_record) {
-            let given = match before.as_ref().and_then(|note| note.owner.as_ref()) {
-                Some(before) => {
-                    api.put(
-                        &self.entity.owner_record_etcd_key,
-                        before.to_string().as_bytes(),
-                        QUERY_TIMEOUT,
-                    )
-                    .await
-                }
-                None => api.delete(&self.entity.owner_record_etcd_key, QUERY_TIMEOUT).await,
-            };
-            if let Err(error) = given {
-                tracing::debug!(%error, "{} was not given back", self.entity.owner_record_etcd_key);
-            }
-        }
-        PrivateState::with_only_object_id(Some(self.terraform_object_id)).encode()
     }
 }

@@ -1,15 +1,19 @@
 //! The plans of keys, users, roles and access control.
 
-use super::ownership_claims::{KeyOrAuthEntity, record_object_event_in_run_notes};
-use super::terraform_responses::private_state_after_failed_delete;
+use std::collections::BTreeSet;
+
+use super::ownership_claims::{KeyOrAuthEntity, record_directory, record_object_event_in_run_notes};
+use super::prefix_records;
+use super::terraform_responses::{error_diagnostic, private_state_after_failed_delete};
 use super::warnings::AccessWarning;
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
-use crate::config::schema::access::{AUTH, KEY, user_role_or_key_name};
+use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
 use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::reconcile::cluster_session::SharedPlanInfo;
 use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
@@ -27,7 +31,7 @@ pub fn state_from_plan(planned: &Value) -> Value {
 }
 
 fn resource_id(block: &Value) -> Value {
-    match (block.known(AUTH.cluster().name()), user_role_or_key_name(block)) {
+    match (block.known(AUTH.cluster().name()), entity_name(block)) {
         (None, _) | (_, Value::Unknown) => Value::Unknown,
         (Some(cluster), Value::String(name)) => {
             terminal_text_sanitizing::sanitize_id(&format!("{cluster}/{name}")).into()
@@ -45,8 +49,12 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
         KeyOrAuthEntity::from_block(kind, &planned),
     );
     let mut private = PrivateState::decode(&request.private);
+    // An update moves the keys of a prefix.
+    let is_movable =
+        kind == prefix_records::KIND && prior.get(AUTH.cluster().name()) == planned.get(AUTH.cluster().name());
     let is_delete = !prior.is_null()
-        && !user_role_or_key_name(&planned).is_unknown()
+        && !is_movable
+        && !entity_name(&planned).is_unknown()
         && before.owner_record_etcd_key() != now.owner_record_etcd_key();
     let stays = !prior.is_null() && !is_delete;
     let belongs_to_another = stays && before.record_kept_and_is_owned_by_other(connections, &request.private);
@@ -64,7 +72,7 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
     if stays || (prior.is_null() && !private.has_flag(PrivateFlag::ResourceStaysInConfig)) {
         diagnostics.extend(detect_duplicate_block(connections, (kind, &now), &planned));
     }
-    if stays && user_role_or_key_name(&planned).is_unknown() {
+    if stays && !is_movable && entity_name(&planned).is_unknown() {
         let resource_description = before.to_string();
         diagnostics.push(AccessWarning::ReplacedBecauseNameIsUnknown { resource_description }.into());
     }
@@ -76,6 +84,7 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
             .with_flag(PrivateFlag::ResourceStaysInConfig)
             .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherTerraformObject);
     } else if is_delete {
+        diagnostics.extend(rename_warning(kind, &prior, &planned));
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved_block(
             connections,
@@ -107,6 +116,32 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
     }
 }
 
+fn rename_warning(kind: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let old = entity_name(prior).as_str()?;
+    let new = entity_name(planned).as_str().filter(|new| *new != old)?;
+    match kind {
+        "role" => Some(AccessWarning::RoleRenamed { old, new }.into()),
+        "user" => Some(AccessWarning::UserRenamed { old, new }.into()),
+        _ => None,
+    }
+}
+
+/// Registers a prefix and its keys for this plan, and refuses those that another block has.
+fn declare_prefix(declared: &SharedPlanInfo, prefix: &str, planned: &Value) -> Result<(), AccessRefusal> {
+    if let Some(other) = declared.declare_prefix(prefix) {
+        return Err(AccessRefusal::DuplicatePrefix(other, prefix.to_owned()));
+    }
+    let records = record_directory("key", planned);
+    let maps = [KEY_PREFIX.values(), KEY_PREFIX.values_base64()].map(|map| planned.known(map));
+    let names: BTreeSet<&String> = maps.into_iter().flatten().flat_map(|map| map.keys()).collect();
+    for name in names {
+        if !declared.try_declare_key_user_or_role(&format!("{records}{prefix}{name}")) {
+            return Err(AccessRefusal::DuplicateKey(format!("{prefix}{name}")));
+        }
+    }
+    Ok(())
+}
+
 /// Registers the block's entity for this plan, and returns a diagnostic if a second block manages the same one. If the
 /// plan can't detect that, the create of a key does.
 fn detect_duplicate_block(
@@ -114,11 +149,15 @@ fn detect_duplicate_block(
     (kind, resource): (&str, &KeyOrAuthEntity),
     planned: &Value,
 ) -> Option<Diagnostic> {
-    if user_role_or_key_name(planned).is_unknown() || !terraform_command::plans_each_block_once_per_process() {
+    if entity_name(planned).is_unknown() || !terraform_command::plans_each_block_once_per_process() {
         return None;
     }
-    if connections
-        .cluster_session(&cluster_token_or_name_and_addresses(planned)?)
+    let session = connections.cluster_session(&cluster_token_or_name_and_addresses(planned)?);
+    if let Some(prefix) = planned.known(KEY_PREFIX.prefix()) {
+        let refusal = declare_prefix(&session.shared_plan_info, prefix, planned).err()?;
+        return Some(error_diagnostic("Two blocks manage the same keys", &refusal.into()).at(KEY_PREFIX.prefix()));
+    }
+    if session
         .shared_plan_info
         .try_declare_key_user_or_role(resource.owner_record_etcd_key())
     {
@@ -135,7 +174,7 @@ fn detect_duplicate_block(
         );
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
-    Some(super::terraform_responses::error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
+    Some(error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
 }
 
 /// Returns a text that identifies the block's cluster: its token, or else its name and its servers' addresses. A new

@@ -1,14 +1,16 @@
 //! Builds the responses to Terraform for a refresh, a change or a delete of a user, a role, a key or access control.
 
+use super::ownership_claims::record_object_event_in_run_notes;
 use super::warnings::AccessWarning;
 use super::{AccessError, QUERY_TIMEOUT, manual_commands};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::schema::access::{AUTH, user_role_or_key_name};
+use crate::config::schema::access::{AUTH, entity_name};
 use crate::config::warnings;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::etcd::api::ApiError;
+use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{ApplyRequest, ApplyResponse, ReadRequest, ReadResponse};
@@ -25,6 +27,11 @@ pub async fn refresh_response(
     found: Result<Option<(Value, Vec<u8>)>, AccessError>,
 ) -> ReadResponse {
     let (before, mut private) = (request.state, request.private);
+    // Only a refresh gets the ID of a tainted object. The plan of an object that stays overrides this note.
+    record_object_event_in_run_notes(
+        PrivateState::decode(&private).terraform_object_id.as_ref(),
+        RunNoteEvent::Goes,
+    );
     let (state, diagnostics) = match found {
         Ok(found) => {
             let (state, private_state) = found.unwrap_or_default();
@@ -160,7 +167,7 @@ fn failed_delete_diagnostic(
         error_as_sentence(error),
     );
     let removal_command =
-        manual_commands::removal_command(cluster, kind, user_role_or_key_name(prior).as_str().unwrap_or_default());
+        manual_commands::removal_command(cluster, kind, entity_name(prior).as_str().unwrap_or_default());
     let mut failed = error_diagnostic(&format!("{resource_description} could not be removed"), error);
     let repair = match (error, plan) {
         (AccessError::ServersOfOtherCluster(servers), PlannedClusterOutcome::MayBeDestroyed) => {

@@ -50,11 +50,55 @@ pub(crate) enum AccessWarning<'a> {
     KeyNotWritten {
         key: &'a str,
     },
+    PasswordSetAgain {
+        user: &'a str,
+    },
+    PasswordNotSet {
+        user: &'a str,
+    },
+    UserTaken {
+        user: &'a str,
+    },
+    RoleRenamed {
+        old: &'a str,
+        new: &'a str,
+    },
+    UserRenamed {
+        old: &'a str,
+        new: &'a str,
+    },
+    PrefixTaken {
+        prefix: &'a str,
+    },
+    PrefixDiffers {
+        prefix: &'a str,
+        keys: &'a [String],
+    },
+    PrefixHasStrays {
+        prefix: &'a str,
+        keys: &'a [String],
+    },
+    KeysSpared {
+        prefix: &'a str,
+        keys: &'a [String],
+    },
     #[strum(serialize = "permission-not-text")]
     UnrepresentablePermission {
         cluster: &'a str,
         role: &'a str,
     },
+}
+
+const NEW_PASSWORD_ADVICE: &str = "raise `password_wo_version`, and the version of each resource that passes the password to clients. Then run \
+    `terraform apply`.";
+
+/// Names the first few keys, and counts the others.
+fn sample(keys: &[String]) -> String {
+    let named: Vec<String> = keys.iter().take(5).map(|key| format!("{key:?}")).collect();
+    match keys.len() - named.len() {
+        0 => named.join(", "),
+        others => format!("{} and {others} more", named.join(", ")),
+    }
 }
 
 impl From<AccessWarning<'_>> for Diagnostic {
@@ -125,6 +169,74 @@ impl From<AccessWarning<'_>> for Diagnostic {
                 "The configuration ignores changes of the key's value, and the state has no exact copy of that value. Run `terraform apply` again to \
                  create the key with the configured value."
                     .to_owned(),
+            ),
+            AccessWarning::PasswordSetAgain { user } => (
+                format!("The password of the user {user:?} was set again"),
+                format!(
+                    "The cluster's data lacked the user, or had a different version of its password, as after a rollback. The user now has this \
+                     run's value of `password_wo`. If that value is the same in each run, there is nothing to do. If it comes from an ephemeral \
+                     `random_password`, no client has it: {NEW_PASSWORD_ADVICE}"
+                ),
+            ),
+            AccessWarning::PasswordNotSet { user } => (
+                format!("The password of the user {user:?} was not set"),
+                format!(
+                    "The cluster was restored or recovered. This run's value of `password_wo` does not log in, or can't be tested while \
+                     authentication is disabled. Clients may have the existing password, so it was not changed. If they can't log in, \
+                     {NEW_PASSWORD_ADVICE}"
+                ),
+            ),
+            AccessWarning::UserTaken { user } => (
+                format!("The user {user:?} was taken from another etcd_user"),
+                "The user was not changed, but destroying this resource now deletes it. If a different configuration manages the user too, run \
+                 `terraform state rm` for one of the two resources, and remove its block."
+                    .to_owned(),
+            ),
+            AccessWarning::RoleRenamed { old, new } => (
+                format!("Clients lose access while the role {old:?} is replaced"),
+                format!(
+                    "etcd can't rename a role. Terraform deletes {old:?} first, and creates {new:?} only after all changes of the members, such as a \
+                     rolling restart. With authentication enabled, the role's users get \"permission denied\" until then. Use two applies instead. \
+                     First keep {old:?}, add {new:?} as a second etcd_role, and give the users both roles. Then remove {old:?}."
+                ),
+            ),
+            AccessWarning::UserRenamed { old, new } => (
+                format!("Clients can't log in once the user {old:?} is replaced"),
+                format!(
+                    "etcd can't rename a user. Terraform deletes {old:?} first, and creates {new:?} only after all changes of the members, such as a \
+                     rolling restart. Use two applies instead. First keep {old:?}, and add {new:?} as a second etcd_user. When all clients log in \
+                     as {new:?}, remove {old:?}."
+                ),
+            ),
+            AccessWarning::PrefixTaken { prefix } => (
+                format!("The prefix {prefix:?} was taken from another etcd_key_prefix"),
+                "Destroying this resource now deletes the keys. If a different configuration manages the prefix too, run `terraform state rm` for \
+                 one of the two resources, and remove its block. After an interrupted apply or a lost state, there is nothing to do."
+                    .to_owned(),
+            ),
+            AccessWarning::PrefixDiffers { prefix, keys } => (
+                format!("The prefix {prefix:?} needs another apply"),
+                format!(
+                    "These keys have a different value in etcd, or are no longer configured: {}. The plan could not show that, as before a \
+                     rollback, so they were not changed. Run `terraform plan` to see the differences, and `terraform apply` to remove them.",
+                    sample(keys)
+                ),
+            ),
+            AccessWarning::PrefixHasStrays { prefix, keys } => (
+                format!("The resource of the prefix {prefix:?} owns keys outside it"),
+                format!(
+                    "An interrupted change of `prefix`, or a rollback, has left these keys: {}. The next `terraform apply` deletes those that the \
+                     configuration does not have.",
+                    sample(keys)
+                ),
+            ),
+            AccessWarning::KeysSpared { prefix, keys } => (
+                format!("Some keys of the prefix {prefix:?} were not deleted"),
+                format!(
+                    "These keys have a lease or another owner, or have changed since the plan: {}. With `delete_other_keys`, the next \
+                     `terraform plan` lists the changed keys again.",
+                    sample(keys)
+                ),
             ),
             AccessWarning::UnrepresentablePermission { cluster, role } => (
                 format!("The role {role:?} has a permission that Terraform can't represent"),

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod k3s_cluster;
 pub mod k3s_server;
 pub mod key;
+pub mod key_prefix;
 pub mod member;
 pub mod role;
 pub mod server;

@@ -122,6 +122,8 @@ pub struct PrivateState {
     /// The codes of the reasons for which the plan restarts the member. `None` if the plan makes no promise about
     /// restarts.
     pub planned_restart_reasons: Option<BTreeSet<String>>,
+    /// The revision at which a refresh listed the `other_keys` of a prefix.
+    pub listed_at: Option<i64>,
     flags: BTreeSet<PrivateFlag>,
 }
 
@@ -142,6 +144,8 @@ struct PrivateStateJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "restarts")]
     planned_restart_reasons: Option<BTreeSet<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listed_at: Option<i64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "notes")]
     flags: Vec<String>,
@@ -173,6 +177,7 @@ impl PrivateState {
                 access_resource_to_create: written.access_resource_to_create,
                 run_id_of_delete_plan: written.run_id_of_delete_plan,
                 planned_restart_reasons: written.planned_restart_reasons,
+                listed_at: written.listed_at,
                 flags: written
                     .flags
                     .iter()
@@ -186,6 +191,7 @@ impl PrivateState {
             access_resource_to_create: None,
             run_id_of_delete_plan: None,
             planned_restart_reasons: None,
+            listed_at: None,
             terraform_object_id: words().find_map(|word| TerraformObjectId::parse(word.strip_prefix("object=")?)),
             flags: words().filter_map(PrivateFlag::parse).collect(),
         }
@@ -202,6 +208,7 @@ impl PrivateState {
             access_resource_to_create: self.access_resource_to_create.clone(),
             run_id_of_delete_plan: self.run_id_of_delete_plan.clone(),
             planned_restart_reasons: self.planned_restart_reasons.clone(),
+            listed_at: self.listed_at,
             flags: self.flags.iter().map(|note| note.stored_text().to_owned()).collect(),
         };
         serde_json::to_vec(&written).unwrap_or_default()

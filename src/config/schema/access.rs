@@ -1,12 +1,14 @@
-//! The attributes of `etcd_auth`, `etcd_user`, `etcd_role` and `etcd_key`.
+//! The attributes of `etcd_auth`, `etcd_user`, `etcd_role`, `etcd_key` and `etcd_key_prefix`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::cluster::{ClusterModel, cluster_argument_for_api_access};
-use crate::config::declare::attributes;
+use super::cluster::{CA, CLUSTER, ClusterModel, TLS, cluster_argument_for_api_access};
+use super::server::SERVER;
+use crate::config::declare::{attributes, object};
+use crate::core::access::{RESERVED_PREFIX, prefix};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -15,7 +17,7 @@ attributes! {
     pub struct AuthModel as AUTH {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
         /// block.
-        cluster: ClusterModel [required, nested(cluster_argument_for_api_access())],
+        cluster: ClusterModel [required, nested(cluster_argument_for_api_access()), narrowed_by(keep_what_reaches_cluster)],
         /// The cluster's name.
         id: String [computed, use_state_for_unknown],
     }
@@ -71,6 +73,25 @@ attributes! {
         id: String [computed, use_state_for_unknown],
     }
 
+    /// The attributes of `etcd_key_prefix`.
+    pub struct KeyPrefixModel as KEY_PREFIX {
+        cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
+        /// The text that begins each key, such as `/config/app/`. No separator is added. A change writes the new keys
+        /// before it deletes the old keys.
+        prefix: String [required, check(check_prefix)],
+        /// The values, by the part of the key that follows the prefix. Plans and the state show them.
+        values: BTreeMap<String, String>,
+        /// Further values in base64, for arbitrary bytes.
+        values_base64: BTreeMap<String, String>,
+        /// Whether a refresh lists the other keys under the prefix in `other_keys`, and the apply deletes them.
+        /// Default: false.
+        delete_other_keys: bool,
+        /// The names of the other keys that the next apply deletes. Null without `delete_other_keys`.
+        other_keys: Vec<String> [computed, verbatim],
+        /// The ID of the prefix: `<cluster>/<prefix>`.
+        id: String [computed, use_state_for_unknown],
+    }
+
     /// An element of a role's `permissions`: the access to a key, a prefix or a range.
     pub struct PermissionModel as PERMISSION {
         /// The access to grant: `read`, `write` or `readwrite`. Deleting counts as writing, and watching as reading.
@@ -84,10 +105,50 @@ attributes! {
     }
 }
 
+/// Reduces a cluster to what reaches it and reveals a restore. A state has one copy for each key, user and role.
+fn keep_what_reaches_cluster(cluster: &mut Value) {
+    if cluster.get(CLUSTER.tls()).as_map().is_some() {
+        let tls = match cluster.get(CLUSTER.tls().enabled()) {
+            Value::Null | Value::Bool(true) => Value::Null,
+            enabled => object!(TLS {
+                enabled: enabled.clone()
+            }),
+        };
+        cluster.set(CLUSTER.tls(), tls);
+    }
+    let cas = CLUSTER.certificate_authorities();
+    if cluster.get(cas.client()).as_map().is_some() {
+        let trusted = match cluster.get(cas.client().trusted()) {
+            Value::Null => cluster.get(cas.client().certificate()).clone(),
+            trusted => trusted.clone(),
+        };
+        cluster.set(cas.client(), object!(CA { certificate: trusted }));
+    }
+    // A cluster's model has both CAs, but no client uses this one.
+    cluster.set(cas.peer(), object!(CA { certificate: "" }));
+    if let Some(mut servers) = cluster.known(CLUSTER.servers()).cloned() {
+        for server in servers.values_mut() {
+            server.set(SERVER.egress_addresses(), Value::Null);
+            server.set(SERVER.instance_id(), Value::Null);
+            server.set(SERVER.machine_revision(), Value::Null);
+        }
+        cluster.set(CLUSTER.servers(), servers);
+    }
+}
+
+fn check_prefix(value: &Value) -> Option<Diagnostic> {
+    let prefix = value.as_str()?;
+    let detail = format!(
+        "The prefix {prefix:?} includes keys under {RESERVED_PREFIX:?}, where the provider keeps its lock and its ownership records. Choose a \
+         different prefix, such as \"/config/\"."
+    );
+    prefix::overlap(prefix, RESERVED_PREFIX).then(|| Diagnostic::error("This prefix can't be managed", detail))
+}
+
 fn check_key_name(value: &Value) -> Option<Diagnostic> {
     let is_unfit = value
         .as_str()
-        .is_some_and(|key| key.is_empty() || key.starts_with("terraform-provider-etcd/"));
+        .is_some_and(|key| key.is_empty() || key.starts_with(RESERVED_PREFIX));
     let detail = "A key can't be empty, and can't begin with \"terraform-provider-etcd/\", where the provider keeps its lock and its ownership \
         records. Choose a different key.";
     is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
@@ -100,19 +161,18 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
-fn check_base64(value: &Value) -> Option<Diagnostic> {
+/// Refuses text that is not base64.
+pub fn check_base64(value: &Value) -> Option<Diagnostic> {
     let detail = "The value is not valid base64. Make it with `base64encode` or `filebase64`.";
     decode_base64(value.as_str()?)
         .is_none()
         .then(|| Diagnostic::error("Invalid base64", detail))
 }
 
-/// The name of a user or role, or the key of an `etcd_key`.
-pub fn user_role_or_key_name(block: &Value) -> &Value {
-    match block.get(KEY.key()) {
-        Value::Null => block.get(USER.name()),
-        key => key,
-    }
+/// The name of a user or role, the key of an `etcd_key`, or the prefix of an `etcd_key_prefix`.
+pub fn entity_name(block: &Value) -> &Value {
+    let names = [KEY.key(), KEY_PREFIX.prefix(), USER.name()].map(|name| block.get(name));
+    names.into_iter().find(|name| !name.is_null()).unwrap_or(&Value::Null)
 }
 
 fn check_password_not_empty(value: &Value) -> Option<Diagnostic> {

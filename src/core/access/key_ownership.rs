@@ -1,31 +1,13 @@
 //! Decides what a create or update of an `etcd_key` does with the key that already exists in etcd.
 
+use super::Owner;
+
 /// The key in etcd, compared with the resource's desired value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObservedKeyValue {
     Missing,
     SameValue,
     DifferentValue,
-}
-
-/// The owner of a key, according to the ownership claim that the provider stores in etcd.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyOwner {
-    /// The key has no ownership claim.
-    Unclaimed,
-    ThisResource,
-    /// The key is claimed by a resource that is being deleted or replaced.
-    ResourceBeingDeleted,
-    /// The claim came with the snapshot that the cluster was restored from. It may name this resource, which then
-    /// writes the claim again.
-    OwnerRestoredFromSnapshot {
-        /// Whether an `etcd_key` resource made the key's last change. If not, an application wrote the value.
-        terraform_wrote_value: bool,
-    },
-    /// The key is claimed by another `etcd_key` block of this configuration.
-    OtherBlockInThisConfig,
-    /// The key is claimed by some other `etcd_key` object, which may be this resource in an apply that was interrupted.
-    OtherTerraformObject,
 }
 
 /// The reason why an `etcd_key` resource is created or updated.
@@ -56,35 +38,30 @@ pub enum KeyStep {
 /// Decides whether to write, claim or refuse a key. A value is overwritten only if the plan showed that, or if a
 /// snapshot brought back a value that Terraform itself had written.
 #[must_use]
-pub fn decide_key_step(trigger: KeyWriteReason, found: ObservedKeyValue, owner: KeyOwner) -> KeyStep {
+pub fn decide_key_step(trigger: KeyWriteReason, found: ObservedKeyValue, owner: Owner) -> KeyStep {
     use {KeyWriteReason::*, ObservedKeyValue::*};
     match (trigger, found, owner) {
         // The other owner's delete has just removed the key and its claim.
-        (RecordedOwnerDiffers, Missing, KeyOwner::Unclaimed) => KeyStep::WriteValueAndOwnerRecord,
+        (RecordedOwnerDiffers, Missing, Owner::Unclaimed) => KeyStep::WriteValueAndOwnerRecord,
         (RecordedOwnerDiffers, Missing, _) => KeyStep::WriteOwnerRecordOnly,
         (_, Missing, _) => KeyStep::WriteValueAndOwnerRecord,
-        (_, _, KeyOwner::OtherBlockInThisConfig) => KeyStep::RefuseDuplicateKey,
+        (_, _, Owner::OtherBlockInThisConfig) => KeyStep::RefuseDuplicateKey,
         (ValueChanged, DifferentValue, _)
         | (
             Create,
             DifferentValue,
-            KeyOwner::ResourceBeingDeleted
-            | KeyOwner::OwnerRestoredFromSnapshot {
+            Owner::Predecessor
+            | Owner::Snapshot {
                 terraform_wrote_value: true,
             },
         ) => KeyStep::WriteValueAndOwnerRecord,
-        (Create, _, KeyOwner::Unclaimed) | (Create, DifferentValue, KeyOwner::OtherTerraformObject) => {
+        (Create, _, Owner::Unclaimed) | (Create, DifferentValue, Owner::OtherTerraformObject) => {
             KeyStep::RefuseForeignKey
         }
-        (Create, ..)
-        | (
-            _,
-            _,
-            KeyOwner::ResourceBeingDeleted
-            | KeyOwner::OwnerRestoredFromSnapshot { .. }
-            | KeyOwner::OtherTerraformObject,
-        ) => KeyStep::WriteOwnerRecordOnly,
-        (_, _, KeyOwner::ThisResource | KeyOwner::Unclaimed) => KeyStep::NoChange,
+        (Create, ..) | (_, _, Owner::Predecessor | Owner::Snapshot { .. } | Owner::OtherTerraformObject) => {
+            KeyStep::WriteOwnerRecordOnly
+        }
+        (_, _, Owner::ThisResource | Owner::Unclaimed) => KeyStep::NoChange,
     }
 }
 
@@ -93,17 +70,17 @@ mod tests {
     use super::*;
     use KeyStep::*;
 
-    const OWNERS: [KeyOwner; 6] = [
-        KeyOwner::Unclaimed,
-        KeyOwner::ResourceBeingDeleted,
-        KeyOwner::OwnerRestoredFromSnapshot {
+    const OWNERS: [Owner; 6] = [
+        Owner::Unclaimed,
+        Owner::Predecessor,
+        Owner::Snapshot {
             terraform_wrote_value: true,
         },
-        KeyOwner::OwnerRestoredFromSnapshot {
+        Owner::Snapshot {
             terraform_wrote_value: false,
         },
-        KeyOwner::OtherBlockInThisConfig,
-        KeyOwner::OtherTerraformObject,
+        Owner::OtherBlockInThisConfig,
+        Owner::OtherTerraformObject,
     ];
 
     #[test]
@@ -151,13 +128,13 @@ mod tests {
             );
             let is_written = decide_key_step(KeyWriteReason::ValueChanged, ObservedKeyValue::DifferentValue, owner)
                 == WriteValueAndOwnerRecord;
-            assert_eq!(is_written, owner != KeyOwner::OtherBlockInThisConfig);
+            assert_eq!(is_written, owner != Owner::OtherBlockInThisConfig);
         }
         assert_eq!(
             decide_key_step(
                 KeyWriteReason::RecordedOwnerDiffers,
                 ObservedKeyValue::DifferentValue,
-                KeyOwner::OtherTerraformObject
+                Owner::OtherTerraformObject
             ),
             WriteOwnerRecordOnly
         );

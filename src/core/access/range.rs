@@ -52,7 +52,8 @@ impl KeyRange {
         }
     }
 
-    fn from_prefix(prefix: &str) -> Self {
+    #[must_use]
+    pub fn from_prefix(prefix: &str) -> Self {
         if prefix.is_empty() {
             return Self::from_bytes(b"\0", UNBOUNDED_RANGE_END);
         }

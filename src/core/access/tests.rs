@@ -1,5 +1,6 @@
 use proptest::prelude::*;
 
+use super::user::{DesiredUser, Login, ObservedUser, Password, PasswordStep, UserPlan, decide};
 use super::*;
 
 fn name_set(names: &[&str]) -> BTreeSet<String> {
@@ -51,77 +52,108 @@ fn a_range_converts_back_to_its_attributes() {
 fn users_and_roles_created_by_others_are_not_changed() {
     let desired = Permissions::from([(prefix_range("/app/"), AccessLevel::Read)]);
     let theirs = Permissions::from([(prefix_range("/"), AccessLevel::ReadWrite)]);
-    let refused = AccessRefusal::UserOrRoleAlreadyExists("role", "app".into());
+    let calls = |observed, owner| calls_to_reconcile_role("app", &desired, Some(observed), owner);
+    let empty = Permissions::new();
+    assert!(calls(&theirs, Owner::Unclaimed).is_err());
+    assert!(calls(&empty, Owner::OtherTerraformObject).is_err());
+    assert_eq!(calls(&desired, Owner::OtherTerraformObject), Ok(Vec::new()));
     assert_eq!(
-        calls_to_reconcile_role("app", &desired, Some(&theirs), false),
-        Err(refused)
-    );
-    assert_eq!(
-        calls_to_reconcile_role("app", &desired, Some(&theirs), true),
+        calls(&theirs, Owner::ThisResource),
         Ok(vec![
             AuthApiRequest::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
             AuthApiRequest::RevokePermission("app".into(), prefix_range("/")),
         ])
     );
-    let desired = DesiredUser {
-        name: "app".into(),
-        roles: name_set(&["app"]),
-        has_password: false,
-        password_changed: false,
-        password_may_differ_after_restore: false,
+    let create = |roles: &[&str], login, owner| {
+        let observed = ObservedUser {
+            roles: name_set(roles),
+            password: Some(Password::Version(2)),
+            login,
+        };
+        let plan = UserPlan::Create {
+            owner,
+            is_cluster_restored: false,
+        };
+        decide(&user("app"), Some(&observed), plan, true).ok()
     };
-    assert!(calls_to_reconcile_user(&desired, Some(&name_set(&["other"])), false, true).is_err());
+    for owner in [
+        Owner::Unclaimed,
+        Owner::OtherTerraformObject,
+        Owner::OtherBlockInThisConfig,
+    ] {
+        assert_eq!(create(&["app"], Login::Works, owner), Some(PasswordStep::Keep));
+        assert_eq!(create(&["other"], Login::Works, owner), None);
+        assert_eq!(create(&["app"], Login::Fails, owner), None);
+        assert_eq!(create(&["app"], Login::Untested, owner), None);
+    }
+    assert_eq!(create(&[], Login::Works, Owner::OtherTerraformObject), None);
     assert_eq!(
-        calls_to_reconcile_user(&desired, Some(&name_set(&["app"])), false, true),
-        Ok(Vec::new())
+        create(&[], Login::Untested, Owner::Predecessor),
+        Some(PasswordStep::Set)
+    );
+    let snapshot = Owner::Snapshot {
+        terraform_wrote_value: false,
+    };
+    assert_eq!(
+        create(&["old"], Login::Fails, snapshot),
+        Some(PasswordStep::KeepAndWarn)
     );
 }
 
-#[test]
-fn a_user_is_recreated_to_get_its_first_password() {
-    let desired = DesiredUser {
-        name: "app".into(),
+fn user(name: &str) -> DesiredUser {
+    DesiredUser {
+        name: name.into(),
         roles: name_set(&["app"]),
-        has_password: true,
-        password_changed: true,
-        password_may_differ_after_restore: false,
+        password: Password::Version(2),
+    }
+}
+
+#[test]
+fn old_data_gets_the_password_only_if_it_has_another_version() {
+    let plan = UserPlan::Update {
+        changes_password: false,
+        is_data_replaced: true,
     };
-    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&[])), false, true).unwrap();
-    assert_eq!(calls[0], AuthApiRequest::DeleteUser("app".into()));
-    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["app"])), true, true).unwrap();
-    assert_eq!(calls, [AuthApiRequest::ChangePassword("app".into())]);
-    // In data from another time, the user may have been created without a password.
-    let desired = DesiredUser {
-        password_changed: false,
-        password_may_differ_after_restore: true,
-        ..desired
-    };
-    let calls = calls_to_reconcile_user(&desired, Some(&name_set(&["old"])), true, true).unwrap();
-    assert_eq!(calls[0], AuthApiRequest::DeleteUser("app".into()));
-    let root = DesiredUser {
-        name: ROOT.into(),
-        roles: name_set(&[ROOT]),
-        ..desired
-    };
-    let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).unwrap();
-    assert_eq!(calls, [AuthApiRequest::ChangePassword(ROOT.into())]);
-    let calls = calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), false, true).unwrap();
-    assert_eq!(calls, [AuthApiRequest::ChangePassword(ROOT.into())]);
+    assert_eq!(decide(&user("app"), None, plan, true), Ok(PasswordStep::SetAndWarn));
+    for (password, login, step) in [
+        (Some(Password::Version(2)), Login::Fails, PasswordStep::Keep),
+        (Some(Password::Version(1)), Login::Fails, PasswordStep::SetAndWarn),
+        (Some(Password::Absent), Login::Untested, PasswordStep::SetAndWarn),
+        (None, Login::Works, PasswordStep::Record),
+        (None, Login::Fails, PasswordStep::KeepAndWarn),
+        (None, Login::Untested, PasswordStep::KeepAndWarn),
+    ] {
+        let observed = ObservedUser {
+            roles: name_set(&["old"]),
+            password,
+            login,
+        };
+        assert_eq!(decide(&user("app"), Some(&observed), plan, true), Ok(step));
+    }
 }
 
 #[test]
 fn root_is_not_locked_out() {
     assert!(calls_to_delete_user(ROOT, true, true).is_err() && calls_to_delete_role(ROOT, true, true).is_err());
     assert!(calls_to_delete_user(ROOT, true, false).is_ok() && calls_to_delete_user("app", true, true).is_ok());
-    let root = DesiredUser {
-        name: ROOT.into(),
-        roles: name_set(&["app"]),
-        has_password: false,
-        password_changed: false,
-        password_may_differ_after_restore: false,
+    let observed = ObservedUser {
+        roles: name_set(&[ROOT]),
+        password: None,
+        login: Login::Untested,
     };
-    assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, true).is_err());
-    assert!(calls_to_reconcile_user(&root, Some(&name_set(&[ROOT])), true, false).is_ok());
+    let plan = UserPlan::Update {
+        changes_password: true,
+        is_data_replaced: false,
+    };
+    let without_password = DesiredUser {
+        roles: name_set(&[ROOT]),
+        password: Password::Absent,
+        ..user(ROOT)
+    };
+    for root in [user(ROOT), without_password] {
+        assert!(decide(&root, Some(&observed), plan, true).is_err());
+        assert!(decide(&root, Some(&observed), plan, false).is_ok());
+    }
 }
 
 /// A model of etcd that performs the calls.
@@ -187,36 +219,39 @@ proptest! {
             etcd.roles.insert("app".into(), before.clone());
         }
         let observed = |etcd: &FakeEtcd| etcd.roles.get("app").cloned();
-        let ours = before.is_some();
+        let owner = if before.is_some() { Owner::ThisResource } else { Owner::Predecessor };
         let unchanged: Permissions = before.iter().flatten().filter(|(range, access)| desired.get(range) == Some(access))
             .map(|(range, access)| (range.clone(), *access)).collect();
-        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), ours).unwrap().iter().take(cut) {
+        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), owner).unwrap().iter().take(cut) {
             etcd.apply_call(call);
             let now = observed(&etcd).unwrap();
             prop_assert!(unchanged.iter().all(|(range, access)| now.get(range) == Some(access)));
         }
-        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), ours).unwrap() {
+        for call in calls_to_reconcile_role("app", &desired, observed(&etcd).as_ref(), owner).unwrap() {
             etcd.apply_call(&call);
         }
         prop_assert_eq!(observed(&etcd), Some(desired.clone()));
-        prop_assert_eq!(calls_to_reconcile_role("app", &desired, Some(&desired), true), Ok(Vec::new()));
+        prop_assert_eq!(calls_to_reconcile_role("app", &desired, Some(&desired), owner), Ok(Vec::new()));
     }
 
     #[test]
     fn a_user_converges_to_the_desired_roles(
         before in proptest::option::of(proptest::collection::btree_set("[a-d]", 0..4)),
-        roles in proptest::collection::btree_set("[a-d]", 0..4), has_password: bool, cut in 0_usize..8, on: bool,
+        roles in proptest::collection::btree_set("[a-d]", 0..4), recreates: bool, cut in 0_usize..8, on: bool,
     ) {
         let mut etcd = FakeEtcd { auth_enabled: on, ..FakeEtcd::default() };
         if let Some(before) = &before {
             etcd.users.insert("app".into(), before.clone());
         }
-        let desired = DesiredUser { name: "app".into(), roles, has_password, password_changed: has_password, password_may_differ_after_restore: false };
-        let ours = before.is_some();
-        for call in calls_to_reconcile_user(&desired, etcd.users.get("app"), ours, on).unwrap().iter().take(cut) {
+        let desired = DesiredUser { roles, ..user("app") };
+        let mut calls = desired.calls(before.as_ref());
+        if recreates {
+            calls.extend(desired.calls_to_recreate());
+        }
+        for call in calls.iter().take(cut) {
             etcd.apply_call(call);
         }
-        for call in calls_to_reconcile_user(&desired, etcd.users.get("app").cloned().as_ref(), ours, on).unwrap() {
+        for call in desired.calls(etcd.users.get("app")) {
             etcd.apply_call(&call);
         }
         prop_assert_eq!(etcd.users.get("app"), Some(&desired.roles));
@@ -229,10 +264,10 @@ proptest! {
             etcd.roles.insert(ROOT.into(), Permissions::new());
         }
         etcd.users.extend(there.map(|roles| (ROOT.to_owned(), roles)));
-        for call in calls_to_enable_auth(false, role, etcd.users.get(ROOT)) {
+        for call in calls_to_enable_auth(role, etcd.users.get(ROOT), true) {
             etcd.apply_call(&call);
         }
         prop_assert!(etcd.auth_enabled);
-        prop_assert_eq!(calls_to_enable_auth(true, true, etcd.users.get(ROOT)), Vec::new());
+        prop_assert_eq!(calls_to_enable_auth(true, etcd.users.get(ROOT), true), [AuthApiRequest::EnableAuth]);
     }
 }

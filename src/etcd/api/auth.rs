@@ -7,6 +7,7 @@ use etcd_client::{Permission, PermissionType, RoleRevokePermissionOptions, UserA
 
 use super::rejection_reason::RejectionReason;
 use super::{ApiError, MemberApi, response_limits};
+use crate::core::access::user::Login;
 use crate::core::access::{AccessLevel, AuthApiRequest, KeyRange, Permissions};
 use crate::host::Secret;
 
@@ -34,13 +35,13 @@ impl MemberApi {
     pub async fn auth_enabled(&self, timeout: Duration) -> Result<bool, ApiError> {
         // AuthStatus goes through the log of all members, and one of 3.4 panics at an entry that it does not know.
         if !self.is_cluster_newer_than_3_4(timeout).await? {
-            return self.probe_auth_with_empty_login(timeout).await;
+            return Ok(self.try_login("", &Secret::from(""), timeout).await? != Login::Untested);
         }
         let mut client = tonic::client::Grpc::new(response_limits::with_size_limits_and_auth_retries(
             self.channel.clone(),
             response_limits::MAX_RESPONSE_BYTES,
         ));
-        let queried = async {
+        let request = async {
             let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
             client.ready().await.map_err(unready)?;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
@@ -51,24 +52,21 @@ impl MemberApi {
                 .into_inner()
                 .enabled)
         };
-        self.call_with_timeout("auth status", timeout, queried).await
+        self.call_with_timeout("auth status", timeout, request).await
     }
 
-    /// Returns whether authentication is enabled, by a login with an empty name, which works on etcd 3.4 too. The
-    /// member logs that as a failed login.
-    async fn probe_auth_with_empty_login(&self, timeout: Duration) -> Result<bool, ApiError> {
+    /// Tests a user's password. The member logs a login that fails.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError`].
+    pub async fn try_login(&self, user: &str, password: &Secret, timeout: Duration) -> Result<Login, ApiError> {
         let mut client = self.raw_client().auth_client();
-        match self
-            .call_with_timeout(
-                "auth status",
-                timeout,
-                client.authenticate(String::new(), String::new()),
-            )
-            .await
-        {
-            Ok(_) => Ok(true),
-            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationNotEnabled) => Ok(false),
-            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationFailed) => Ok(true),
+        let request = client.authenticate(user.to_owned(), password.expose().to_owned());
+        match self.call_with_timeout("login", timeout, request).await {
+            Ok(_) => Ok(Login::Works),
+            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationNotEnabled) => Ok(Login::Untested),
+            Err(error) if error.is_rejected_for(RejectionReason::AuthenticationFailed) => Ok(Login::Fails),
             Err(error) => Err(error),
         }
     }
@@ -137,12 +135,12 @@ impl MemberApi {
         let password = password.map_or(String::new(), |secret| secret.expose().to_owned());
         match call {
             AuthApiRequest::AddRole(role) => {
-                let queried = client.role_add(role.as_str());
-                self.call_with_timeout("role add", timeout, queried).await.map(drop)
+                let request = client.role_add(role.as_str());
+                self.call_with_timeout("role add", timeout, request).await.map(drop)
             }
             AuthApiRequest::DeleteRole(role) => {
-                let queried = client.role_delete(role.as_str());
-                self.call_with_timeout("role delete", timeout, queried).await.map(drop)
+                let request = client.role_delete(role.as_str());
+                self.call_with_timeout("role delete", timeout, request).await.map(drop)
             }
             AuthApiRequest::GrantPermission(role, range, access) => {
                 let kind = match access {
@@ -151,15 +149,15 @@ impl MemberApi {
                     AccessLevel::ReadWrite => PermissionType::Readwrite,
                 };
                 let permission = Permission::new(kind, range.key()).with_range_end(range.end());
-                let queried = client.role_grant_permission(role.as_str(), permission);
-                self.call_with_timeout("role grant-permission", timeout, queried)
+                let request = client.role_grant_permission(role.as_str(), permission);
+                self.call_with_timeout("role grant-permission", timeout, request)
                     .await
                     .map(drop)
             }
             AuthApiRequest::RevokePermission(role, range) => {
                 let options = RoleRevokePermissionOptions::new().with_range_end(range.end());
-                let queried = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
-                self.call_with_timeout("role revoke-permission", timeout, queried)
+                let request = client.role_revoke_permission(role.as_str(), range.key(), Some(options));
+                self.call_with_timeout("role revoke-permission", timeout, request)
                     .await
                     .map(drop)
             }
@@ -168,33 +166,33 @@ impl MemberApi {
                 has_password: false,
             } => {
                 let options = UserAddOptions::new().with_no_pwd();
-                let queried = client.user_add(user.as_str(), "", Some(options));
-                self.call_with_timeout("user add", timeout, queried).await.map(drop)
+                let request = client.user_add(user.as_str(), "", Some(options));
+                self.call_with_timeout("user add", timeout, request).await.map(drop)
             }
             AuthApiRequest::AddUser {
                 user,
                 has_password: true,
             } => {
-                let queried = client.user_add(user.as_str(), password, None);
-                self.call_with_timeout("user add", timeout, queried).await.map(drop)
+                let request = client.user_add(user.as_str(), password, None);
+                self.call_with_timeout("user add", timeout, request).await.map(drop)
             }
             AuthApiRequest::DeleteUser(user) => {
-                let queried = client.user_delete(user.as_str());
-                self.call_with_timeout("user delete", timeout, queried).await.map(drop)
+                let request = client.user_delete(user.as_str());
+                self.call_with_timeout("user delete", timeout, request).await.map(drop)
             }
             AuthApiRequest::ChangePassword(user) => {
-                let queried = client.user_change_password(user.as_str(), password);
-                self.call_with_timeout("user passwd", timeout, queried).await.map(drop)
+                let request = client.user_change_password(user.as_str(), password);
+                self.call_with_timeout("user passwd", timeout, request).await.map(drop)
             }
             AuthApiRequest::GrantRole(user, role) => {
-                let queried = client.user_grant_role(user.as_str(), role.as_str());
-                self.call_with_timeout("user grant-role", timeout, queried)
+                let request = client.user_grant_role(user.as_str(), role.as_str());
+                self.call_with_timeout("user grant-role", timeout, request)
                     .await
                     .map(drop)
             }
             AuthApiRequest::RevokeRole(user, role) => {
-                let queried = client.user_revoke_role(user.as_str(), role.as_str());
-                self.call_with_timeout("user revoke-role", timeout, queried)
+                let request = client.user_revoke_role(user.as_str(), role.as_str());
+                self.call_with_timeout("user revoke-role", timeout, request)
                     .await
                     .map(drop)
             }

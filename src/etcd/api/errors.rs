@@ -100,6 +100,11 @@ impl ApiError {
         self.is_rejected_for(RejectionReason::RequestTooLarge)
     }
 
+    /// Whether a transaction has more operations than `max-txn-ops` allows.
+    pub fn has_too_many_operations(&self) -> bool {
+        self.is_rejected_for(RejectionReason::TooManyOperations)
+    }
+
     /// Whether the requested revision is already compacted.
     pub fn is_revision_compacted(&self) -> bool {
         self.is_rejected_for(RejectionReason::RevisionCompacted)

@@ -1,10 +1,15 @@
 //! The API calls for users' keys. Their values are larger than any other response, so they have their own size limit.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
+use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
+use futures::stream::{self, StreamExt as _};
 
 use super::{ApiError, MemberApi, response_limits};
+use crate::core::access::KeyRange;
+use crate::core::access::prefix::StoredKey;
+use crate::core::access::prefix::transactions::DEFAULT_MAX_OPERATIONS;
 
 /// The maximum number of keys in one listing.
 pub const MAX_LISTING_KEYS: usize = 10_000;
@@ -14,6 +19,7 @@ pub const MAX_LISTING_BYTES: usize = 2 << 20;
 /// sizes of the values are not known yet.
 const FIRST_PAGE_KEYS: i64 = 16;
 const MAX_PAGE_KEYS: i64 = 1024;
+const CONCURRENT_READS: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
@@ -38,6 +44,40 @@ pub enum KeyListing {
     Complete { keys: Vec<KeyValue>, revision: i64 },
     /// The range has more than [`MAX_LISTING_KEYS`] keys or [`MAX_LISTING_BYTES`] bytes.
     TooLarge,
+}
+
+/// The first keys of a range, without their values.
+pub struct NamePage {
+    pub keys: Vec<(Vec<u8>, StoredKey)>,
+    /// The cluster's revision.
+    pub revision: i64,
+    /// The part of the range that follows these keys, if it has more.
+    pub rest: Option<KeyRange>,
+}
+
+/// Changes that etcd applies together, and only if all conditions hold.
+#[derive(Default)]
+pub struct Transaction<'a> {
+    /// Keys, each with the revision of its last change. A missing key has the revision 0.
+    pub unchanged: Vec<(&'a str, i64)>,
+    /// A prefix, and the revision after which no key may have been created under it.
+    pub nothing_new: Option<(&'a str, i64)>,
+    /// Keys, each with its new value. A key without a value is deleted.
+    pub changes: Vec<(&'a str, Option<&'a [u8]>)>,
+}
+
+fn stored_key(pair: etcd_client::KeyValue) -> (Vec<u8>, StoredKey) {
+    let revision = pair.mod_revision();
+    let has_lease = pair.lease() != 0;
+    let (key, value) = pair.into_key_value();
+    (
+        key,
+        StoredKey {
+            value,
+            revision,
+            has_lease,
+        },
+    )
 }
 
 impl MemberApi {
@@ -126,28 +166,130 @@ impl MemberApi {
         }))
     }
 
-    /// Applies all `changes` in one transaction, if each key in `observed` was last modified at the given revision.
-    /// A missing key has the revision 0. A change without a value deletes its key. Returns the cluster's revision, or
-    /// `None` if a comparison failed.
+    /// Lists up to `limit` keys of a range, without their values.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError`].
+    pub async fn list_names(&self, range: &KeyRange, limit: u16, timeout: Duration) -> Result<NamePage, ApiError> {
+        let mut client = self.client_for_large_values().await?;
+        let options = GetOptions::new()
+            .with_range(range.end())
+            .with_limit(limit.into())
+            .with_keys_only();
+        let mut page = self
+            .call_with_timeout("get", timeout, client.get(range.key(), Some(options)))
+            .await?;
+        let last = page.kvs().last().filter(|_| page.more());
+        Ok(NamePage {
+            rest: last.map(|last| KeyRange::from_bytes(&[last.key(), &[0]].concat(), range.end())),
+            revision: page.header().map_or(0, etcd_client::ResponseHeader::revision),
+            keys: page.take_kvs().into_iter().take(limit.into()).map(stored_key).collect(),
+        })
+    }
+
+    /// Reads those of the keys that exist, with the values of those that are marked `true`. `None` if the values have
+    /// more than `max_bytes`.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError`].
+    pub async fn get_many(
+        &self,
+        keys: &BTreeMap<&str, bool>,
+        max_bytes: usize,
+        timeout: Duration,
+    ) -> Result<Option<BTreeMap<String, StoredKey>>, ApiError> {
+        let get = |(key, with_value): (&&str, &bool)| {
+            TxnOp::get(*key, (!with_value).then(|| GetOptions::new().with_keys_only()))
+        };
+        let gets: Vec<TxnOp> = keys.iter().map(get).collect();
+        let mut batch_size = DEFAULT_MAX_OPERATIONS;
+        'smaller: loop {
+            let requests: Vec<_> = gets
+                .chunks(batch_size)
+                .map(|batch| self.get_batch(batch, timeout))
+                .collect();
+            let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_READS);
+            let mut found = BTreeMap::new();
+            let mut bytes = 0;
+            while let Some(response) = responses.next().await {
+                let exceeds_limit = |error: &ApiError| {
+                    error.has_too_many_operations() || matches!(error, ApiError::ResponseTooLarge { .. })
+                };
+                if batch_size > 1 && response.as_ref().is_err_and(exceeds_limit) {
+                    batch_size /= 2;
+                    continue 'smaller;
+                }
+                for (key, stored) in response? {
+                    bytes += stored.value.len();
+                    let key = String::from_utf8(key)
+                        .ok()
+                        .filter(|key| keys.contains_key(key.as_str()));
+                    found.extend(key.map(|key| (key, stored)));
+                }
+                if bytes > max_bytes {
+                    return Ok(None);
+                }
+            }
+            return Ok(Some(found));
+        }
+    }
+
+    async fn get_batch(&self, gets: &[TxnOp], timeout: Duration) -> Result<Vec<(Vec<u8>, StoredKey)>, ApiError> {
+        let mut client = self.client_for_large_values().await?;
+        let response = self
+            .call_with_timeout("get", timeout, client.txn(Txn::new().and_then(gets)))
+            .await?;
+        let found = response
+            .op_responses()
+            .into_iter()
+            .filter_map(|response| match response {
+                TxnOpResponse::Get(mut response) => response.take_kvs().pop(),
+                _ => None,
+            });
+        Ok(found.map(stored_key).collect())
+    }
+
+    /// Commits a [`Transaction`] of these conditions and changes.
     ///
     /// # Errors
     ///
     /// [`ApiError`].
     pub async fn compare_and_swap(
         &self,
-        observed: &[(&str, i64)],
+        unchanged: &[(&str, i64)],
         changes: &[(&str, Option<&[u8]>)],
         timeout: Duration,
     ) -> Result<Option<i64>, ApiError> {
+        let transaction = Transaction {
+            unchanged: unchanged.to_vec(),
+            nothing_new: None,
+            changes: changes.to_vec(),
+        };
+        self.commit(&transaction, timeout).await
+    }
+
+    /// Commits a transaction. Returns the cluster's revision, or `None` if a condition does not hold.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError`].
+    pub async fn commit(&self, transaction: &Transaction<'_>, timeout: Duration) -> Result<Option<i64>, ApiError> {
         let unchanged = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
+        let mut conditions: Vec<Compare> = transaction.unchanged.iter().map(unchanged).collect();
+        if let Some((prefix, revision)) = transaction.nothing_new {
+            conditions
+                .push(Compare::create_revision(prefix, CompareOp::Less, revision.saturating_add(1)).with_prefix());
+        }
         let change = |(key, value): &(&str, Option<&[u8]>)| match value {
             Some(value) => TxnOp::put(*key, *value, None),
             None => TxnOp::delete(*key, None),
         };
         let txn = Txn::new()
-            .when(observed.iter().map(unchanged).collect::<Vec<_>>())
-            .and_then(changes.iter().map(change).collect::<Vec<_>>());
-        let mut client = self.raw_client();
+            .when(conditions)
+            .and_then(transaction.changes.iter().map(change).collect::<Vec<_>>());
+        let mut client = self.client_for_large_values().await?;
         let response = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
         Ok(response
             .header()

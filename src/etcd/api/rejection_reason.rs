@@ -16,6 +16,7 @@ pub(super) enum RejectionReason {
     NoSuchUser,
     RevisionCompacted,
     RequestTooLarge,
+    TooManyOperations,
 }
 
 impl RejectionReason {
@@ -35,6 +36,7 @@ impl RejectionReason {
             _ if has("has been compacted") => Self::RevisionCompacted,
             // gRPC refuses a request that is far above etcd's limit.
             _ if has("request is too large") || has("received message larger than max") => Self::RequestTooLarge,
+            _ if has("too many operations in txn") => Self::TooManyOperations,
             _ => return None,
         })
     }
@@ -78,6 +80,7 @@ mod tests {
                 "mvcc: required revision has been compacted",
                 RejectionReason::RevisionCompacted,
             ),
+            ("too many operations in txn request", RejectionReason::TooManyOperations),
             ("request is too large", RejectionReason::RequestTooLarge),
         ] {
             assert_eq!(

@@ -1,8 +1,10 @@
-//! `etcd_key` and `etcd_keys`.
+//! Keys, prefixes and logins.
 
 mod bytes;
 mod deletes;
+mod logins;
 mod owners;
+mod prefix;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -13,6 +15,7 @@ use base64::engine::general_purpose::STANDARD;
 use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
+use crate::disasters::rollback::rollback_hcl;
 use crate::harness::configuration::Configuration;
 use crate::harness::fixture::ETCD_VERSION;
 use crate::harness::observe::{run_etcdctl, run_on};
@@ -28,6 +31,19 @@ fn key_hcl(name: &str, value: &str) -> String {
         "resource \"etcd_key\"",
         name,
         &format!("key = \"/app/{name}\"\n{value}"),
+    )
+}
+
+fn auth_hcl() -> String {
+    block_hcl("resource \"etcd_auth\"", "main", "")
+}
+
+/// Puts a rollback to `file` into `main.tf`.
+fn request_rollback(lab: &Lab, terraform: &Terraform<'_>, file: &str) -> Result<()> {
+    let recovery = rollback_hcl(terraform, file, &[])?;
+    terraform.write_file(
+        "main.tf",
+        &single_member_config(lab)?.with_cluster("recovery", recovery).render(),
     )
 }
 

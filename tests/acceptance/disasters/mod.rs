@@ -8,7 +8,7 @@ pub(crate) mod lost_quorum;
 pub(crate) mod off_site;
 mod recovery_advice;
 pub(crate) mod restore;
-mod rollback;
+pub(crate) mod rollback;
 mod scheduled_snapshots;
 pub(crate) mod snapshots;
 mod split;

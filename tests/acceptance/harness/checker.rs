@@ -4,12 +4,14 @@
 //! * Every member in the state runs and votes, and the member list has no other.
 //! * A write succeeds, and the checker's earlier writes are there.
 //! * The cluster has the ID that it had, and no lower revision, unless a new one was requested.
+//! * With RBAC, each managed user logs in.
 //!
 //! After a destroy, nothing of the cluster may be left except data that was moved aside. A test that expects less calls
 //! [`ClusterChecker::allow_degraded_on`] with the warning that the apply then has to give. A state that is half done on
 //! purpose is made with `-target`.
 
 mod faults;
+mod logins;
 mod probe;
 mod state;
 
@@ -37,6 +39,7 @@ struct CheckerState {
     /// What the checker last observed of each cluster, by the cluster's token.
     history_by_token: BTreeMap<String, ClusterHistory>,
     allowed_warnings: BTreeSet<&'static str>,
+    passwords: BTreeMap<String, String>,
 }
 
 /// A command of Terraform's that has exited 0.
@@ -80,6 +83,11 @@ impl ClusterChecker {
         self.lock_state().allowed_warnings.insert(warning);
     }
 
+    /// From now on, the user's clients have this password. A literal `password_wo` needs no such call.
+    pub(crate) fn expect_password(&self, user: &str, password: &str) {
+        self.lock_state().passwords.insert(user.into(), password.into());
+    }
+
     /// Forgets the clusters' IDs, revisions and writes. Call it after the test has given a cluster another ID or older
     /// data outside Terraform.
     pub(crate) fn forget_history(&self) {
@@ -117,12 +125,17 @@ impl ClusterChecker {
                 None => {}
             }
         }
+        let mut passwords = logins::literal_passwords(work);
+        passwords.extend(memory.passwords.clone());
         for cluster in now
             .iter()
             .filter(|cluster| !excused && !cluster.member_servers.is_empty())
         {
             let past = memory.history_by_token.entry(cluster.token.clone()).or_default();
             faults.extend(faults_after_settling(|| probe::probe_cluster(lab, cluster, past)));
+            if let Some(host) = past.member_hosts.first() {
+                faults.extend(faults_after_settling(|| logins::faults(lab, host, cluster, &passwords)));
+            }
         }
         if faults.is_empty() {
             return Ok(());

@@ -122,6 +122,7 @@ fn check_patroni_failover(name: &str, [old, new]: [&str; 2], logs_in: bool) -> R
     let access = guide
         .and_then(|text| text.split("```").nth(1)?.strip_prefix("terraform"))
         .context("no example")?;
+    terraform.checker.expect_password("patroni", "its-password");
     let rest = "variable \"patroni_password\" { default = \"its-password\" }\n\
                 resource \"etcd_auth\" \"main\" {\ncluster = etcd_cluster.main\ndepends_on = [etcd_user.patroni]\n}\n";
     if logs_in {

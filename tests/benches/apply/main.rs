@@ -4,6 +4,7 @@
 //!
 //!     cargo bench --features acceptance --bench apply
 
+mod keys;
 #[path = "../memory.rs"]
 mod memory;
 mod openssh_baseline;
@@ -53,6 +54,9 @@ struct Arguments {
     /// Measure plans without changes in place of that, for these numbers of clusters of three.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["hosts", "at_most"])]
     plans: Vec<usize>,
+    /// Measure many keys in place of that, beside `terraform_data`.
+    #[arg(long, conflicts_with_all = ["hosts", "at_most", "plans"])]
+    keys: bool,
     /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -66,6 +70,9 @@ fn main() -> Result<()> {
 }
 
 fn measure(arguments: &Arguments) -> Result<()> {
+    if arguments.keys {
+        return keys::measure(arguments);
+    }
     if !arguments.plans.is_empty() {
         return arguments
             .plans

@@ -89,7 +89,7 @@ pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()
     Ok(())
 }
 
-fn time(act: impl FnOnce() -> Result<()>) -> Result<Duration> {
+pub(crate) fn time(act: impl FnOnce() -> Result<()>) -> Result<Duration> {
     let start = Instant::now();
     act().map(|()| start.elapsed())
 }

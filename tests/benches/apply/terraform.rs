@@ -73,12 +73,18 @@ impl<'a> Terraform<'a> {
 
     /// The most memory that the provider has during a plan, in MB.
     pub(crate) fn peak_plan_memory_mb(&self) -> Result<f64> {
-        let mut plan = self.command(&PLAN_ARGUMENTS).stdout(Stdio::null()).spawn()?;
+        self.peak_memory_mb(&PLAN_ARGUMENTS, Duration::from_millis(5))
+    }
+
+    /// Runs Terraform, and returns the provider's peak memory in MB, which it reads at this interval.
+    pub(crate) fn peak_memory_mb(&self, arguments: &[&str], interval: Duration) -> Result<f64> {
+        let mut terraform = self.command(arguments).stdout(Stdio::null()).spawn()?;
         let mut most: f64 = 0.0;
-        while plan.try_wait()?.is_none() {
-            most = most.max(crate::memory::provider_memory_mb(plan.id()));
-            std::thread::sleep(Duration::from_millis(5));
+        while terraform.try_wait()?.is_none() {
+            most = most.max(crate::memory::provider_memory_mb(terraform.id()));
+            std::thread::sleep(interval);
         }
+        ensure!(terraform.wait()?.success(), "terraform {} failed", arguments[0]);
         Ok(most)
     }
 

@@ -7,14 +7,16 @@ use async_trait::async_trait;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
+    AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
 };
+use crate::config::model::random::random_hex_token;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::AUTH;
-use crate::core::access;
+use crate::core::access::{self, Owner};
 use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
+use crate::host::Secret;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -49,16 +51,10 @@ impl AuthResource {
     }
 
     async fn enable_auth(
-        &self,
         cluster: &TargetCluster<'_>,
         api: &MemberApi,
-        claim: &mut EntityOwnershipClaim<'_>,
+        root_password: &Secret,
     ) -> Result<(), AccessError> {
-        let enabled = is_auth_enabled(api).await?;
-        claim.take_ownership(api, enabled).await?;
-        if enabled {
-            return Ok(());
-        }
         let without = cluster.servers_without_root_user_cert().await;
         if !without.is_empty() {
             return Err(AccessError::InvalidCluster(format!(
@@ -69,7 +65,9 @@ impl AuthResource {
         }
         let role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
         let user = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
-        send_auth_calls(api, access::calls_to_enable_auth(enabled, role, user.as_ref()), None).await?;
+        let has_password = user.is_none() && cluster.members_on_3_4(api).await? == MembersOn34::None;
+        let calls = access::calls_to_enable_auth(role, user.as_ref(), has_password);
+        send_auth_calls(api, calls, Some(root_password)).await?;
         // Confirms that the provider can query the cluster as root, which every later step depends on.
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }
@@ -95,12 +93,21 @@ impl AuthResource {
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let only_claim =
             ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost;
-        let work =
-            async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| match only_claim
-            {
-                true => Ok(claim.take_ownership(api, true).await?),
-                false => self.enable_auth(cluster, api, claim).await,
-            };
+        // This password is discarded. It only lets root have another one later.
+        let root_password = match random_hex_token() {
+            Ok(password) => Secret::new(password),
+            Err(error) => return ApplyResponse::unchanged(request.prior, request.private, error.into()),
+        };
+        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
+            let owner = claim.find_owner(api).await?;
+            if !only_claim && !is_auth_enabled(api).await? {
+                Self::enable_auth(cluster, api, &root_password).await?;
+                if owner == Owner::Unclaimed {
+                    return Ok(());
+                }
+            }
+            Ok(claim.take_ownership(api).await?)
+        };
         let named = (ENTITY_KIND, "Access control", AUTH.cluster().to_path());
         create_or_update::create_or_update(&self.connections, named, &request, work).await
     }

@@ -11,7 +11,7 @@ use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_owned_by_newer_terraform_object,
-    plan_destroy, plan_id_and_replacement, refresh_response,
+    plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
 };
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
@@ -109,6 +109,14 @@ impl KeyResource {
                 .await?
                 .map_or(0, |note| note.written_at_revision);
             if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
+                return Ok(());
+            }
+            // A prefix that takes a key deletes the key's record.
+            if noted == 0
+                && prefix_records::find_owner_of_key(api, prior, key_name(prior))
+                    .await?
+                    .is_some()
+            {
                 return Ok(());
             }
             if entity.is_being_replaced(private) {

@@ -1,17 +1,17 @@
 //! Writes a key. Its value and its ownership claim change in one transaction. So if both have the same revision,
 //! Terraform wrote the value.
 
+use futures::TryFutureExt as _;
+
 use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
-use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, OwnerRecord};
+use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
-use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, manual_commands};
+use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, manual_commands, prefix_records};
 use crate::config::schema::access::KEY;
-use crate::core::access::AccessRefusal;
-use crate::core::access::key_ownership::{KeyOwner, KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
+use crate::core::access::key_ownership::{KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
+use crate::core::access::{AccessRefusal, Owner};
 use crate::etcd::api::MemberApi;
-use crate::etcd::api::keys::ValueAndRevision;
-use crate::fleet::run_notes::RunNoteEvent;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -36,11 +36,16 @@ pub(super) async fn write_key_and_owner_record(
         claim.entity().owner_record_etcd_key().to_owned(),
         claim.terraform_object_id().to_string(),
     );
-    for _ in 0..MAX_WRITE_ATTEMPTS {
-        let (there, note) = tokio::try_join!(
-            api.get_key_entry(key, REFRESH_TIMEOUT),
-            claim.entity().read_owner_record(api)
+    for attempt in 0..MAX_WRITE_ATTEMPTS {
+        let (there, note, prefix) = tokio::try_join!(
+            api.get_key_entry(key, REFRESH_TIMEOUT).err_into(),
+            claim.entity().read_owner_record(api).err_into(),
+            prefix_records::find_owner_of_key(api, &request.planned, key)
         )?;
+        let rest_of_prefix = prefix
+            .as_ref()
+            .map(|record| prefix_records::without_key(&request.planned, record, key))
+            .transpose()?;
         let (revision, noted) = (
             there.as_ref().map(|there| there.mod_revision),
             note.as_ref().map(|note| note.written_at_revision),
@@ -53,12 +58,25 @@ pub(super) async fn write_key_and_owner_record(
             Some(there) if is_untouched || (desired.is_some() && there.value == desired) => ObservedKeyValue::SameValue,
             Some(_) => ObservedKeyValue::DifferentValue,
         };
-        let owner = key_owner(claim, note.as_ref(), there.as_ref());
+        let unrecorded = if prefix.is_some() {
+            Owner::Predecessor
+        } else {
+            Owner::Unclaimed
+        };
+        let owner = note.map_or(unrecorded, |note| {
+            note.classify(Some(claim.terraform_object_id()), revision)
+        });
         let mut observed = vec![(note_key.as_str(), noted.unwrap_or(0))];
         let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
+        if let Some(record) = &prefix {
+            observed.push((&record.location, record.revision));
+            changes.push((&record.location, rest_of_prefix.as_deref()));
+        }
         let mut warnings = Vec::new();
         let step = decide_key_step(trigger, found, owner);
         match (step, &desired) {
+            // Its owner may have deleted the key and the record between the reads.
+            (KeyStep::RefuseForeignKey, _) if attempt == 0 => continue,
             (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
             (KeyStep::WriteValueAndOwnerRecord, Some(desired)) => {
@@ -83,9 +101,13 @@ pub(super) async fn write_key_and_owner_record(
             };
             let Some(now) = changed else { continue };
             claim.mark_owner_record_written();
-            revision = if changes.len() > 1 { Some(now) } else { revision };
+            revision = if changes.iter().any(|(changed, _)| *changed == key) {
+                Some(now)
+            } else {
+                revision
+            };
         }
-        let is_taken = owner == KeyOwner::OtherTerraformObject
+        let is_taken = owner == Owner::OtherTerraformObject
             && found != ObservedKeyValue::Missing
             && trigger != KeyWriteReason::ClusterDataReplaced;
         warnings.extend(is_taken.then_some(AccessWarning::KeyTakenFromOtherResource { key }));
@@ -112,30 +134,6 @@ fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
         _ if is_new => KeyWriteReason::ValueChanged,
         _ if cluster_data_was_replaced(prior, planned) => KeyWriteReason::ClusterDataReplaced,
         _ => KeyWriteReason::RecordedOwnerDiffers,
-    }
-}
-
-fn key_owner(
-    claim: &EntityOwnershipClaim<'_>,
-    note: Option<&OwnerRecord>,
-    there: Option<&ValueAndRevision>,
-) -> KeyOwner {
-    let Some(note) = note.filter(|note| note.owner.is_some()) else {
-        return KeyOwner::Unclaimed;
-    };
-    let snapshot = note
-        .was_restored_from_snapshot
-        .then(|| KeyOwner::OwnerRestoredFromSnapshot {
-            terraform_wrote_value: there.is_some_and(|there| there.mod_revision == note.written_at_revision),
-        });
-    if note.owner.as_ref() == Some(claim.terraform_object_id()) {
-        return snapshot.unwrap_or(KeyOwner::ThisResource);
-    }
-    match note.planned_event_for_owner() {
-        _ if note.is_left_to_next_owner() => KeyOwner::ResourceBeingDeleted,
-        Some(RunNoteEvent::Comes) => KeyOwner::OtherBlockInThisConfig,
-        Some(_) => KeyOwner::ResourceBeingDeleted,
-        None => snapshot.unwrap_or(KeyOwner::OtherTerraformObject),
     }
 }
 

@@ -64,15 +64,14 @@ impl RoleResource {
         claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
         let (prior, planned) = (&request.prior, &request.planned);
-        claim.take_ownership(api, true).await?;
+        let owner = claim.find_owner(api).await?;
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
-            return Ok(());
+            return Ok(claim.take_ownership(api).await?);
         }
         let name = &role_name(planned);
         let observed = observe_permissions(api, name).await?;
         let desired = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
-        let ours = !prior.is_null() || claim.was_left_by_previous_owner();
-        let mut calls = access::calls_to_reconcile_role(name, &desired, observed.as_ref(), ours)?;
+        let mut calls = access::calls_to_reconcile_role(name, &desired, observed.as_ref(), owner)?;
         let is_all_shown = !permissions::has_unrepresentable_key_range(prior.get(ROLE.permissions()));
         if !prior.is_null() && is_all_shown && !create_or_update::cluster_data_was_replaced(prior, planned) {
             // A permission that was granted after the plan is not revoked, since the plan did not show it.
@@ -81,7 +80,11 @@ impl RoleResource {
                 |call| !matches!(call, access::AuthApiRequest::RevokePermission(_, range) if !shown.contains_key(range)),
             );
         }
-        send_auth_calls(api, calls, None).await
+        if observed.is_none() {
+            claim.mark_unfinished(api).await?;
+        }
+        send_auth_calls(api, calls, None).await?;
+        Ok(claim.take_ownership(api).await?)
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {

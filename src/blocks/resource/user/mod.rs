@@ -1,23 +1,24 @@
 //! `etcd_user`: a user that logs in with a certificate of this name, or with a password.
 
+mod password_record;
+mod write;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason, cluster_data_was_replaced};
+use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::private_state::PrivateState;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::USER;
-use crate::core::access::{self, DesiredUser};
+use crate::core::access;
 use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
-use crate::host::Secret;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -25,7 +26,6 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
-use crate::plugin::verbatim_user_data::as_safe_text;
 
 const ENTITY_KIND: &str = "user";
 
@@ -57,64 +57,21 @@ impl UserResource {
         }))
     }
 
-    async fn reconcile_user(
-        cluster: &TargetCluster<'_>,
-        api: &MemberApi,
-        request: &ApplyRequest,
-        claim: &mut EntityOwnershipClaim<'_>,
-    ) -> Result<(), AccessError> {
-        let (prior, planned) = (&request.prior, &request.planned);
-        claim.take_ownership(api, true).await?;
-        if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
-            return Ok(());
-        }
-        let observed = api.user_roles(&user_name(planned), REFRESH_TIMEOUT).await?;
-        let password = request.config.known(USER.password_wo()).map(Secret::from);
-        let version = |block: &Value| block.get(USER.password_wo_version()).clone();
-        let updates = !prior.is_null();
-        let desired = &DesiredUser {
-            name: user_name(planned),
-            roles: role_names(planned),
-            has_password: password.is_some(),
-            password_changed: version(prior) != version(planned),
-            password_may_differ_after_restore: if updates {
-                cluster_data_was_replaced(prior, planned)
-            } else {
-                claim.was_restored_from_snapshot()
-            },
-        };
-        let ours = updates || claim.was_left_by_previous_owner();
-        // Users of earlier releases have no ownership claim in etcd. A replacement or a restore may meet such a user.
-        let may_lack_note = PrivateState::decode(&request.private).terraform_object_id.is_some()
-            || !planned.get(USER.cluster().restored()).is_null();
-        match observed {
-            None => claim.keep_first_owner_record_on_failure(),
-            Some(_) if claim.is_first_owner() && !may_lack_note => access::check_takeover_keeps_password(desired)?,
-            Some(_) => {}
-        }
-        let mut calls = access::calls_to_reconcile_user(desired, observed.as_ref(), ours, is_auth_enabled(api).await?)?;
-        if updates && !desired.password_may_differ_after_restore {
-            // A role that was granted after the plan is not revoked, since the plan did not show it.
-            calls.retain(
-                |call| !matches!(call, access::AuthApiRequest::RevokeRole(_, role) if !state_lists_role(prior, role)),
-            );
-        }
-        cluster.refuse_password_if_mixed_versions(api, &calls).await?;
-        send_auth_calls(api, calls, password.as_ref()).await
-    }
-
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let what = format!("The user {}", user_name(&request.planned));
+        let mut warnings = Diagnostics::new();
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            Self::reconcile_user(cluster, api, &request, claim).await
+            let owner = claim.find_owner(api).await?;
+            if ApplyReason::from_plan(&request.prior, &request.planned, &request.private) != ApplyReason::OwnershipLost
+            {
+                warnings.extend(write::write_user(cluster, api, &request, claim, owner).await?);
+            }
+            Ok(claim.take_ownership(api).await?)
         };
-        create_or_update::create_or_update(
-            &self.connections,
-            (ENTITY_KIND, &what, USER.name().to_path()),
-            &request,
-            work,
-        )
-        .await
+        let named = (ENTITY_KIND, what.as_str(), USER.name().to_path());
+        let mut response = create_or_update::create_or_update(&self.connections, named, &request, work).await;
+        response.diagnostics.append(warnings);
+        response
     }
 
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
@@ -136,6 +93,7 @@ impl UserResource {
             None,
         )
         .await?;
+        password_record::delete(api, prior).await?;
         Ok(entity.delete_owner_record(api).await?)
     }
 }
@@ -147,16 +105,6 @@ fn user_name(block: &Value) -> String {
 fn role_names(block: &Value) -> BTreeSet<String> {
     let roles = block.known(USER.roles()).unwrap_or_default();
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
-}
-
-/// Whether the user's `roles` in `state` include `role`. A role whose name is not safe text was withheld, and any null
-/// in the list counts for it.
-fn state_lists_role(state: &Value, role: &str) -> bool {
-    match as_safe_text(role.as_bytes()) {
-        _ if role_names(state).contains(role) => true,
-        Ok(_) => false,
-        Err(_) => state.known(USER.roles()).unwrap_or_default().contains(&Value::Null),
-    }
 }
 
 #[async_trait]
@@ -202,14 +150,7 @@ impl Resource for UserResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let with = |block: &Value| !block.get(USER.password_wo_version()).is_null();
-        // etcd can't add a password to a user that was created without one, or remove a user's password.
-        let other = !request.prior.is_null() && with(&request.prior) != with(&request.planned);
-        let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
-        if other {
-            response.requires_replace.push(USER.password_wo_version().to_path());
-        }
-        response
+        plan_id_and_replacement(&self.connections, ENTITY_KIND, request)
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

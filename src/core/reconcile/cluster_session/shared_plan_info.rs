@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::lock_ignoring_poison;
+use crate::access::prefix::overlap;
 use crate::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::membership::leaving::PlannedClusterOutcome;
 
@@ -30,6 +31,7 @@ struct SharedPlanState {
     planned_rbac_creates_and_deletes: [BTreeSet<String>; 2],
     /// The keys, users and roles that a block of this plan creates or keeps.
     declared_keys_users_and_roles: BTreeSet<String>,
+    declared_prefixes: Vec<String>,
     /// The shared options that this process has planned for each k3s server, by its name.
     k3s_cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
     /// The servers that a plan in this process declares permanently lost.
@@ -132,6 +134,14 @@ impl SharedPlanInfo {
         lock_ignoring_poison(&self.state)
             .declared_keys_users_and_roles
             .insert(thing.to_owned())
+    }
+
+    /// Records that a block in this plan manages a prefix of keys. Returns another block's prefix that overlaps it.
+    pub fn declare_prefix(&self, prefix: &str) -> Option<String> {
+        let declared = &mut lock_ignoring_poison(&self.state).declared_prefixes;
+        let overlapping = declared.iter().find(|other| overlap(prefix, other)).cloned();
+        declared.push(prefix.to_owned());
+        overlapping
     }
 
     /// Records the shared options that are planned for a k3s server, and returns those of the other servers planned so

@@ -30,6 +30,13 @@ fn a_change_of_the_cluster_sends_nothing_to_etcd() -> Result<()> {
     run_on(&lab, "a1", "printf '\\377\\000' | etcdctl-main put /app/binary")?;
     let changed = single_member_config(&lab)?.with_cluster("tls", "{ extra_names = [\"etcd.example\"] }");
     terraform.write_file("main.tf", &(changed.render() + &blocks))?;
+    let plan = terraform.run_with_codes("plan", &[])?.expect_success()?.flat_text();
+    ensure!(
+        plan.contains("0 to add, 2 to change"),
+        "more than the cluster and its member: {plan}"
+    );
+    let changed = changed.with_server("a1", "ssh", "{ user = \"admin\" }");
+    terraform.write_file("main.tf", &(changed.render() + &blocks))?;
     let plan = terraform
         .run_with_codes("plan", &["-out=saved"])?
         .expect_success()?

@@ -43,7 +43,7 @@ fn script_output(lab: &Lab, host: &str, cluster: &ClusterInState, script: &str) 
 }
 
 /// The lines that `commands` print on a host that has a member. `ctl` is `etcdctl` for that member.
-fn run_with_etcdctl(lab: &Lab, host: &str, cluster: &ClusterInState, commands: &str) -> Vec<String> {
+pub(super) fn run_with_etcdctl(lab: &Lab, host: &str, cluster: &ClusterInState, commands: &str) -> Vec<String> {
     let client = if cluster.kind == ClusterKind::Etcd {
         ETCD_CLIENT_SCRIPT
     } else {

@@ -23,6 +23,8 @@ pub(crate) struct ClusterInState {
     pub(super) member_servers: BTreeSet<String>,
     /// Whether the cluster was restored from a snapshot or recovered from a survivor.
     pub(super) is_restored_or_recovered: bool,
+    /// The managed users, if the state enables RBAC.
+    pub(super) users: Vec<String>,
 }
 
 pub(super) fn clusters(state: &Value) -> Vec<ClusterInState> {
@@ -33,8 +35,15 @@ pub(super) fn clusters(state: &Value) -> Vec<ClusterInState> {
             let (cluster, server) = member["id"].as_str()?.split_once('/')?;
             (cluster == name && !one["servers"][server].is_null()).then(|| server.to_owned())
         });
+        let has_rbac =
+            kind == ClusterKind::Etcd && resource_attributes(state, "etcd_auth").any(|auth| auth["id"] == name);
+        let users = resource_attributes(state, "etcd_user").filter_map(|user| {
+            let (cluster, user) = user["id"].as_str()?.split_once('/')?;
+            (has_rbac && cluster == name).then(|| user.to_owned())
+        });
         ClusterInState {
             kind,
+            users: users.collect(),
             token: text(&one[token]),
             servers: one["servers"]
                 .as_object()

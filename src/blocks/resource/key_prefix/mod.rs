@@ -1,0 +1,187 @@
+//! `etcd_key_prefix`: many keys under one prefix.
+
+mod refresh;
+mod values;
+mod write;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::sync::Mutex;
+
+use crate::blocks::keys_and_auth::create_or_update::create_or_update;
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::prefix_records::KIND;
+use crate::blocks::keys_and_auth::{
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, plan_destroy, plan_id_and_replacement,
+    refresh_response,
+};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::schema::access::KEY_PREFIX;
+use crate::core::access::AccessRefusal;
+use crate::core::access::prefix::{MAX_BYTES, StoredKey};
+use crate::etcd::api::MemberApi;
+use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::{
+    ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
+    ReadResponse, Resource,
+};
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::schema::{Attribute, Schema};
+use crate::plugin::value::Value;
+use write::Writer;
+
+pub struct KeyPrefixResource {
+    connections: Arc<Connections>,
+    /// Prefixes are written one at a time, since each new record makes the first transaction of the others fail.
+    turn: Mutex<()>,
+}
+
+impl KeyPrefixResource {
+    pub fn new(connections: Arc<Connections>) -> Self {
+        Self {
+            connections,
+            turn: Mutex::default(),
+        }
+    }
+
+    async fn write(&self, request: ApplyRequest) -> ApplyResponse {
+        let mut warnings = Diagnostics::new();
+        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
+            let _turn = self.turn.lock().await;
+            warnings = Writer::new(api, &request, Some(claim.terraform_object_id()))
+                .apply()
+                .await?;
+            claim.mark_owner_record_written();
+            Ok(())
+        };
+        let what = describe(&request.planned);
+        let named = (KIND, what.as_str(), KEY_PREFIX.prefix().to_path());
+        let mut response = create_or_update(&self.connections, named, &request, work).await;
+        if response.diagnostics.has_errors() {
+            response.private = request.private;
+        }
+        response.diagnostics.append(warnings);
+        response
+    }
+
+    async fn delete_keys(&self, request: &ApplyRequest) -> Result<Diagnostics, AccessError> {
+        let api = TargetCluster::from_block(&self.connections, &request.prior)?
+            .connect_for_delete()
+            .await?;
+        let entity = KeyOrAuthEntity::from_block(KIND, &request.prior);
+        entity.mark_applied_in_run_notes();
+        let id = PrivateState::decode(&request.private).terraform_object_id;
+        let writer = Writer::new(&api, request, id.as_ref());
+        if entity.is_being_replaced(&request.private) {
+            writer.leave_to_successor().await?;
+            return Ok(Diagnostics::new());
+        }
+        writer.apply().await
+    }
+}
+
+fn prefix_of(block: &Value) -> &str {
+    block.known(KEY_PREFIX.prefix()).unwrap_or_default()
+}
+
+fn describe(block: &Value) -> String {
+    format!("The prefix {}", prefix_of(block))
+}
+
+fn is_imported(private: &PrivateState) -> bool {
+    private.has_flag(PrivateFlag::JustImported) || private.has_flag(PrivateFlag::UnchangedSinceImport)
+}
+
+/// Reads keys as [`MemberApi::get_many`] does. The limit leaves room for drift, and for an interrupted change.
+async fn read_keys(api: &MemberApi, keys: &BTreeMap<&str, bool>) -> Result<BTreeMap<String, StoredKey>, AccessError> {
+    let limit = 4 * MAX_BYTES;
+    let too_large = || {
+        AccessRefusal::PrefixTooLarge(format!(
+            "other writers have grown the values in etcd beyond {limit} bytes"
+        ))
+    };
+    Ok(api
+        .get_many(keys, limit, REFRESH_TIMEOUT)
+        .await?
+        .ok_or_else(too_large)?)
+}
+
+#[async_trait]
+impl Resource for KeyPrefixResource {
+    fn name(&self) -> &'static str {
+        "etcd_key_prefix"
+    }
+
+    fn schema(&self) -> Schema {
+        Schema {
+            version: 0,
+            description: "Many keys under one prefix, and their values. The provider writes them over SSH, so no client port has to be open.",
+            attributes: with_cluster_kept_in_private_state(KEY_PREFIX.attributes()),
+        }
+    }
+
+    fn identity_attributes(&self) -> Vec<Attribute> {
+        import::identity_attributes(Some("The prefix."))
+    }
+
+    fn identity_from_state(&self, state: &Value) -> Value {
+        import::identity_from_state(state, true)
+    }
+
+    async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
+        import::import_resource(&self.connections, self.name(), &request, Some(KEY_PREFIX.prefix())).await
+    }
+
+    async fn validate(&self, config: &Value) -> Diagnostics {
+        values::validate(config)
+    }
+
+    async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
+        let other_keys = match request.planned.get(KEY_PREFIX.delete_other_keys()) {
+            Value::Bool(true) => Value::List(Vec::new()),
+            Value::Unknown => Value::Unknown,
+            _ => Value::Null,
+        };
+        request.planned.set(KEY_PREFIX.other_keys(), other_keys);
+        plan_id_and_replacement(&self.connections, KIND, request)
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        plan_destroy(&self.connections, KIND, prior, &private).await
+    }
+
+    async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
+        let mut warnings = Diagnostics::new();
+        let refreshing = async {
+            let api = TargetCluster::from_block(&self.connections, &request.state)?
+                .connect_for_refresh()
+                .await?;
+            let (state, private) = refresh::refresh(&api, &request, &mut warnings).await?;
+            Ok(Some((state, private.encode())))
+        };
+        let found = refreshing.await;
+        let mut response = refresh_response(&self.connections, &describe(&request.state), request, found).await;
+        response.diagnostics.append(warnings);
+        response
+    }
+
+    async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.write(request).await
+    }
+
+    async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        self.write(request).await
+    }
+
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let mut warnings = Diagnostics::new();
+        let outcome = self.delete_keys(&request).await.map(|found| warnings = found);
+        let what = describe(&request.prior);
+        let mut response = delete_response(&self.connections, (KIND, &what), request, outcome).await;
+        response.diagnostics.append(warnings);
+        response
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads the keys of a prefix. It reads no value of a key that is not the resource's own.
+
+use std::collections::BTreeSet;
+
+use super::{is_imported, prefix_of, read_keys, values};
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, prefix_records};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::schema::access::KEY_PREFIX;
+use crate::core::access::prefix::{MAX_BYTES, MAX_KEYS, overlap};
+use crate::core::access::{KeyRange, Owner};
+use crate::etcd::api::MemberApi;
+use crate::plugin::block::ReadRequest;
+use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::value::Value;
+use crate::plugin::verbatim_user_data::as_safe_text;
+
+const PAGE_KEYS: u16 = 2000;
+const MAX_PAGES: usize = 50;
+
+/// Returns the new state and private state.
+pub(super) async fn refresh(
+    api: &MemberApi,
+    request: &ReadRequest,
+    warnings: &mut Diagnostics,
+) -> Result<(Value, PrivateState), AccessError> {
+    let state = &request.state;
+    let private = PrivateState::decode(&request.private);
+    if is_imported(&private) {
+        let private = PrivateState::default()
+            .with_flag(PrivateFlag::UnchangedSinceImport)
+            .with_flag(PrivateFlag::OwnedByOtherTerraformObject);
+        return Ok((state.clone(), private));
+    }
+    let prefix = prefix_of(state);
+    let id = private.terraform_object_id;
+    let ((records, revision), key_records) = tokio::try_join!(
+        prefix_records::read(api, state, id.as_ref(), |other| overlap(other, prefix)),
+        prefix_records::read_key_records(api, state, prefix)
+    )?;
+    let record = records.iter().find(|record| record.is_own);
+    let recorded = record.into_iter().flat_map(|record| record.keys.iter().cloned());
+    let (inside, strays): (Vec<String>, Vec<String>) = recorded.partition(|key| key.starts_with(prefix));
+    if !strays.is_empty() {
+        warnings.push(AccessWarning::PrefixHasStrays { prefix, keys: &strays }.into());
+    }
+    let own: BTreeSet<String> = values::decode(state).into_keys().chain(inside).collect();
+    // The value of an `etcd_key` may be a secret.
+    let readable = own.iter().filter(|key| !key_records.contains_key(*key));
+    let stored = read_keys(api, &readable.map(|key| (key.as_str(), true)).collect()).await?;
+
+    let mut refreshed = values::refreshed(state, &stored);
+    let is_record_current = record.is_some_and(|record| {
+        record.owner == Owner::ThisResource && record.prefix == prefix && record.keys.iter().eq(stored.keys())
+    });
+    let mut private = PrivateState::with_only_object_id(id)
+        .with_flag_set_to(!is_record_current, PrivateFlag::OwnedByOtherTerraformObject);
+    if state.known(KEY_PREFIX.delete_other_keys()) == Some(true) {
+        let has_owner = |key: &str| {
+            own.contains(key) || key_records.contains_key(key) || records.iter().any(|record| record.keys.contains(key))
+        };
+        let names = other_names(api, prefix, has_owner).await?;
+        private.listed_at = (!names.is_empty()).then_some(revision);
+        refreshed.set(KEY_PREFIX.other_keys(), names);
+    }
+    Ok((refreshed, private))
+}
+
+/// The names under the prefix that have no owner and no lease, and that a plan can show. If there are too many, the
+/// refresh after their deletion lists the next ones.
+async fn other_names(
+    api: &MemberApi,
+    prefix: &str,
+    has_owner: impl Fn(&str) -> bool,
+) -> Result<Vec<Value>, AccessError> {
+    let mut names = Vec::new();
+    let mut bytes = 0;
+    let mut range = KeyRange::from_prefix(prefix);
+    for _ in 0..MAX_PAGES {
+        let page = api.list_names(&range, PAGE_KEYS, REFRESH_TIMEOUT).await?;
+        for (key, stored) in &page.keys {
+            let key = as_safe_text(key)
+                .ok()
+                .filter(|key| !stored.has_lease && !has_owner(key));
+            let Some(name) = key.and_then(|key| key.strip_prefix(prefix)) else {
+                continue;
+            };
+            names.push(name.into());
+            bytes += name.len();
+            if names.len() == MAX_KEYS || bytes > MAX_BYTES {
+                return Ok(names);
+            }
+        }
+        let Some(rest) = page.rest else { break };
+        range = rest;
+    }
+    Ok(names)
+}

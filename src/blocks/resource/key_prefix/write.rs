@@ -1,0 +1,252 @@
+//! Writes and deletes the keys of a prefix, as `core::access::prefix` decides.
+
+use super::{is_imported, prefix_of, read_keys, values};
+use crate::blocks::keys_and_auth::create_or_update::cluster_data_was_replaced;
+use crate::blocks::keys_and_auth::ownership_claims::record_directory;
+use crate::blocks::keys_and_auth::prefix_records::{self, Contents, KIND};
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT};
+use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::schema::access::KEY_PREFIX;
+use crate::core::access::prefix::transactions::{Size, keys_after, next_batch};
+use crate::core::access::prefix::{Action, Change, Claim, Conflict, Decision, Operation, Plan, Records, overlap};
+use crate::core::access::{AccessRefusal, Owner};
+use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::etcd::api::MemberApi;
+use crate::etcd::api::keys::Transaction;
+use crate::plugin::block::ApplyRequest;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// How often the keys are read again, if concurrent writers make a transaction fail.
+const MAX_ATTEMPTS: usize = 10;
+
+/// One create, update or delete of a prefix.
+pub(super) struct Writer<'a> {
+    api: &'a MemberApi,
+    request: &'a ApplyRequest,
+    /// The planned state, or the prior state of a delete.
+    block: &'a Value,
+    id: Option<&'a TerraformObjectId>,
+    plan: Plan,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(api: &'a MemberApi, request: &'a ApplyRequest, id: Option<&'a TerraformObjectId>) -> Self {
+        let ApplyRequest { prior, planned, .. } = request;
+        let private = PrivateState::decode(&request.private);
+        let (operation, block) = match (prior.is_null(), planned.is_null()) {
+            (_, true) => (Operation::Delete, prior),
+            (true, _) => (Operation::Create, planned),
+            _ if is_imported(&private) && prefix_of(prior) == prefix_of(planned) => (Operation::Adopt, planned),
+            _ => (Operation::Update, planned),
+        };
+        let changes_prefix = prefix_of(prior) != prefix_of(block);
+        let deletes_others = !changes_prefix && planned.known(KEY_PREFIX.delete_other_keys()) == Some(true);
+        let other_names = prior
+            .known(KEY_PREFIX.other_keys())
+            .filter(|_| deletes_others)
+            .unwrap_or_default();
+        let prefix = prefix_of(block);
+        let plan = Plan {
+            operation,
+            prefix: prefix.to_owned(),
+            changes_prefix,
+            is_data_replaced: operation == Operation::Update && cluster_data_was_replaced(prior, planned),
+            before: values::decode(prior),
+            after: values::decode(planned),
+            other_keys: other_names
+                .iter()
+                .filter_map(Value::as_str)
+                .map(|name| format!("{prefix}{name}"))
+                .collect(),
+            listed_at: private.listed_at.unwrap_or(0),
+        };
+        Self {
+            api,
+            request,
+            block,
+            id,
+            plan,
+        }
+    }
+
+    /// Applies the plan, and returns its warnings.
+    pub(super) async fn apply(&self) -> Result<Diagnostics, AccessError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let (records, revision) = self.read_records().await?;
+            let claim = Claim::new(&self.plan, &records).map_err(|conflict| self.refusal(conflict))?;
+            let stored = read_keys(self.api, &claim.keys_to_read()).await?;
+            let decision = claim.decide(&stored).map_err(|conflict| self.refusal(conflict))?;
+            if self.commit(&claim, &decision.changes, revision).await? {
+                return Ok(self.warnings(&claim, &decision));
+            }
+        }
+        Err(AccessRefusal::KeyChangedConcurrently.into())
+    }
+
+    /// Leaves the keys to the create that follows this delete.
+    pub(super) async fn leave_to_successor(&self) -> Result<(), AccessError> {
+        let (records, _) = self.read_records().await?;
+        for record in records.prefixes.into_iter().filter(|record| record.is_own) {
+            let contents = Contents {
+                left: true,
+                keys: record.keys,
+            };
+            self.api
+                .put(&record.location, &contents.encode(), REFRESH_TIMEOUT)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn read_records(&self) -> Result<(Records, i64), AccessError> {
+        let prefix = &self.plan.prefix;
+        let old_prefix = self.request.prior.known(KEY_PREFIX.prefix()).unwrap_or(prefix);
+        let overlaps = |other: &str| overlap(other, prefix) || overlap(other, old_prefix);
+        let ((mut prefixes, revision), mut keys) = tokio::try_join!(
+            prefix_records::read(self.api, self.block, self.id, overlaps),
+            prefix_records::read_key_records(self.api, self.block, prefix)
+        )?;
+        if old_prefix != prefix {
+            keys.extend(prefix_records::read_key_records(self.api, self.block, old_prefix).await?);
+        }
+        // Terraform gives the delete of a tainted object no ID, so its record is the one that has its keys.
+        if self.id.is_none() && PrivateState::decode(&self.request.private).has_flag(PrivateFlag::PlanCreatesResource) {
+            for record in &mut prefixes {
+                record.is_own =
+                    record.prefix == *prefix && self.plan.before.keys().any(|key| record.keys.contains(key));
+            }
+        }
+        Ok((Records { prefixes, keys }, revision))
+    }
+
+    /// Commits the changes, each transaction with the record that is true after it. Returns `false` if another writer
+    /// has interfered since the records were read at `revision`.
+    async fn commit(&self, claim: &Claim<'_>, mut changes: &[Change], revision: i64) -> Result<bool, AccessError> {
+        let is_delete = self.plan.operation == Operation::Delete;
+        let directory = record_directory(KIND, self.block);
+        let location = match self.id.filter(|_| !is_delete) {
+            Some(id) => Some(prefix_records::location(self.block, id, &self.plan.prefix)),
+            None => claim.sources.first().map(|record| record.location.clone()),
+        };
+        let location = location.as_deref();
+        let mut records: Vec<(&str, i64)> = claim
+            .sources
+            .iter()
+            .map(|record| (record.location.as_str(), record.revision))
+            .collect();
+        let mut is_current = matches!(claim.sources[..], [record] if record.owner == Owner::ThisResource && Some(&*record.location) == location);
+        let mut contents = Contents {
+            left: false,
+            keys: claim.keys.clone(),
+        };
+        let mut limit = Size::FIRST_LIMIT;
+        loop {
+            let record_size = Size {
+                operations: records.len() + 1,
+                bytes: contents.keys.iter().map(|key| key.len() + 3).sum(),
+            };
+            let (batch, size) = next_batch(changes, record_size, limit);
+            let is_last = batch.len() == changes.len();
+            let next = Contents {
+                left: self.plan.operation == Operation::Create && !is_last,
+                keys: keys_after(contents.keys.clone(), batch),
+            };
+            let location = location.filter(|_| !(is_delete && is_last));
+            let rewritten = location
+                .filter(|_| !is_current || next != contents)
+                .map(|location| (location, next.encode()));
+
+            let mut transaction = transaction_for(batch);
+            transaction.unchanged.extend(&records);
+            let replaced = records.iter().filter(|(record, _)| Some(*record) != location);
+            transaction.changes.extend(replaced.map(|(record, _)| (*record, None)));
+            if let Some((location, value)) = &rewritten {
+                transaction.changes.push((location, Some(value)));
+                // A record that has appeared meanwhile may overlap a new one.
+                let is_new = records.iter().all(|(record, _)| record != location);
+                transaction.nothing_new = is_new.then_some((&directory, revision));
+            }
+            match self.api.commit(&transaction, REFRESH_TIMEOUT).await {
+                Ok(None) => return Ok(false),
+                Ok(Some(_)) if is_last => return Ok(true),
+                Ok(Some(written_at)) => {
+                    if let Some((location, _)) = rewritten {
+                        records = vec![(location, written_at)];
+                    }
+                    changes = &changes[batch.len()..];
+                    contents = next;
+                    is_current = true;
+                }
+                Err(error) if error.has_too_many_operations() && batch.len() > 1 => {
+                    limit.operations = size.fewer_operations()
+                }
+                Err(error) if error.is_request_too_large() && batch.len() > 1 => limit.bytes = size.bytes / 2,
+                Err(error) if error.is_request_too_large() => {
+                    return Err(AccessRefusal::RequestTooLarge(size.bytes).into());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn refusal(&self, conflict: Conflict) -> AccessRefusal {
+        match conflict {
+            Conflict::Prefix(record) => prefix_records::overlap_refusal(self.block, &record),
+            Conflict::DuplicateKey(key) => AccessRefusal::DuplicateKey(key),
+            Conflict::ForeignKeys(mut keys) => {
+                let others = match keys.len() {
+                    1 => String::new(),
+                    count => format!("In all, {count} of the configured keys exist. "),
+                };
+                let forget = if self.plan.operation == Operation::Create {
+                    ""
+                } else {
+                    "run `terraform state rm` for this resource, and "
+                };
+                AccessRefusal::KeyWrittenByOtherWriter {
+                    key: keys.swap_remove(0),
+                    advice: format!(
+                        "{others}To take over the configured keys, {forget}import the prefix (`terraform import`). Otherwise choose different names"
+                    ),
+                }
+            }
+        }
+    }
+
+    fn warnings(&self, claim: &Claim<'_>, Decision { differing, spared, .. }: &Decision) -> Diagnostics {
+        let prefix = &self.plan.prefix;
+        // With `create_before_destroy`, the successor has the keys.
+        let is_superseded = self.plan.operation == Operation::Delete && claim.sources.is_empty();
+        let warnings = [
+            claim.rival().map(|_| AccessWarning::PrefixTaken { prefix }),
+            (!differing.is_empty()).then_some(AccessWarning::PrefixDiffers {
+                prefix,
+                keys: differing,
+            }),
+            (!spared.is_empty() && !is_superseded).then_some(AccessWarning::KeysSpared { prefix, keys: spared }),
+        ];
+        warnings.into_iter().flatten().map(Diagnostic::from).collect()
+    }
+}
+
+fn transaction_for(changes: &[Change]) -> Transaction<'_> {
+    let mut transaction = Transaction::default();
+    for change in changes {
+        if let Some(record) = &change.taken_from {
+            transaction.unchanged.push((&record.location, record.revision));
+            transaction.changes.push((&record.location, None));
+        }
+        let value = match &change.action {
+            Action::Put(value) => Some(value.as_slice()),
+            Action::Delete => None,
+            Action::Claim | Action::Release => continue,
+        };
+        transaction
+            .unchanged
+            .extend(change.expected_revision.map(|revision| (change.key.as_str(), revision)));
+        transaction.changes.push((&change.key, value));
+    }
+    transaction
+}

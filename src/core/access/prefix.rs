@@ -1,0 +1,370 @@
+//! Decides which keys an `etcd_key_prefix` writes, takes and deletes.
+//!
+//! One record lists the keys that the resource owns. It changes in the same transaction as they do, so it is true
+//! wherever an apply is interrupted. Keys are full names here, which lets one record span a change of the prefix.
+
+#[cfg(test)]
+mod tests;
+pub mod transactions;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AccessRefusal, Owner};
+
+pub const MAX_KEYS: usize = 5000;
+pub const MAX_BYTES: usize = 2 << 20;
+// One value, and a record with all old and all new names, fit into a request of etcd's default size.
+const MAX_NAME_BYTES: usize = 384 << 10;
+const MAX_VALUE_BYTES: usize = 512 << 10;
+
+/// Values by key. `None` is a value that Terraform does not have, and is never written.
+pub type Values = BTreeMap<String, Option<Vec<u8>>>;
+
+/// Whether some key begins with both prefixes.
+#[must_use]
+pub fn overlap(one: &str, other: &str) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+/// Refuses more keys or bytes than one prefix may have.
+///
+/// # Errors
+///
+/// [`AccessRefusal::PrefixTooLarge`].
+pub fn check_size(values: &Values) -> Result<(), AccessRefusal> {
+    let names: usize = values.keys().map(String::len).sum();
+    let sizes = || values.values().flatten().map(Vec::len);
+    for (what, actual, limit) in [
+        ("keys", values.len(), MAX_KEYS),
+        (
+            "bytes in its largest value",
+            sizes().max().unwrap_or(0),
+            MAX_VALUE_BYTES,
+        ),
+        ("bytes in the full names of its keys", names, MAX_NAME_BYTES),
+        ("bytes in all", names + sizes().sum::<usize>(), MAX_BYTES),
+    ] {
+        if actual > limit {
+            return Err(AccessRefusal::PrefixTooLarge(format!(
+                "the prefix has {actual} {what}, and the limit is {limit}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Create,
+    /// The first update after an import.
+    Adopt,
+    Update,
+    Delete,
+}
+
+/// What Terraform's plan showed for a prefix.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub operation: Operation,
+    pub prefix: String,
+    pub changes_prefix: bool,
+    pub is_data_replaced: bool,
+    pub before: Values,
+    pub after: Values,
+    /// The keys of others that are to be deleted, unless they have changed after the revision `listed_at`.
+    pub other_keys: BTreeSet<String>,
+    pub listed_at: i64,
+}
+
+/// The ownership record of a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrefixRecord {
+    /// The record's own key in etcd.
+    pub location: String,
+    pub revision: i64,
+    pub prefix: String,
+    /// Whether the record names this Terraform object, even if it came with a snapshot.
+    pub is_own: bool,
+    pub owner: Owner,
+    pub keys: BTreeSet<String>,
+}
+
+/// The ownership record of an `etcd_key`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyRecord {
+    pub location: String,
+    pub revision: i64,
+    pub owner: Owner,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredKey {
+    /// Empty if the value was not read.
+    pub value: Vec<u8>,
+    pub revision: i64,
+    pub has_lease: bool,
+}
+
+/// The records that bear on a prefix.
+#[derive(Clone, Debug, Default)]
+pub struct Records {
+    /// The resource's own record, and those that overlap its old or new prefix.
+    pub prefixes: Vec<PrefixRecord>,
+    pub keys: BTreeMap<String, KeyRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    Prefix(PrefixRecord),
+    /// Keys that exist and are not this resource's, or that belong to an `etcd_key` of another state.
+    ForeignKeys(Vec<String>),
+    /// A key of an `etcd_key` in this configuration.
+    DuplicateKey(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    Put(Vec<u8>),
+    /// Adds the key to the record, without a write.
+    Claim,
+    Delete,
+    /// Removes the key from the record, without a delete.
+    Release,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub key: String,
+    pub action: Action,
+    /// The revision that the key must still have, or 0 if it must be missing.
+    pub expected_revision: Option<i64>,
+    /// The record of the `etcd_key` that the key is taken from.
+    pub taken_from: Option<KeyRecord>,
+}
+
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// Writes come before deletes.
+    pub changes: Vec<Change>,
+    /// The keys that differ from the configuration, and are left for a plan that shows that.
+    pub differing: Vec<String>,
+    /// The keys that stay although the plan deletes them.
+    pub spared: Vec<String>,
+}
+
+/// What a resource owns at the start of its apply.
+#[derive(Debug)]
+pub struct Claim<'a> {
+    plan: &'a Plan,
+    records: &'a Records,
+    /// The records that the resource's new record replaces.
+    pub sources: Vec<&'a PrefixRecord>,
+    pub keys: BTreeSet<String>,
+}
+
+impl<'a> Claim<'a> {
+    /// # Errors
+    ///
+    /// If the prefix overlaps one that the resource may not take.
+    pub fn new(plan: &'a Plan, records: &'a Records) -> Result<Self, Conflict> {
+        let mut sources = Vec::new();
+        for record in &records.prefixes {
+            if !record.is_own {
+                if plan.operation == Operation::Delete || !overlap(&record.prefix, &plan.prefix) {
+                    continue;
+                }
+                if !may_take(plan, record) {
+                    return Err(Conflict::Prefix(record.clone()));
+                }
+            }
+            sources.push(record);
+        }
+        let mut keys: BTreeSet<String> = sources.iter().flat_map(|record| record.keys.clone()).collect();
+        if plan.operation == Operation::Adopt {
+            keys.retain(|key| plan.after.contains_key(key));
+        }
+        Ok(Self {
+            plan,
+            records,
+            sources,
+            keys,
+        })
+    }
+
+    /// The keys that [`Self::decide`] needs, each with whether it needs the value too.
+    #[must_use]
+    pub fn keys_to_read(&self) -> BTreeMap<&str, bool> {
+        let Plan {
+            before,
+            after,
+            other_keys,
+            ..
+        } = self.plan;
+        let keys = after.keys().chain(before.keys()).chain(&self.keys).chain(other_keys);
+        keys.map(|key| (key.as_str(), after.contains_key(key) && self.may_own(key)))
+            .collect()
+    }
+
+    /// The record of another state that this claim takes without an import.
+    #[must_use]
+    pub fn rival(&self) -> Option<&'a PrefixRecord> {
+        let is_rival = |record: &&PrefixRecord| record.owner == Owner::OtherTerraformObject && !record.is_own;
+        self.sources
+            .iter()
+            .copied()
+            .find(is_rival)
+            .filter(|_| self.plan.operation != Operation::Adopt)
+    }
+
+    /// # Errors
+    ///
+    /// If a configured key is another owner's.
+    pub fn decide(&self, stored: &BTreeMap<String, StoredKey>) -> Result<Decision, Conflict> {
+        self.check_owners(stored)?;
+        let mut decision = Decision::default();
+        for (key, value) in &self.plan.after {
+            self.decide_configured(key, value.as_ref(), stored.get(key), &mut decision);
+        }
+        let known: BTreeSet<&String> = self
+            .keys
+            .iter()
+            .chain(self.plan.before.keys())
+            .chain(&self.plan.other_keys)
+            .collect();
+        for key in known.into_iter().filter(|key| !self.plan.after.contains_key(*key)) {
+            self.decide_unconfigured(key, stored.get(key), &mut decision);
+        }
+        match self.rival() {
+            Some(rival) if self.plan.operation == Operation::Create && !decision.changes.is_empty() => {
+                Err(Conflict::Prefix(rival.clone()))
+            }
+            _ => Ok(decision),
+        }
+    }
+
+    fn key_owner(&self, key: &str) -> Owner {
+        self.records
+            .keys
+            .get(key)
+            .map_or(Owner::Unclaimed, |record| record.owner)
+    }
+
+    fn may_own(&self, key: &str) -> bool {
+        match self.key_owner(key) {
+            Owner::OtherBlockInThisConfig => false,
+            _ if self.plan.operation == Operation::Adopt => true,
+            Owner::OtherTerraformObject => false,
+            Owner::Unclaimed => self.keys.contains(key) || self.plan.before.contains_key(key),
+            Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
+        }
+    }
+
+    fn check_owners(&self, stored: &BTreeMap<String, StoredKey>) -> Result<(), Conflict> {
+        let mut foreign = Vec::new();
+        for key in self.plan.after.keys().filter(|key| !self.may_own(key)) {
+            if self.key_owner(key) == Owner::OtherBlockInThisConfig {
+                return Err(Conflict::DuplicateKey(key.clone()));
+            }
+            if stored.contains_key(key) {
+                foreign.push(key.clone());
+            }
+        }
+        if foreign.is_empty() {
+            Ok(())
+        } else {
+            Err(Conflict::ForeignKeys(foreign))
+        }
+    }
+
+    fn decide_configured(
+        &self,
+        key: &str,
+        value: Option<&Vec<u8>>,
+        stored: Option<&StoredKey>,
+        decision: &mut Decision,
+    ) {
+        let is_planned = self.plan.before.get(key).map(Option::as_ref) != Some(value);
+        // An application may have written the value in a snapshot, and the plan of a create does not show it.
+        let mut owners = self
+            .sources
+            .iter()
+            .map(|record| record.owner)
+            .chain([self.key_owner(key)]);
+        let is_unseen =
+            self.plan.operation == Operation::Create && owners.any(|owner| matches!(owner, Owner::Snapshot { .. }));
+        let action = match (value, stored) {
+            (Some(value), None) if is_planned || self.plan.is_data_replaced => Action::Put(value.clone()),
+            (Some(value), Some(stored)) if stored.value != *value => {
+                if is_planned && !is_unseen {
+                    Action::Put(value.clone())
+                } else {
+                    if is_unseen || self.plan.is_data_replaced {
+                        decision.differing.push(key.to_owned());
+                    }
+                    Action::Claim
+                }
+            }
+            _ => Action::Claim,
+        };
+        let taken_from = self.records.keys.get(key).cloned();
+        if action != Action::Claim || taken_from.is_some() || !self.keys.contains(key) {
+            decision.changes.push(Change {
+                key: key.to_owned(),
+                action,
+                // A planned change overwrites an own key, however often an application writes it.
+                expected_revision: stored.is_none().then_some(0),
+                taken_from,
+            });
+        }
+    }
+
+    fn decide_unconfigured(&self, key: &str, stored: Option<&StoredKey>, decision: &mut Decision) {
+        let plan = self.plan;
+        let is_other = plan.other_keys.contains(key);
+        // The refresh has warned of keys outside the prefix.
+        let is_stray = plan.operation == Operation::Update && !plan.is_data_replaced && !key.starts_with(&plan.prefix);
+        let is_planned = plan.operation == Operation::Delete || plan.before.contains_key(key) || is_other || is_stray;
+        let has_changed = |stored: &StoredKey| is_other && (plan.is_data_replaced || stored.revision > plan.listed_at);
+        let action = match stored {
+            None => Action::Release,
+            Some(_) if !is_planned => return decision.differing.push(key.to_owned()),
+            Some(stored) if stored.has_lease || has_changed(stored) || self.has_other_owner(key) => {
+                decision.spared.push(key.to_owned());
+                Action::Release
+            }
+            Some(_) => Action::Delete,
+        };
+        decision.changes.push(Change {
+            key: key.to_owned(),
+            action,
+            expected_revision: stored.filter(|_| is_other).map(|stored| stored.revision),
+            taken_from: None,
+        });
+    }
+
+    fn has_other_owner(&self, key: &str) -> bool {
+        let is_source = |record: &PrefixRecord| self.sources.iter().any(|source| source.location == record.location);
+        // If another resource has taken the prefix, the state alone is no proof that a key is still this one's.
+        let covers = |record: &PrefixRecord| {
+            record.keys.contains(key) || (key.starts_with(&record.prefix) && !self.keys.contains(key))
+        };
+        self.records.keys.contains_key(key)
+            || self
+                .records
+                .prefixes
+                .iter()
+                .any(|record| !is_source(record) && covers(record))
+    }
+}
+
+fn may_take(plan: &Plan, record: &PrefixRecord) -> bool {
+    record.prefix == plan.prefix
+        && match record.owner {
+            Owner::OtherBlockInThisConfig => false,
+            Owner::OtherTerraformObject if plan.operation == Operation::Create => {
+                record.keys.iter().eq(plan.after.keys())
+            }
+            Owner::OtherTerraformObject => !plan.changes_prefix,
+            Owner::Unclaimed | Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
+        }
+}
