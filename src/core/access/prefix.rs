@@ -321,8 +321,9 @@ impl<'a> Claim<'a> {
     fn decide_unconfigured(&self, key: &str, stored: Option<&StoredKey>, decision: &mut Decision) {
         let plan = self.plan;
         let is_other = plan.other_keys.contains(key);
-        // The refresh has warned of keys outside the prefix.
-        let is_stray = plan.operation == Operation::Update && !plan.is_data_replaced && !key.starts_with(&plan.prefix);
+        // The refresh has warned of keys outside the prefix, if the record had the resource's ID.
+        let has_warned = self.sources.iter().all(|record| record.owner == Owner::ThisResource);
+        let is_stray = plan.operation == Operation::Update && has_warned && !key.starts_with(&plan.prefix);
         let is_planned = plan.operation == Operation::Delete || plan.before.contains_key(key) || is_other || is_stray;
         let has_changed = |stored: &StoredKey| is_other && (plan.is_data_replaced || stored.revision > plan.listed_at);
         let action = match stored {

@@ -118,6 +118,16 @@ impl<'a> Writer<'a> {
                     record.prefix == *prefix && self.plan.before.keys().any(|key| record.keys.contains(key));
             }
         }
+        // A killed provider loses the ID too. If it was changing the prefix, its record is elsewhere and has the old keys.
+        if self.plan.operation == Operation::Update && prefixes.iter().all(|record| !record.is_own) {
+            let (mut all, _) = prefix_records::read(self.api, self.block, None, |_| true).await?;
+            for record in &mut all {
+                let is_old_key = |key: &String| !key.starts_with(&record.prefix) && self.plan.before.contains_key(key);
+                record.is_own = record.keys.iter().any(is_old_key);
+            }
+            all.retain(|record| record.is_own || overlaps(&record.prefix));
+            prefixes = all;
+        }
         Ok((Records { prefixes, keys }, revision))
     }
 

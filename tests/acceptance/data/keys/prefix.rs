@@ -135,7 +135,12 @@ fn a_prefix_converges_after_a_kill_between_two_transactions() -> Result<()> {
         running.wait()?;
         lab.set_all_link_delays(Delay::ms(0.0))?;
         ensure!(key_records(&lab, prefix)?.len() < 1000, "the kill came too late");
-        apply(&terraform, &many("/app/"))?.expect_success()?;
+        let repeated = apply(&terraform, &many("/app/"))?.expect_success()?;
+        if prefix == "/moved/" {
+            // Terraform has lost the private state, so no plan has shown these keys yet.
+            repeated.expect_warning("access-prefix-differs", &["/moved/0", "terraform apply"])?;
+            terraform.apply()?;
+        }
         let keys = key_records(&lab, "/app/")?;
         ensure!(keys.len() == 1000 && keys.values().all(|key| key["version"] == 1));
         ensure!(key_records(&lab, "/moved/")?.is_empty() && key_records(&lab, RECORDS)?.len() == 1);
