@@ -585,6 +585,9 @@ fn the_parts_of_a_layer_have_no_import_cycle() {
 fn only_the_loops_use_another_part_of_the_core() {
     let mut parts = imports_between_parts(&import_graph(&code_by_module()));
     parts.retain(|part, used| part.parent() == Some(Path::new("core")) && !used.is_empty());
-    let loops = ("core/reconcile".into(), ["core/membership".into()].into());
+    let loops = (
+        "core/reconcile".into(),
+        ["core/access".into(), "core/membership".into()].into(),
+    );
     assert_eq!(parts, Imports::from([loops]));
 }

@@ -36,6 +36,7 @@ jobs:
           - cuts
           - at-a-distance
           - far-member
+          - broken-route
           - silence
           - preflight
           - gibibyte

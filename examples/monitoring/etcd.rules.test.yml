@@ -116,7 +116,7 @@ tests:
           - exp_labels: { severity: critical, job: etcd, cluster: main, instance: a1 }
             exp_annotations:
               summary: "etcd on a1 knows no leader"
-              description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum."
+              description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum. Otherwise a route may be broken: terraform plan says where to move the leader."
 
   # A line and a disk that are too slow, and elections that come of it.
   - interval: 1m

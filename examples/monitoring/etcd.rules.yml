@@ -66,7 +66,7 @@ groups:
           severity: critical
         annotations:
           summary: "etcd on {{ $labels.instance }} knows no leader"
-          description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum."
+          description: "This member can't accept writes. If this alert fires for all members, the cluster has lost quorum. Otherwise a route may be broken: terraform plan says where to move the leader."
 
       # etcd's answers to writes while the alarm NOSPACE or CORRUPT is raised, or while it is overloaded.
       - alert: EtcdRefusesWrites

@@ -1,19 +1,26 @@
-//! The timer that returns the leadership to `leader_networks` between applies. etcd has no setting for that.
+//! The timer that places the leader between applies: where all members reach it (a rescue), and otherwise in
+//! `leader_networks` (a return). etcd has no setting for either.
 //!
 //! A move to a dead or lagging member stops all writes, and a move to a member that is cut from a peer cuts that peer
-//! off. So the leader moves only on the followers' offers, which are leased keys: the servers need no client port of
-//! each other. The kernel reports whether a peer is alive, since `etcd_network_active_peers` goes on counting a dead
-//! one.
+//! off. So the leader asks with a leased key, and moves only on the followers' offers, which are leased keys too: the
+//! servers need no client port of each other. The kernel reports whether a peer is alive, since
+//! `etcd_network_active_peers` goes on counting a dead one.
+//!
+//! The member that gave up the leadership in a rescue is one end of the broken route. It withholds its offer for a
+//! return until that route has held for five minutes.
 
 use std::collections::BTreeSet;
 
 use super::etcdctl_wrapper;
 use super::layout::Layout;
 use crate::core::topology::ClusterName;
-use crate::host::hosts_file;
 use crate::host::sandbox::{Sandbox, WritablePaths};
 use crate::host::shell_quoting::quote;
-use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
+use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
+use crate::host::{ShellFragment, hosts_file};
+
+/// The shell function `hear`, which reports the peers whose data a member receives.
+pub const HEAR_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("hear.sh"), &[]);
 
 pub fn timer_name(cluster: &ClusterName) -> String {
     format!("etcd-leader@{cluster}.timer")
@@ -34,16 +41,18 @@ pub fn script_and_unit_paths(layout: &Layout) -> [String; 3] {
 pub fn script_and_unit_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
     let (cluster, [file, ..]) = (layout.cluster(), script_and_unit_paths(layout));
     let script = format!(
-        "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{}",
+        "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{HEAR_FUNCTION}{}",
         serde_json::json!(networks),
         quote(&Vec::from_iter(servers.iter().map(String::as_str)).join(" ")),
         etcdctl_wrapper::wrapper_path(layout),
         hosts_file::PATH,
         include_str!("leader_timer.sh")
     );
-    let description = format!("Returns the leadership of the etcd cluster {cluster} to its leader_networks");
-    let service = Unit::service(&description, StartedWhen::Exited)
+    let description = format!("Places the leader of the etcd cluster {cluster}");
+    // With a run that never ends, a oneshot service would keep the boot from finishing.
+    let service = Unit::service(&description, StartedWhen::Forked)
         .without_start_limit()
+        .restart(RestartPolicy::Always, "10")
         .exec_start(format!("/bin/sh {file}"))
         .syslog_identifier("etcd-leader")
         .without_start_stop_logs()

@@ -59,33 +59,42 @@ pub fn manual_removal_command(name: &str) -> String {
 pub struct WatchedConnections {
     /// The `ss` filter expression that selects the connections.
     ss_filter: String,
+    own_peer_port: u16,
     socket_owner_user: Option<String>,
     idle_timeout_ms: u32,
 }
 
 impl WatchedConnections {
-    /// Watches the connections of the user `owner` to these ports. Those at one of `own_ports` are excluded, since a
-    /// peer's NAT may choose a watched port as the source of an incoming connection.
+    /// Watches the connections of the user `owner` to these ports, and from its own peer port. Those at its client port
+    /// are excluded, since a NAT may choose a watched port as the source of an incoming connection.
     pub fn from_user_to_peer_ports(
         ports: &BTreeSet<u16>,
-        own_ports: [u16; 2],
+        [own_peer_port, client_port]: [u16; 2],
         owner: String,
         idle_timeout_ms: u32,
     ) -> Self {
         let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
-        let not_accepted = own_ports.map(|port| format!(" and sport != :{port}"));
         Self {
-            ss_filter: format!("( {} ){}", dialed.join(" or "), not_accepted.concat()),
+            ss_filter: format!(
+                "( {} or sport = :{own_peer_port} ) and sport != :{client_port}",
+                dialed.join(" or ")
+            ),
+            own_peer_port,
             socket_owner_user: Some(owner),
             idle_timeout_ms,
         }
     }
 
-    /// Watches the connections to these peer addresses, for an etcd that runs as root.
-    pub fn to_peer_addresses(peers: impl Iterator<Item = SocketAddr>, idle_timeout_ms: u32) -> Self {
-        let dialed: Vec<String> = peers.map(|peer| format!("dst {peer}")).collect();
+    /// Watches the connections to and from these peer addresses, for an etcd that runs as root.
+    pub fn to_peer_addresses(
+        peers: impl Iterator<Item = SocketAddr>,
+        own_peer_port: u16,
+        idle_timeout_ms: u32,
+    ) -> Self {
+        let dialed: Vec<String> = peers.map(|peer| format!("dst {peer} or src {peer}")).collect();
         Self {
             ss_filter: format!("( {} )", dialed.join(" or ")),
+            own_peer_port,
             socket_owner_user: None,
             idle_timeout_ms,
         }
@@ -155,9 +164,10 @@ impl DesiredReconnectService {
     /// The texts of the service's script and of its unit, in that order.
     fn render_script_and_unit(&self, watched: &WatchedConnections) -> [String; 2] {
         let script = format!(
-            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nlimit={}\n{SILENT_CONNECTION_AWK_CODE}{}",
+            "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nown_port={}\nlimit={}\n{SILENT_CONNECTION_AWK_CODE}{}",
             quote(&watched.ss_filter),
             quote(watched.socket_owner_user.as_deref().unwrap_or_default()),
+            watched.own_peer_port,
             watched.idle_timeout_ms,
             include_str!("reconnect/service.sh")
         );

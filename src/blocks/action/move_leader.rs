@@ -73,6 +73,8 @@ async fn choose_and_move_leader(
     let preference = backend.etcd_client.leader_preference();
     let mut members = maintenance_members_from_survey(observed);
     if desired.is_none() {
+        let connected = observed.member_list.best_connected_followers();
+        members.retain(|member| connected.contains(&member.id));
         // A follower can keep up through the leader's connections, while others can't connect to it.
         let names: Vec<String> = observed.member_list.healthy_servers().into_iter().collect();
         let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
@@ -89,6 +91,11 @@ async fn choose_and_move_leader(
     );
     match chosen {
         Some(id) => {
+            if let Some(stranded) = observed.member_list.stranded_under(&leader).first() {
+                return Err(refused(format!(
+                    "{leader} does not reach {stranded}, which would then accept no writes. Repair the route between them, and run this action again"
+                )));
+            }
             backend.transfer_leadership(observed, id).await?;
             progress.report(format!("the leadership moved from {from} to {leader}"));
         }
@@ -96,7 +103,7 @@ async fn choose_and_move_leader(
     }
     if !preference.preferred_servers.is_empty() && !preference.preferred_servers.contains(&leader) {
         progress.report(format!(
-            "{leader} is outside leader_networks, so the timer will move the leadership back. To keep it there, add that server's network to leader_networks"
+            "{leader} is outside leader_networks, so the timer will move the leadership back once all members reach each other. To keep it there, add that server's network to leader_networks"
         ));
     }
     Ok(())

@@ -132,6 +132,10 @@ impl EtcdAdmin for RestartBackend<'_> {
         self.maintenance_backend.member_list(survey)
     }
 
+    async fn observe_cuts(&self, survey: &mut Survey) {
+        self.maintenance_backend.observe_cuts(survey).await;
+    }
+
     async fn acquire_cluster_lock(
         &self,
         survey: &Survey,

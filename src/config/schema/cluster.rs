@@ -45,8 +45,9 @@ attributes! {
         /// measured, but at least 1000.
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
         /// The networks in which the leader should be. A timer on each member moves the leadership back there while all
-        /// members are healthy. The servers need `ss`, and `etcdctl` next to etcd. A change restarts no member.
-        /// Default: no timer, and any member may lead.
+        /// members are healthy. If a route breaks, it moves the leadership to a member that reaches all others. List
+        /// all networks to get only that. The servers need `ss`, and `etcdctl` next to etcd. A change restarts no
+        /// member. Default: no timer, and any member may lead.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a small service next to each member closes the member's silent connections to its peers, as after a
         /// NAT has forgotten them. Without it, etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A

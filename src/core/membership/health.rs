@@ -5,6 +5,7 @@ mod write_stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cuts::{Cuts, Rescue};
 use super::preflight::{FSYNC_ERROR_MS, packet_loss_percent};
 use super::{ObservedVoterCounts, quorum};
 
@@ -69,6 +70,14 @@ pub struct ObservedMemberHealth {
     pub scheduled_snapshot_error: Option<String>,
 }
 
+impl ObservedMemberHealth {
+    fn is_healthy(&self) -> bool {
+        self.unreachable_reason.is_none()
+            && self.service_state_if_not_running.is_none()
+            && self.unhealthy_reason.is_none()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FsyncStats {
     pub count: u64,
@@ -118,6 +127,8 @@ pub struct ObservedPeerConnection {
     pub port: u16,
     /// Whether a raft stream is active; `None` if `from` could not be queried.
     pub is_connected: Option<bool>,
+    /// Whether a stream has just delivered data. etcd counts a dead stream as active for minutes.
+    pub is_heard: bool,
     /// Why a test connection failed; `None` if it succeeded or was not tried.
     pub dial_error: Option<String>,
     /// The connections from `from` that `to` rejected: how many, their source address, and etcd's reason.
@@ -197,6 +208,8 @@ pub enum HealthProblem {
         quorum_size: usize,
         voters: usize,
     },
+    /// A member is cut from the leader, and another member reaches all.
+    Stranded(Rescue),
     /// The cluster serves quorum reads, but commits no writes.
     WritesStalled(WriteStall),
     /// The members do not all follow the same leader.
@@ -272,6 +285,33 @@ fn largest_connected_group(members: &[&ObservedMemberHealth], stays: impl Fn(&Ob
         .unwrap_or_default()
 }
 
+fn cuts(pairs: &[ObservedPeerConnection]) -> Cuts {
+    let is_silent = |pair: &&ObservedPeerConnection| {
+        !pair.is_heard && (pair.is_connected == Some(false) || pair.dial_error.is_some())
+    };
+    pairs
+        .iter()
+        .filter(is_silent)
+        .map(|pair| (pair.from.clone(), pair.to.clone()))
+        .collect()
+}
+
+/// The problem to report if a move of the leadership would bring a member back.
+pub fn stranded_problem(
+    cluster: &str,
+    members: &BTreeMap<String, ObservedMemberHealth>,
+    pairs: &[ObservedPeerConnection],
+) -> Option<HealthProblem> {
+    let healthy = || {
+        members
+            .iter()
+            .filter(|(_, member)| member.is_healthy() && member.role == Some(MemberRole::Voter))
+    };
+    let (leader, _) = healthy().find(|(_, member)| member.member_id == member.leader_id)?;
+    let voters = healthy().filter_map(|(name, member)| Some((name.as_str(), member.member_id?)));
+    Rescue::find(&cuts(pairs), leader, voters, Some(cluster)).map(HealthProblem::Stranded)
+}
+
 pub fn evaluate_health(
     members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPeerConnection],
@@ -279,21 +319,24 @@ pub fn evaluate_health(
 ) -> ClusterHealth {
     let listed = members.values().any(|member| member.role.is_some());
     let votes = |member: &ObservedMemberHealth| !listed || member.role == Some(MemberRole::Voter);
-    let healthy = |member: &ObservedMemberHealth| {
-        member.unreachable_reason.is_none()
-            && member.service_state_if_not_running.is_none()
-            && member.unhealthy_reason.is_none()
-    };
     let voters = members.values().filter(|member| votes(member)).count() + elsewhere.members.len();
     let needed = quorum(voters);
     let healthy_members: Vec<&ObservedMemberHealth> = members
         .values()
-        .filter(|member| votes(member) && healthy(member))
+        .filter(|member| votes(member) && member.is_healthy())
         .collect();
     let healthy_voters = healthy_members.len();
     let networks: BTreeSet<&String> = members.values().map(|member| &member.network).collect();
+    let cuts = cuts(pairs);
+    let fatal_failures = |lost: Option<&String>| {
+        let staying = members
+            .iter()
+            .filter(|(_, member)| votes(member) && member.is_healthy() && Some(&member.network) != lost);
+        cuts.failures_to_end_quorum(&staying.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), needed)
+    };
     let expendable = networks
         .into_iter()
+        .filter(|lost| fatal_failures(Some(lost)) > 0)
         .filter(|lost| largest_connected_group(&healthy_members, |member| member.network != **lost) >= needed);
     // In the worst case all relays fail first.
     let relays = healthy_members.iter().filter(|member| !member.outbound_only).count();
@@ -304,7 +347,7 @@ pub fn evaluate_health(
         voters,
         quorum_size: needed,
         healthy_voters,
-        failures_tolerated: healthy_voters.saturating_sub(needed).min(by_links),
+        failures_tolerated: fatal_failures(None).saturating_sub(1).min(by_links),
         networks_whose_loss_keeps_quorum: expendable.cloned().collect(),
         max_clock_skew_ms: 0,
         unreachable_voters: members

@@ -56,10 +56,16 @@ impl LeaderPreference {
             *self.round_trip_to_majority_ms.get(leader)?,
             *self.round_trip_to_majority_ms.get(other)?,
         );
-        (!self.preferred_servers.contains(leader)
+        ((self.is_indifferent() || !self.preferred_servers.contains(leader))
             && is_much_slower(far, near)
             && self.is_allowed_and_fast_leader(other))
         .then_some((far, near))
+    }
+
+    /// Whether `leader_networks` is unset, or has all measured servers.
+    pub fn is_indifferent(&self) -> bool {
+        let mut measured = self.round_trip_to_majority_ms.keys();
+        self.preferred_servers.is_empty() || measured.all(|server| self.preferred_servers.contains(server))
     }
 
     /// Whether `leader_networks` lets this server lead, and no other permitted server would be a much faster leader.
@@ -127,6 +133,7 @@ mod tests {
             leader_preference(servers, &[("a", a), ("c", c)]).round_trips_if_other_leads_faster("c", "a")
         };
         assert_eq!(far(&[], 20, 40), Some((40, 20)));
+        assert_eq!(far(&["a", "c"], 20, 40), Some((40, 20)));
         assert_eq!(
             [
                 far(&[], 1, 20),

@@ -85,6 +85,8 @@ pub enum LeavingRefusal {
         remaining_voters: usize,
         healthy_remaining_voters: usize,
     },
+    /// No other voter reaches all that would remain.
+    BridgesCut(super::cuts::CutPair),
     /// No member responds, and other members may still be running.
     NoQuorum,
     /// The member is the last one of a cluster that is to stay, so a new member would find nothing to join.
@@ -111,6 +113,7 @@ impl LeavingRefusal {
         matches!(
             self,
             Self::WouldLoseQuorum { .. }
+                | Self::BridgesCut(_)
                 | Self::NoQuorum
                 | Self::WouldReplaceLastRunningServer
                 | Self::NewMembersNotJoinedYet { .. }
@@ -129,6 +132,7 @@ impl LeavingRefusal {
 impl fmt::Display for LeavingRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            LeavingRefusal::BridgesCut(pair) => pair.fmt(f),
             LeavingRefusal::VotersDataDiffers(disagreement) => disagreement.fmt(f),
             LeavingRefusal::WouldLoseQuorum { remaining_voters, healthy_remaining_voters } => write!(
                 f,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::cuts::CutPair;
 use super::leadership::{LeaderCandidate, LeaderPreference};
 use super::{may_take_one_voter_offline, quorum};
 
@@ -44,6 +45,8 @@ pub(crate) enum DefragmentStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DefragmentRefusal {
     Unresponsive(String),
+    /// No other voter reaches all that would serve while the member on this server is defragmented.
+    BridgesCut(String, CutPair),
     /// The cluster would have no quorum while this member is defragmented.
     WouldLoseQuorum {
         server: String,
@@ -66,6 +69,7 @@ pub enum DefragmentRefusal {
 impl fmt::Display for DefragmentRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::BridgesCut(server, pair) => write!(f, "the member on {server} can't pause: {pair}"),
             Self::Unresponsive(name) => write!(
                 f,
                 "the member on {name} does not answer, or has no leader. Bring that member back, and run this action again"

@@ -501,8 +501,12 @@ pub(super) fn step_before_restart<O>(memory: &MemberRunMemory, desired: &Desired
             change_blocks_join,
         }));
     }
+    // A member that bridges a cut leads, so it goes last too. Another member's restart may repair the path.
     if this_member_leads && memory.others_await_restart {
         return Some(Step::LetOthersRestartFirst);
+    }
+    if let Some(pair) = &memory.bridged_pair {
+        return Some(Step::Refuse(MemberRefusal::BridgesCut(pair.clone())));
     }
     if this_member_leads && healthy_other_voters > 0 && memory.leader_move_attempts < MAX_LEADER_MOVES {
         return Some(Step::MoveLeader);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::cuts::{CutPair, Cuts};
 use super::leaving::ListedMember;
 use super::member::{ClusterWithLeader, ListedPeerUrls, MemberListStatus, OtherLearnerState};
 
@@ -37,6 +38,8 @@ pub struct MemberList {
     /// The ID of the member that is being changed, if it is listed.
     pub own_id: Option<u64>,
     pub leader_id: Option<u64>,
+    /// The pairs that don't reach each other. A survey under the cluster's lock observes them.
+    pub cuts: Cuts,
 }
 
 impl MemberList {
@@ -92,6 +95,42 @@ impl MemberList {
             .iter()
             .filter(|one| one.is_healthy && one.server_is_in_terraform_state);
         healthy.filter_map(|one| one.server.clone()).collect()
+    }
+
+    /// The servers and IDs of the healthy voters.
+    pub fn healthy_voters(&self) -> impl Iterator<Item = (&str, u64)> {
+        let voters = self.entries.iter().filter(|entry| entry.is_voter && entry.is_healthy);
+        voters.map(|entry| (entry.server.as_deref().unwrap_or_default(), entry.id))
+    }
+
+    /// A cut pair that keeps this healthy voter from pausing or leaving, because no other voter reaches all that stay.
+    pub fn pair_bridged_by(&self, id: Option<u64>) -> Option<CutPair> {
+        self.healthy_voters().find(|(_, voter)| Some(*voter) == id)?;
+        let staying = self.healthy_voters().filter(|(_, voter)| Some(*voter) != id);
+        self.cuts
+            .needs_bridge(&staying.map(|(server, _)| server).collect::<Vec<_>>())
+    }
+
+    /// The healthy voters that would have no leader if the member on `server` led.
+    pub fn stranded_under(&self, server: &str) -> Vec<&str> {
+        let healthy: Vec<&str> = self.healthy_voters().map(|(server, _)| server).collect();
+        self.cuts.missed_by(server, &healthy)
+    }
+
+    /// The healthy followers that reach the most healthy voters, and then the most other members.
+    pub fn best_connected_followers(&self) -> BTreeSet<u64> {
+        let missed = |server: &str| {
+            (
+                self.stranded_under(server).len(),
+                self.cuts.pairs().filter(|(from, _)| *from == server).count(),
+            )
+        };
+        let followers = || self.healthy_voters().filter(|(_, id)| Some(*id) != self.leader_id);
+        let fewest = followers().map(|(server, _)| missed(server)).min();
+        followers()
+            .filter(|(server, _)| Some(missed(server)) == fewest)
+            .map(|(_, id)| id)
+            .collect()
     }
 
     /// The servers whose members are listed and not healthy.
@@ -182,6 +221,7 @@ mod tests {
             entries: vec![entry(1, Some("a1")), entry(2, Some("b1")), entry(3, None)],
             own_id: Some(1),
             leader_id: Some(1),
+            cuts: Cuts::default(),
         };
         list.entries[2].minor_version = Some(6);
         let live_cluster = list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, Some(1));
@@ -238,6 +278,7 @@ mod tests {
             entries: vec![entry(1, Some("a1")), learner, given_up],
             own_id: Some(1),
             leader_id: Some(1),
+            cuts: Cuts::default(),
         };
         assert_eq!(list.abandoned_voter_or_other_learner().map(|one| one.id), Some(3));
         assert_eq!(list.learner_of_other_server().map(|one| one.id), Some(2));

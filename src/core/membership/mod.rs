@@ -33,6 +33,7 @@
 pub mod accidental_rebootstrap;
 pub mod bootstrap;
 pub mod bootstrap_phase;
+pub mod cuts;
 pub mod data_consistency;
 pub mod data_damage;
 pub mod data_loss_acknowledgement;

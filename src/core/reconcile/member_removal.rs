@@ -424,6 +424,9 @@ impl<B: Backend> MemberRemover<'_, B> {
                 let is_destroyed = self.request.planned_cluster_outcome == PlannedClusterOutcome::MayBeDestroyed
                     && self.may_stop_with_all_members();
                 if let Some(own) = running.filter(|_| !is_destroyed) {
+                    if let Some(pair) = list.pair_bridged_by(Some(own.id)) {
+                        return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::BridgesCut(pair))));
+                    }
                     match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
                         VoterDataComparison::Different(found) if !found.allows_removal_of_member(own.id) => {
                             return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::VotersDataDiffers(found))));

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use time::OffsetDateTime;
 
 use super::closed_peer_ports;
+use super::cuts;
 use super::data_comparison;
 use super::etcd_client::EtcdClient;
 use super::member_states::{MemberStates, format_as_lines, observe_member_states};
@@ -19,6 +20,7 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::config::warnings::SharedWarning;
+use crate::core::membership::cuts::Rescue;
 use crate::core::membership::data_consistency::revisions_suggest_data_divergence;
 use crate::core::membership::data_damage::DataDamage;
 use crate::core::membership::health::WriteStall;
@@ -132,7 +134,10 @@ impl ClusterHealthChecks<'_> {
             let standing = self.observe_member_states().await;
             // The second observation leaves out a member that lacked a leader only during an election.
             if standing.has_quorum() != Some(false) && standing.down_members.iter().any(|one| one.server == server) {
-                return Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into();
+                return match self.find_rescue(server).await {
+                    Some(rescue) => Diagnostic::from(MemberWarning::RouteBroken(rescue)).into(),
+                    None => Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into(),
+                };
             }
             return self.no_quorum_warning(&standing).await.into_iter().collect();
         }
@@ -141,6 +146,32 @@ impl ClusterHealthChecks<'_> {
             found.extend(self.alarms_warning(api).await);
         }
         found
+    }
+
+    async fn survey_with_cuts(&self) -> Option<Survey> {
+        let mut survey = survey_cluster_for_member(self.etcd_client, "", None, self.etcd_client.topology()).await?;
+        cuts::observe(self.etcd_client, &mut survey).await;
+        Some(survey)
+    }
+
+    /// Whether two running voters are known not to reach each other.
+    pub async fn has_cuts(&self) -> bool {
+        self.survey_with_cuts()
+            .await
+            .is_some_and(|survey| !survey.member_list.cuts.is_empty())
+    }
+
+    /// The move of the leadership that would give the member on this server a leader again.
+    async fn find_rescue(&self, server: &str) -> Option<Rescue> {
+        let survey = self.survey_with_cuts().await?;
+        let list = &survey.member_list;
+        let leader = survey.servers_by_member_id.get(&survey.leader_id)?;
+        let cluster = matches!(self.distribution, Distribution::Etcd).then_some(self.configured_cluster_name);
+        let rescue = Rescue::find(&list.cuts, leader, list.healthy_voters(), cluster)?;
+        list.cuts.separates(leader, server).then(|| Rescue {
+            stranded: server.to_owned(),
+            ..rescue
+        })
     }
 
     /// A warning if reads succeed and writes stall. `status` and `members` come from the member that the write probe

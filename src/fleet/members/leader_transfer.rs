@@ -17,10 +17,8 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
     if !survey.member_list.own_member_is_leader() {
         return Ok(());
     }
-    let others = survey
-        .members
-        .iter()
-        .filter(|one| !one.is_learner && Some(one.id) != survey.member_list.own_id);
+    let connected = survey.member_list.best_connected_followers();
+    let others = survey.members.iter().filter(|member| connected.contains(&member.id));
     let fit = others.filter_map(|one| {
         Some(LeaderCandidate {
             id: one.id,

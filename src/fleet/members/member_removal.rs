@@ -10,6 +10,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::cluster_turn::take_cluster_lock;
+use super::cuts;
 use super::etcd_client::EtcdClient;
 use super::member_list_changes::retry_member_change_until_confirmed;
 use super::member_states::{observe_member_states, unhealthy_members_paragraph};
@@ -204,6 +205,12 @@ impl EtcdAdmin for RemovalBackend<'_> {
 
     fn member_list(&self, survey: &Survey) -> MemberList {
         survey.member_list.clone()
+    }
+
+    async fn observe_cuts(&self, survey: &mut Survey) {
+        if let Some(etcd_client) = self.etcd_client().await {
+            cuts::observe(&etcd_client, survey).await;
+        }
     }
 
     async fn acquire_cluster_lock(

@@ -4,6 +4,7 @@ pub mod borrow_certificate;
 pub mod certificates;
 pub mod closed_peer_ports;
 pub mod cluster_turn;
+pub mod cuts;
 pub mod data_comparison;
 pub mod etcd_client;
 pub mod free_disk_space;

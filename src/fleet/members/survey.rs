@@ -32,6 +32,8 @@ pub struct Survey {
     /// The member list with each member's server and health, in the form that the decisions in `core` take.
     pub member_list: MemberList,
     pub leader_id: u64,
+    /// The servers whose members respond, with or without a leader.
+    pub responding_servers: Vec<String>,
     /// The leader's API, if the leader responds.
     pub leader_api: Option<MemberApi>,
     /// The statuses of the members that respond and follow the leader, by member ID.
@@ -141,6 +143,7 @@ pub async fn survey_cluster_for_member(
 ) -> Option<Survey> {
     let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
     let mut responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
+    let responding_servers = responses.iter().map(|(server, ..)| server.clone()).collect();
     responses.retain(|(_, _, status)| status.has_leader());
     // A member's own list may be old; one that a quorum confirms is not.
     let mut voters: Vec<_> = responses
@@ -197,6 +200,7 @@ pub async fn survey_cluster_for_member(
         entries: member_list_entries(&members, &servers_by_member_id, &healthy, &connected, etcd_client),
         own_id,
         leader_id: Some(leader_id),
+        ..MemberList::default()
     };
     Some(Survey {
         responding_voter_api: api.clone(),
@@ -205,6 +209,7 @@ pub async fn survey_cluster_for_member(
         servers_by_member_id,
         member_list,
         leader_id,
+        responding_servers,
         leader_api: leading,
         healthy_statuses_by_member_id: healthy,
         healthy_members: following,

@@ -3,6 +3,7 @@
 
 use super::closed_peer_ports::{self, ClosedPeerPort};
 use crate::config::distribution_wording::Distribution;
+use crate::core::membership::cuts::Rescue;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::etcd::api::Member;
@@ -35,6 +36,8 @@ pub(crate) enum MemberWarning<'a> {
         cluster_name: &'a str,
         divergence_description: String,
     },
+    #[strum(serialize = "route-broken")]
+    RouteBroken(Rescue),
     PeerPortClosed {
         server: &'a str,
         closed_ports: Vec<ClosedPeerPort>,
@@ -121,21 +124,27 @@ impl From<MemberWarning<'_>> for Diagnostic {
                         "lacks `ss`. Install the package iproute2 or iproute there.".to_owned()
                     }
                     ReconnectServiceFailure::ServiceFailed => format!(
-                        "can't run {reconnect_unit_name}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. To see the \
+                        "can't run {reconnect_unit_name}, which needs CAP_NET_ADMIN and a kernel with INET_DIAG_DESTROY. Containers often lack the first. \
+                         Raspberry Pi OS, Oracle Linux with UEK, and the RHEL family up to 9.2 lack the second. To see the \
                          cause, run there:\n\n  {}\n\nOnce the cause is fixed, restart that service.",
                         manual_commands::show_log(&reconnect_unit_name)
                     ),
                 };
                 let retries = match distribution {
-                    Distribution::Etcd => "set `tcp_retries2 = 5` in its etcd_member",
-                    Distribution::K3s => "set the sysctl `net.ipv4.tcp_retries2` to 5 there",
+                    Distribution::Etcd => "set `tcp_retries2 = 5` in every etcd_member, which also ends this warning",
+                    Distribution::K3s => "set the sysctl `net.ipv4.tcp_retries2` to 5 on all servers",
                 };
                 let detail = format!(
-                    "The member works, but if a NAT forgets its connections, it accepts no writes for minutes. Server {server} {cause}\n\nIf that is not \
-                     possible, {retries}, which shortens the wait but affects all TCP connections of the server. To remove the service and this warning, \
+                    "The member works. If a NAT forgets its connections, it depends on its peers to close them. Server {server} {cause}\n\nIf that is not \
+                     possible, and only one server has this warning, its peers are enough. Between two such servers, reconnecting takes minutes. Then \
+                     {retries}. That setting affects all TCP connections of a server. To remove the service from all servers, \
                      set `close_silent_connections = false` in the cluster."
                 );
                 Diagnostic::warning(code, format!("Silent connections are not closed on {server}"), detail)
+            }
+            MemberWarning::RouteBroken(rescue) => {
+                let summary = format!("A broken route keeps {} from the leader", rescue.stranded);
+                Diagnostic::warning(code, summary, format!("The member on {rescue}."))
             }
             MemberWarning::LearnerNotInConfiguration { cluster_name, learner } => {
                 let detail = format!(

@@ -1,5 +1,6 @@
 # Dials all targets at once, each `tries` times, and answers `dial` (NAME CODE TIMES-IN-MS, or NAME CODE MESSAGE). Given: targets
 # (`NAME ADDRESS PORT` each, separated by spaces), seconds, tries. bash measures from within; without it nc or busybox dials.
+# dial_with may name a function that takes the place of `timeout`.
 dial_in_bash='
 now() { if [ -n "$EPOCHREALTIME" ]; then moment=${EPOCHREALTIME/[.,]/}; else moment=$(($(date +%s%N) / 1000)); fi; }
 times=
@@ -12,9 +13,9 @@ done
 echo $times'
 dial_one() {
   if command -v bash >/dev/null 2>&1; then
-    said=$(timeout "$seconds" bash -c "$dial_in_bash" dial "$2" "$3" "$tries" 2>&1) && code=0 || code=$?
+    said=$("${dial_with:-timeout}" "$seconds" bash -c "$dial_in_bash" dial "$2" "$3" "$tries" 2>&1) && code=0 || code=$?
   elif command -v nc >/dev/null 2>&1; then
-    said=$(timeout "$seconds" nc -w "$seconds" "$2" "$3" 2>&1 </dev/null) && { code=0; said=; } || code=$?
+    said=$("${dial_with:-timeout}" "$seconds" nc -w "$seconds" "$2" "$3" 2>&1 </dev/null) && { code=0; said=; } || code=$?
   else
     said='' code=127
   fi

@@ -38,6 +38,8 @@ pub struct NewPeerAddressTester<'a> {
     pub interface_addresses_by_server: BTreeMap<String, BTreeSet<IpAddr>>,
     /// Identifies members by their certificates. `None` without TLS.
     pub member_identity_probe: Option<MemberIdentityProbe<'a>>,
+    /// Adds what has to precede the dials to their script.
+    pub prepare_dials: &'a (dyn Fn(Script) -> Script + Sync),
     pub timeout: Duration,
 }
 
@@ -263,7 +265,7 @@ impl NewPeerAddressTester<'_> {
                     port: place.port,
                 });
                 let script = dialing::add_dial_steps(
-                    Script::new("testing new paths"),
+                    (self.prepare_dials)(Script::new("testing new paths")),
                     &targets.collect::<Vec<_>>(),
                     DIAL_TIMEOUT_SECONDS,
                     1,

@@ -7,5 +7,6 @@ remove_leader_timer() {
     services_reload
     service_reset "etcd-leader@$1.timer" "etcd-leader@$1.service"
   fi
-  remove_files "/etc/etcd/$1/return-leader" "/run/terraform-provider-etcd.leader-$1.said" "/run/terraform-provider-etcd.leader-$1.next"
+  remove_files "/etc/etcd/$1/return-leader" "/run/terraform-provider-etcd.leader-$1.said" "/run/terraform-provider-etcd.leader-$1.next" \
+    "/run/terraform-provider-etcd.leader-$1.cut"
 }

@@ -77,10 +77,21 @@ fn measure_leaderless_time(lab: &Lab, timeout: Duration) -> Result<Duration> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
+    check_join_with_lagging_peer("lagging", "false")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_joins_while_the_service_reconnects_the_first_peer() -> Result<()> {
+    check_join_with_lagging_peer("lagging-on", "null")
+}
+
+fn check_join_with_lagging_peer(name: &str, closes_connections: &str) -> Result<()> {
     let four = ["a1", "b1", "b2", "c1"];
-    let lab = LabSpec::standard(&lab_prefix("lagging")).only_hosts(&four).start()?;
-    let mut fixture =
-        ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&four).start()?;
+    let three =
+        Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
+    let mut fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &three)?;
     move_leader_to(&lab, &THREE_HOSTS, "b1")?;
     let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
     // etcd changes its list only after its peers were connected for some seconds.
@@ -97,7 +108,7 @@ fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     eventually("the learner is added again", || {
         run_etcdctl(&lab, "b1", add).map(|_| true)
     })?;
-    let grown = Configuration::new(&lab, &four, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, "false");
+    let grown = Configuration::new(&lab, &four, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
     fixture.terraform.write_file("main.tf", &grown.render())?;
     fixture.terraform.apply()?;
     fixture.member_hosts = four.to_vec();

@@ -253,6 +253,18 @@ const INSTALL_BROKEN_SS_SCRIPT: &str =
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn its_peers_reconnect_a_server_that_cannot_close_connections() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("reconnect-peer"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    run_on(&lab, "b1", INSTALL_BROKEN_SS_SCRIPT)?;
+    let _fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    move_leader_to(&lab, &HOSTS, "c1")?;
+    assert_member_reconnects(&lab, "b1")
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-not"))
         .only_hosts(&HOSTS)

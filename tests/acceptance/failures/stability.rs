@@ -36,7 +36,8 @@ fn highest_raft_term(lab: &Lab) -> Result<u64> {
 fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: Duration) -> Result<u64> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(75.0))?;
-    let mut configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
+    let mut configuration =
+        Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("leader_networks", r#"["A", "B", "C"]"#);
     if let Some((heartbeat, election)) = timing {
         configuration = configuration
             .with_cluster("heartbeat_interval", heartbeat.to_string())
@@ -69,6 +70,10 @@ fn count_elections(name: &str, timing: Option<(u32, u32)>, line: Delay, lasts: D
     }
     text += &format!(", {acknowledged} writes, none lost, longest pause {pause:.1?}");
     eprintln!("{text}");
+    for host in THREE_HOSTS {
+        let log = lab.exec(host, "journalctl -q -o cat -t etcd-leader")?.stdout;
+        ensure!(!log.contains("The leadership moved"), "{host}: {log}");
+    }
     ensure!(assert_one_cluster(&lab, &THREE_HOSTS)? == fixture.cluster_id);
     Ok(after - before)
 }

@@ -15,13 +15,13 @@ use crate::lab_prefix;
 
 const PATH_CLOSED_CODE: &str = "change-new-path-closed";
 const HOSTS_IN_THREE_SITES: [&str; 3] = ["a1", "b2", "c1"];
-const HOSTS_IN_ONE_SITE: [&str; 3] = ["a1", "a2", "a3"];
+pub(crate) const HOSTS_IN_ONE_SITE: [&str; 3] = ["a1", "a2", "a3"];
 
 fn hosts_files(lab: &Lab, hosts: &[&str]) -> Result<Vec<String>> {
     hosts.iter().map(|host| lab.read_file(host, "/etc/hosts")).collect()
 }
 
-fn set_on_each_server(
+pub(crate) fn set_on_each_server(
     configuration: Configuration,
     hosts: &[&str],
     name: &str,
@@ -73,7 +73,7 @@ fn without_the_preflight_an_apply_that_ends_the_quorum_fails() -> Result<()> {
 }
 
 /// Three hosts of one site with a public interface each. A tunnel gives them the addresses 172.16.0.N.
-fn lab_with_tunnel(builder: LabSpec) -> Result<Lab> {
+pub(crate) fn lab_with_tunnel(builder: LabSpec) -> Result<Lab> {
     let third = HostSpec::new("a3", "A", [10, 0, 0, 13]).one_to_one([203, 0, 113, 13]);
     let lab = builder
         .only_hosts(&["a1", "a2"])
@@ -90,16 +90,16 @@ fn lab_with_tunnel(builder: LabSpec) -> Result<Lab> {
     Ok(lab)
 }
 
-fn private_address(number: usize) -> String {
+pub(crate) fn private_address(number: usize) -> String {
     format!("10.0.0.1{number}")
 }
 
-fn public_address(number: usize) -> String {
+pub(crate) fn public_address(number: usize) -> String {
     format!("203.0.113.1{number}")
 }
 
 /// A configuration with one network, whose servers have only the tunnel's addresses.
-fn config_on_tunnel(lab: &Lab) -> Result<Configuration> {
+pub(crate) fn config_on_tunnel(lab: &Lab) -> Result<Configuration> {
     let mut all = Configuration::new(lab, &HOSTS_IN_ONE_SITE, VERSION_WITH_ANY_SOURCE)?;
     for (number, host) in (1..).zip(HOSTS_IN_ONE_SITE) {
         let ssh = format!("{{ host = {:?} }}", public_address(number));

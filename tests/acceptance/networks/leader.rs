@@ -28,7 +28,7 @@ fn with_c_far_away(builder: LabSpec) -> Result<Lab> {
     Ok(lab)
 }
 
-fn leader_timer_log(lab: &Lab, host: &str) -> Result<String> {
+pub(super) fn leader_timer_log(lab: &Lab, host: &str) -> Result<String> {
     run_on(
         lab,
         host,

@@ -1,10 +1,11 @@
 //! Firewalls, names, and servers that accept no connections.
 
+mod broken_route;
 mod dynamic_dns;
 mod far_member;
 pub(crate) mod firewalls;
 mod hosts_file;
 mod large_packets;
-mod layout_edits;
+pub(crate) mod layout_edits;
 mod leader;
 pub(crate) mod outbound;

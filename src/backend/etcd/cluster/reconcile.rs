@@ -426,6 +426,7 @@ impl Backend for ClusterBackend<'_> {
         });
         let staying = to_decision_input(&look.desired_servers);
         let new_paths = NewPeerAddressTester {
+            prepare_dials: &std::convert::identity,
             connections: self.connections,
             desired_servers: &self.cluster.servers,
             topology: self.topology,

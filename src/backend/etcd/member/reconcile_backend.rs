@@ -35,6 +35,7 @@ use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::release::Arch;
 use crate::fleet::members::cluster_turn::{ClusterTurnError, take_cluster_lock};
+use crate::fleet::members::cuts;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::observe_service;
@@ -231,6 +232,12 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
 
     fn member_list(&self, survey: &Survey) -> MemberList {
         survey.member_list.clone()
+    }
+
+    async fn observe_cuts(&self, survey: &mut Survey) {
+        if let Ok(etcd_client) = self.apply_context.etcd_client() {
+            cuts::observe(etcd_client, survey).await;
+        }
     }
 
     async fn acquire_cluster_lock(

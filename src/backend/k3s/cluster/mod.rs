@@ -5,6 +5,7 @@ mod cluster_files;
 mod data_ownership;
 mod member_addresses;
 mod member_identity;
+mod new_paths;
 pub(crate) mod reconcile;
 mod ssh_links;
 
@@ -60,7 +61,11 @@ impl DecodedK3sCluster {
                 .member_addresses()
                 .values()
                 .map(|address| (*address, PEER_PORT).into());
-            WatchedConnections::to_peer_addresses(peers, peer_connection_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS))
+            WatchedConnections::to_peer_addresses(
+                peers,
+                PEER_PORT,
+                peer_connection_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
+            )
         });
         DesiredReconnectService {
             unit_instance_name: service_units::k3s_prefixed_cluster_name(&self.cluster.name),

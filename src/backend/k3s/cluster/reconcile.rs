@@ -136,27 +136,12 @@ impl K3sClusterBackend<'_> {
     /// Returns the directed pairs whose addresses change, except those over SSH links, which
     /// [`Self::check_before_writes_and_open_links`] tests.
     fn changed_peer_routes(&self) -> Vec<ChangedPeerRoute> {
-        let Some((before, rules)) = self.prior_cluster.and_then(|before| {
-            Some((
-                &before.decoded_cluster,
-                before.decoded_cluster.member_address_translation.as_ref()?,
-            ))
-        }) else {
+        let before = self.prior_cluster.map(|before| &before.decoded_cluster);
+        let Some(before) = before.filter(|before| before.member_address_translation.is_some()) else {
             return Vec::new();
         };
         let mut routes = route_changes::changed_peer_routes(&before.topology, &self.desired_cluster.topology);
         routes.retain(|route| !route.uses_ssh_link);
-        for route in &mut routes {
-            // The present rules would send a connection to a member address along the old path, but only one to etcd's
-            // ports.
-            let is_translated = rules
-                .member_addresses()
-                .values()
-                .any(|member| route.new_endpoint.address.ip() == Some((*member).into()));
-            if let Some(port) = rules.join_ports().first().filter(|_| is_translated) {
-                (route.old_endpoint.port, route.new_endpoint.port) = (*port, *port);
-            }
-        }
         routes
     }
 
@@ -377,6 +362,7 @@ impl Backend for K3sClusterBackend<'_> {
     ) -> Vec<NewPeerAddressTest> {
         let places = self.server_locations_and_machines(&look.desired_servers);
         let new_paths = NewPeerAddressTester {
+            prepare_dials: &std::convert::identity,
             connections: self.connections(),
             desired_servers: &self.desired_cluster.cluster.servers,
             topology: &self.desired_cluster.topology,
@@ -396,7 +382,13 @@ impl Backend for K3sClusterBackend<'_> {
         let has_member = |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(observed)) if !observed.k3s_state.is_running);
         let mut routes = self.changed_peer_routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
-        new_paths.test_routes(&routes).await
+        match self
+            .prior_cluster
+            .and_then(|before| before.decoded_cluster.member_address_translation.as_ref())
+        {
+            Some(rules) => super::new_paths::test(new_paths, rules, routes).await,
+            None => Vec::new(),
+        }
     }
 
     async fn collect_preflight_measurements(

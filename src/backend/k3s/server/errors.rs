@@ -122,6 +122,15 @@ pub(crate) enum K3sApplyError {
         .0.join("\n")
     )]
     PeersNotConnected(Vec<String>),
+    /// These pairs are not connected, although their peer ports are open.
+    #[error(
+        "k3s is running, and the peer ports are open, but not all etcd members reach each other:\n{}\n\netcd rejects a peer whose source address \
+         is not in the peer's certificate, and k3s puts a new `tls-san` there only at its next start. No further server was restarted. If this \
+         change gives servers new addresses, apply again: each apply restarts at least one more of them. If a NAT changes a server's source \
+         address, set its `egress_addresses`. k3s' log has that address in its lines about a \"rejected connection\".",
+        .0.join("\n")
+    )]
+    PeersRejected(Vec<String>),
     /// The private address of these servers is on no interface that is up.
     #[error(
         "k3s is running, but not all etcd members reach each other. The private network is down on {}: no interface that is up has the \

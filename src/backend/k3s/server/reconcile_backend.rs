@@ -35,6 +35,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
+use crate::fleet::members::cuts;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
@@ -212,6 +213,12 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
         let mut list = survey.member_list.clone();
         list.entries.iter_mut().for_each(|one| one.minor_version = None);
         list
+    }
+
+    async fn observe_cuts(&self, survey: &mut Survey) {
+        if let Some(etcd_client) = self.etcd_client().await {
+            cuts::observe(&etcd_client, survey).await;
+        }
     }
 
     async fn acquire_cluster_lock(
@@ -533,9 +540,16 @@ impl Backend for K3sServerBackend<'_, '_> {
     }
 
     async fn peers_not_connected_error(&self, _: Duration, missing: Vec<String>) -> K3sApplyError {
-        self.apply_context
-            .private_network_down_error()
-            .await
-            .unwrap_or(K3sApplyError::PeersNotConnected(missing))
+        if let Some(error) = self.apply_context.private_network_down_error().await {
+            return error;
+        }
+        let servers = self.lock_last_survey().healthy_servers.clone();
+        let both_run = |from: &str, to: &str| servers.contains(from) && servers.contains(to);
+        match self.etcd_client().await {
+            Some(client) if closed_peer_ports::find_closed_ports(&client, both_run).await.is_empty() => {
+                K3sApplyError::PeersRejected(missing)
+            }
+            _ => K3sApplyError::PeersNotConnected(missing),
+        }
     }
 }

@@ -16,6 +16,7 @@ use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
+use crate::fleet::members::cuts;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
@@ -50,6 +51,10 @@ impl EtcdAdmin for MaintenanceBackend<'_> {
 
     fn member_list(&self, survey: &Survey) -> MemberList {
         survey.member_list.clone()
+    }
+
+    async fn observe_cuts(&self, survey: &mut Survey) {
+        cuts::observe(&self.etcd_client, survey).await;
     }
 
     async fn acquire_cluster_lock(

@@ -74,6 +74,8 @@ pub(super) fn build_state(
         .map(|(name, probe)| (name.to_string(), observed.member_health(name, probe)))
         .collect();
     let mut health = evaluate_health(&member_health, &pairs, &observed.members_without_server());
+    let stranded = health::stranded_problem(topology.cluster_name().as_str(), &member_health, &pairs);
+    health.problems.splice(..0, stranded);
     let differs = probes.values().find_map(|probe| probe.data_divergence_message.clone());
     health
         .problems
@@ -349,6 +351,7 @@ impl<'a> ObservedCluster<'a> {
             expected_address: expected.map(|address| address.to_string()),
             port: peer.peer_port,
             is_connected,
+            is_heard: heard() == Some(true),
             dial_error: here
                 .and_then(|probe| probe.peer_dial_results.get(to.as_str()))
                 .filter(|dialed| !matches!(dialed, DialResult::Open(_)))

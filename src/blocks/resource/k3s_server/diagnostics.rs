@@ -26,7 +26,9 @@ pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyEr
         K3sApplyError::PrivateNetworkDown(servers) => {
             format!("The private network is down on server {}", servers.join(", "))
         }
-        K3sApplyError::PeersNotConnected(_) => "The etcd members of k3s are not all connected".to_owned(),
+        K3sApplyError::PeersNotConnected(_) | K3sApplyError::PeersRejected(_) => {
+            "The etcd members of k3s are not all connected".to_owned()
+        }
         K3sApplyError::StartRequirementMissing { .. } | K3sApplyError::ClusterTurnNotAcquired { .. } => {
             format!("k3s on server {name} was not changed")
         }

@@ -33,7 +33,7 @@ pub(super) fn leader_far_from_majority_warning(
         leader_name_and_round_trip_ms: (leader, far),
         nearer_member_name_and_round_trip_ms: (&member.server, near),
         nearer_member_id: status.member_id,
-        suggested_leader_networks: preference.preferred_servers.is_empty().then_some(networks),
+        suggested_leader_networks: preference.is_indifferent().then_some(networks),
     };
     session
         .once_per_run

@@ -393,12 +393,13 @@ impl MemberResource {
         );
         diagnostics.extend(looked.cluster_health_checks().members_not_in_config_warning(&members));
         let session = looked.connections.cluster_session(cluster.token());
-        diagnostics.extend(distant_leader_warning::leader_far_from_majority_warning(
-            &session,
-            &decoded.member,
-            &status,
-            &names,
-        ));
+        // Across a broken route, the advised move would strand a member.
+        if let Some(warning) =
+            distant_leader_warning::leader_far_from_majority_warning(&session, &decoded.member, &status, &names)
+            && !looked.cluster_health_checks().has_cuts().await
+        {
+            diagnostics.push(warning);
+        }
         state.set(MEMBER.member_id(), format!("{:x}", status.member_id));
         let desired = decoded
             .topology

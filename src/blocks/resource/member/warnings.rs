@@ -402,7 +402,7 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let lasting = match networks {
                     Some(networks) => format!(
-                        "To have the leadership return by itself after reboots and crashes, add this line to the etcd_cluster:\n\n  leader_networks = {:?}",
+                        "To have the leadership return by itself after reboots and crashes, set this in the etcd_cluster:\n\n  leader_networks = {:?}",
                         Vec::from_iter(networks)
                     ),
                     None => format!(

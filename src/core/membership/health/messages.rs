@@ -56,6 +56,7 @@ impl fmt::Display for HealthProblem {
                 "it is unknown whether there is a quorum. {healthy} of {voters} voting members are known to be healthy, and {quorum_size} are needed. The \
                  servers of {unreachable} members could not be reached. Restore SSH access to those servers, and check again"
             ),
+            Self::Stranded(rescue) => rescue.fmt(f),
             Self::WritesStalled(stall) => write!(f, "{stall}"),
             Self::MembersDisagreeOnLeader => write!(
                 f,

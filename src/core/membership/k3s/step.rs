@@ -259,7 +259,7 @@ fn next_restart_step(
     match step_before_restart(memory, desired) {
         None => install_and_start_step(StartMode::Restart, StartProgress::Started),
         Some(Step::Refuse(MemberRefusal::NoQuorumForRestart)) if observed.certificate_has_expired => renew,
-        Some(refusal @ Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. }))
+        Some(refusal @ Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. } | MemberRefusal::BridgesCut(_)))
             if observed.certificate_has_expired =>
         {
             match &facts.other_server_states {

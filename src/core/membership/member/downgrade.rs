@@ -59,11 +59,15 @@ impl ClusterVersions {
             .any(|report| !report.is_from_member_being_changed && report.running_minor <= target)
             || (self.unresponsive_count > 0 && storages().any(|storage| storage <= target));
         if !self.reports.iter().any(|report| report.is_from_member_being_changed) {
+            // An initial member that starts late with the older version does not convert the data of the others.
+            let has_older_format = if self.stopped_member_has_newer_format {
+                held && converted
+            } else {
+                held || converted
+            };
             return match downgrading {
                 true => DowngradeReadiness::StartCurrentVersionFirst,
-                false if held || (converted && !self.stopped_member_has_newer_format) => {
-                    DowngradeReadiness::ReadyForOlderVersion
-                }
+                false if has_older_format => DowngradeReadiness::ReadyForOlderVersion,
                 false if may_downgrade => DowngradeReadiness::StartCurrentVersionFirst,
                 false => DowngradeReadiness::NotPossible,
             };

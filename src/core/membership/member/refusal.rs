@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::membership::cuts::CutPair;
 use crate::membership::data_consistency::DataDivergence;
 use crate::membership::data_loss_advice::ETCD_DATA_LOST_ADVICE;
 use crate::membership::k3s::K3sChangeRefusal;
@@ -76,6 +77,8 @@ pub enum MemberRefusal {
         /// How many of the other voters are healthy.
         healthy_other_voters: usize,
     },
+    /// No other voter reaches all that would run during the restart.
+    BridgesCut(CutPair),
     /// A restart would interrupt the quorum of a cluster that has one or two voters, and is planned to have more. Those
     /// have to join first.
     #[strum(serialize = "restart-before-join")]
@@ -151,6 +154,7 @@ impl MemberRefusal {
         matches!(
             self,
             Self::RestartWouldLoseQuorum { .. }
+                | Self::BridgesCut(_)
                 | Self::NoQuorumForRestart
                 | Self::VotersDataDiffers(_)
                 | Self::NoClusterToJoin
@@ -272,6 +276,7 @@ impl fmt::Display for MemberRefusal {
                  the configuration and apply, and add them in the next apply. If no restart is planned, check the firewall and the port forwarding",
                 servers.join(", ")
             ),
+            MemberRefusal::BridgesCut(pair) => pair.fmt(f),
             MemberRefusal::RestartWouldLoseQuorum { voters, healthy_other_voters } => write!(
                 f,
                 "restarting this member would leave {healthy_other_voters} of {voters} voting members healthy, and {} are needed for a quorum. This step changed nothing on \

@@ -1,6 +1,7 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
 use super::{ClusterVersions, DataOwnershipEvidence, DesiredMember, DowngradeReadiness, ObservedCluster, ReportedRole};
+use crate::membership::cuts::CutPair;
 use crate::membership::data_damage::DataDamage;
 
 /// What the current run has learned about one member, and which operations it has completed.
@@ -8,6 +9,8 @@ use crate::membership::data_damage::DataDamage;
 pub struct MemberRunMemory {
     /// The cluster as its other members report it; `None` until it was observed, and again after every change.
     pub observed_cluster: Option<ObservedCluster>,
+    /// A cut pair that only this member connects. It is observed together with the cluster.
+    pub bridged_pair: Option<CutPair>,
     pub reported_role: Option<ReportedRole>,
     /// Whether this run has started the member for its adoption, and has not changed its peer URL yet.
     pub started_for_adoption_with_old_url: bool,

@@ -22,6 +22,9 @@ pub trait EtcdAdmin: Sync {
     /// Queries all members at once, on behalf of the member on the server `own`. Returns `None` if no member that is
     /// part of a quorum responds.
     async fn survey_members(&self, own: Option<&str>) -> Result<Option<Self::MemberSurvey>, Self::Error>;
+    /// Adds the pairs that don't reach each other to a survey. The default observes none, and is for callers that never
+    /// interrupt a healthy member.
+    async fn observe_cuts(&self, _survey: &mut Self::MemberSurvey) {}
     /// Returns the member list from a survey, which a quorum has confirmed.
     fn member_list(&self, survey: &Self::MemberSurvey) -> MemberList;
     async fn acquire_cluster_lock(
@@ -67,14 +70,25 @@ pub async fn survey_members_under_cluster_lock<A: EtcdAdmin>(
     let Some(early) = admin.survey_members(own).await? else {
         return Ok(None);
     };
-    if !turn
+    let is_lock_new = turn
         .acquire_cluster_lock_unless_held(admin.acquire_cluster_lock(&early, limits))
-        .await?
-    {
-        return Ok(Some(early));
+        .await?;
+    if !is_lock_new {
+        return Ok(Some(with_cuts(admin, early).await));
     }
-    let (survey, observed) = tokio::join!(admin.survey_members(own), observe_again);
+    let survey_again = async {
+        Ok(match admin.survey_members(own).await? {
+            Some(survey) => Some(with_cuts(admin, survey).await),
+            None => None,
+        })
+    };
+    let (survey, observed) = tokio::join!(survey_again, observe_again);
     survey.and_then(|survey| observed.map(|()| survey))
+}
+
+async fn with_cuts<A: EtcdAdmin>(admin: &A, mut survey: A::MemberSurvey) -> A::MemberSurvey {
+    admin.observe_cuts(&mut survey).await;
+    survey
 }
 
 /// The age beyond which a survey is too old to base a change on.

@@ -50,13 +50,23 @@ pub async fn defragment<B: Backend>(
     let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
     loop {
         let (turn, survey) = lock_cluster_and_survey_members(backend, session, None, limits).await?;
-        let (members, leader) = backend.members_and_leader_id(&survey);
-        let next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
+        let (mut members, leader) = backend.members_and_leader_id(&survey);
+        let list = backend.member_list(&survey);
+        let mut next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
+        if let DefragmentStep::MoveLeader(id) | DefragmentStep::Defragment(id) = next
+            && let Some((pair, member)) = list
+                .pair_bridged_by(Some(id))
+                .zip(members.iter().find(|member| member.id == id))
+        {
+            next = DefragmentStep::Refuse(maintenance::DefragmentRefusal::BridgesCut(member.name.clone(), pair));
+        }
         let outcome = match &next {
             DefragmentStep::Done => Ok(()),
             DefragmentStep::Refuse(why) => Err(MaintenanceError::DefragmentRefused(why.clone())),
             DefragmentStep::MoveLeader(_) => {
                 moved = true;
+                let connected = list.best_connected_followers();
+                members.retain(|member| connected.contains(&member.id));
                 if let Ok(Some(id)) =
                     maintenance::choose_next_leader(&members, leader, None, &backend.leader_preference())
                 {

@@ -156,6 +156,7 @@ fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut MemberRun
         },
         ..DesiredMember::default()
     };
+    memory.bridged_pair = list.pair_bridged_by(list.own_id);
     memory.observed_cluster = Some(ObservedCluster::HasLeader(
         list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None),
     ));

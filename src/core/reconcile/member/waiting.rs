@@ -49,8 +49,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
     }
 
     pub(super) fn record_member_survey(&mut self, survey: Option<&B::MemberSurvey>) {
-        self.servers_to_verify_connections_with =
-            survey.map(|survey| self.backend.member_list(survey).healthy_servers());
+        let list = survey.map(|survey| self.backend.member_list(survey));
+        self.run_memory.bridged_pair = list.as_ref().and_then(|list| list.pair_bridged_by(list.own_id));
+        self.servers_to_verify_connections_with = list.map(|list| list.healthy_servers());
         self.run_memory.copied_data_damage = self.backend.detect_copied_data(&self.server_observation, survey);
         self.run_memory.observed_cluster = Some(self.observed_cluster_from_survey(survey));
         self.run_memory.data_ownership_evidence = None;

@@ -41,6 +41,8 @@ pub(super) struct Simulation {
     pub tokens_with_observed_quorum: BTreeSet<u32>,
     /// The cluster and member IDs that Terraform's state had for each member when its server lost the token.
     pub state_ids_of_members_without_token: BTreeMap<ServerId, ClusterAndMemberId>,
+    /// Two servers with a broken route between them.
+    pub cut_pair: Option<(ServerId, ServerId)>,
     /// The servers that are not in the first network.
     pub servers_in_second_network: BTreeSet<ServerId>,
     /// The values of [`MemberSettings::options_generation`] with which etcd fails to start.
@@ -78,6 +80,7 @@ pub(super) struct MemberSurvey {
     pub member_list: MemberEntries,
     pub own_id: Option<MemberId>,
     pub leader: Option<MemberId>,
+    pub cut_pair: Option<(ServerId, ServerId)>,
     /// The servers that respond as another server's member, each with that member's ID.
     pub servers_running_on_copied_data: BTreeMap<ServerId, MemberId>,
     /// The members that respond and know a leader, with their minor versions, by member ID.
@@ -102,6 +105,7 @@ impl Simulation {
             member_owners_in_terraform_state: BTreeMap::new(),
             tokens_with_observed_quorum: BTreeSet::new(),
             state_ids_of_members_without_token: BTreeMap::new(),
+            cut_pair: None,
             servers_in_second_network: BTreeSet::new(),
             option_values_that_fail_start: BTreeSet::new(),
             option_values_with_half_quota: BTreeSet::new(),
@@ -239,6 +243,7 @@ impl Simulation {
         let is_cut = |from: ServerId, to: ServerId| {
             from != to
                 && (self.machines[from].peers_with_stale_connections.contains(&to)
+                    || self.cut_pair == Some((from, to))
                     || self.refuses_connection_from(to, from))
         };
         self.machines[one].network_partition == self.machines[other].network_partition

@@ -346,3 +346,25 @@ fn a_cluster_grows_into_a_second_network() {
         assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");
     }
 }
+
+/// The invariants fail if an action restarts the one member that reaches all, or moves the leadership away from it.
+#[test]
+fn the_member_that_bridges_a_cut_keeps_the_leadership() {
+    for seed in 0..18 {
+        let bootstraps = ScenarioStep {
+            parallelism: 5,
+            ..ScenarioStep::default()
+        };
+        let events = [SpecialEvent::ConcurrentRestarts, SpecialEvent::DefragmentDuringRestart];
+        let restarts = ScenarioStep {
+            special_event: Some(events[seed % 2]),
+            faults_with_ticks: vec![(0, Fault::CutPair(seed % 3, (seed + 1) % 3))],
+            ..bootstraps.clone()
+        };
+        let scenario = etcd_scenario(seed as u64, 3, vec![bootstraps, restarts]);
+        assert_eq!(
+            ScenarioRunner::new(&scenario).run_scenario(&scenario),
+            Ok(ApplyOutcome::Converged)
+        );
+    }
+}

@@ -10,6 +10,17 @@ use crate::reconcile::cluster::{
 };
 
 impl Simulation {
+    /// Checks that a move of the leadership has left no voter behind a broken route.
+    pub(super) fn check_no_voter_was_stranded(&mut self, survey: &MemberSurvey) {
+        let is_stranded = |id: &MemberId| !self.is_healthy(survey.cluster_index, *id);
+        if self.cut_pair.is_some()
+            && self.nothing_changed_since_survey(survey)
+            && survey.healthy_members.keys().any(is_stranded)
+        {
+            self.record_violation("the move of the leader has stranded a voter".to_owned());
+        }
+    }
+
     /// Whether the survey reflects everything that has happened so far. Some invariants apply only then, since the
     /// provider is not at fault if a server fails after it was observed.
     fn nothing_changed_since_survey(&self, survey: &MemberSurvey) -> bool {
@@ -98,6 +109,14 @@ impl Simulation {
             .collect();
         let healthy = others.iter().filter(|other| self.is_healthy(history, **other)).count();
         let all = others.len() + 1;
+        if let [one, other] = others[..]
+            && let Some((from, to)) = self.cut_pair
+            && [[from, to], [to, from]].contains(&[list[&one].server, list[&other].server])
+        {
+            return Err(format!(
+                "s{server} is restarted, and the other two don't reach each other"
+            ));
+        }
         if healthy < quorum(all) && (self.must_keep_three_voters || all > 2 || healthy < others.len()) {
             return Err(format!(
                 "s{server} is restarted, and {healthy} of {all} voters stay healthy"

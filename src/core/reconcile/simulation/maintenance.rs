@@ -92,6 +92,7 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
 
     async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
         self.simulation.move_leader_away_from(survey, survey.own_id).await;
+        self.simulation.lock().check_no_voter_was_stranded(survey);
     }
 }
 
@@ -146,6 +147,7 @@ impl defragment::Backend for MaintenanceActionBackend<'_> {
 
     async fn move_leader_to(&self, survey: &MemberSurvey, _: u64) {
         self.simulation.move_leader_away_from(survey, survey.leader).await;
+        self.simulation.lock().check_no_voter_was_stranded(survey);
     }
 
     async fn defragment(&self, survey: &MemberSurvey, id: u64) -> Result<u64, CallError> {

@@ -98,6 +98,10 @@ impl MemberSurvey {
             entries: self.member_list.iter().map(entry).collect(),
             own_id: self.own_id.map(u64::from),
             leader_id: self.leader.map(u64::from),
+            cuts: (self.cut_pair.into_iter())
+                .flat_map(|(one, other)| [(one, other), (other, one)])
+                .map(|(from, to)| (server_name(from), server_name(to)))
+                .collect(),
         }
     }
 }

@@ -31,7 +31,9 @@ impl SharedSimulation {
     pub(super) async fn move_leader_away_from(&self, survey: &MemberSurvey, from: Option<MemberId>) {
         self.simulate_latency().await;
         if let Some(from) = from {
-            self.lock().move_leader(survey.cluster_index, from);
+            let connected = survey.to_member_list(&ServerSet::new()).best_connected_followers();
+            self.lock()
+                .move_leader(survey.cluster_index, from, |id| connected.contains(&id.into()));
         }
     }
 

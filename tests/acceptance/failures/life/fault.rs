@@ -26,6 +26,8 @@ pub(super) enum Fault {
     PowerCutOfAll,
     /// The site reaches neither the other sites nor Terraform.
     SiteCut(&'static str),
+    /// The two sites don't reach each other, and the third reaches both.
+    RouteCut(&'static str, &'static str),
     NatForgets(&'static str),
     FullDisk(&'static str),
     DiskNotMounted(&'static str),
@@ -47,7 +49,7 @@ pub(super) fn mount_data_volume(lab: &Lab, host: &str) -> Result<()> {
 }
 
 impl Fault {
-    /// Draws a random fault. Returns `None` for one step in nine.
+    /// Draws a random fault. Returns `None` for one step in ten.
     pub(super) fn random(rng: &mut SeededRng, members: &Hosts, changes: &[Change]) -> Option<Self> {
         let mut hosts: Vec<&'static str> = members.iter().copied().collect();
         for change in changes {
@@ -62,6 +64,10 @@ impl Fault {
             Some(Self::PowerCut(host)),
             Some(Self::PowerCutOfAll),
             Some(Self::SiteCut(site)),
+            Some(Self::RouteCut(
+                site,
+                SITES.into_iter().cycle().skip_while(|other| *other != site).nth(1)?,
+            )),
             Some(Self::NatForgets(site)),
             Some(Self::FullDisk(host)),
             Some(Self::DiskNotMounted(host)),
@@ -81,6 +87,7 @@ impl Fault {
             Self::PowerCut(host) => lab.power_off(host),
             Self::PowerCutOfAll => lab.power_off_together(&lab.hosts()),
             Self::SiteCut(site) => other_link_ends(site).try_for_each(|other| lab.cut_link(site, other)),
+            Self::RouteCut(one, other) => lab.cut_link(one, other),
             Self::NatForgets(site) => lab.forget_connections(site),
             Self::FullDisk(host) => run_on(lab, host, FILL_DISK_SCRIPT).map(drop),
             Self::DiskNotMounted(host) => {
@@ -95,6 +102,7 @@ impl Fault {
         let lab = &Lab::attach(lab.prefix())?;
         match self {
             Self::ProviderKilled | Self::NatForgets(_) => Ok(()),
+            Self::RouteCut(one, other) => lab.heal_link(one, other),
             Self::PowerCut(host) => lab.power_on(host),
             Self::PowerCutOfAll => lab.power_on_together(&lab.hosts()),
             Self::SiteCut(site) => other_link_ends(site).try_for_each(|other| lab.heal_link(site, other)),

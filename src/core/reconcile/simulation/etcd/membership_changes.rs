@@ -81,11 +81,11 @@ impl Simulation {
 
     /// Transfers the leadership from the member `from` to a random healthy voter, if there is one. The transfer
     /// sometimes fails.
-    pub(crate) fn move_leader(&mut self, history: usize, from: MemberId) {
+    pub(crate) fn move_leader(&mut self, history: usize, from: MemberId, may_lead: impl Fn(MemberId) -> bool) {
         let list = self.cluster_histories[history].member_list();
         let others = voters(list)
             .map(|(id, _)| id)
-            .filter(|id| *id != from && self.is_healthy(history, *id));
+            .filter(|id| *id != from && may_lead(*id) && self.is_healthy(history, *id));
         let others: Vec<MemberId> = others.collect();
         // Sometimes the transfer fails.
         if self.leader_with_quorum(history).is_none() || others.is_empty() || self.rng.one_in(5) {

@@ -44,6 +44,9 @@ impl Simulation {
             cluster_index,
             own_id: member_list.iter().find(|(_, one)| one.server == own).map(|(id, _)| *id),
             member_list,
+            cut_pair: self
+                .cut_pair
+                .filter(|(one, other)| one != other && servers.contains(one) && servers.contains(other)),
             leader: self.cluster_histories[cluster_index].leader,
             servers_running_on_copied_data: copies.iter().map(|(server, _, log)| (*server, log.member_id)).collect(),
             healthy_members: answers

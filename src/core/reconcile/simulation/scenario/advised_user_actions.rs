@@ -169,6 +169,7 @@ fn member_refusal_actions_by_excerpt(refusal: &MemberRefusal) -> ActionsByMessag
         | DataInOtherDirectory(_)
         | BelongsToOtherCluster(_) => vec![],
         PortInUse(..)
+        | BridgesCut(_)
         | AllDataLost
         | VotersDataDiffers(_)
         | ExpiredCaWithVersionOrPortChange
@@ -187,6 +188,8 @@ fn removal_refusal_actions_by_excerpt(refusal: &LeavingRefusal) -> ActionsByMess
     use LeavingRefusal::*;
     match refusal {
         WouldLoseQuorum { .. } | NoQuorum => start_members_actions_by_excerpt(),
+        // The route is repaired when the faults end.
+        BridgesCut(_) => vec![],
         LastMemberOfRetainedCluster => vec![
             ("terraform state rm", UserAction::StateRmMembersWithDeposedObject),
             (

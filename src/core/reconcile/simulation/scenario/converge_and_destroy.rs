@@ -197,6 +197,7 @@ impl ScenarioRunner {
                 machine.is_peer_port_taken,
             ) = (false, false, false);
             simulation.machines[server].network_partition = 0;
+            simulation.cut_pair = None;
             power_on(&mut simulation, server);
         }
         simulation.injected_fault_count += 1;

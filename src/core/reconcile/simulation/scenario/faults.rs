@@ -21,6 +21,8 @@ pub(crate) enum Fault {
     CopyDataFromTo(ServerId, ServerId),
     /// The servers in this bit mask are cut off from the other servers.
     NetworkPartition(u16),
+    /// The route between two servers breaks. Both still reach all others.
+    CutPair(ServerId, ServerId),
     HealPartition,
     /// The server's disk is full, so the next write of its view fails.
     DiskFull(ServerId),
@@ -70,16 +72,20 @@ impl ScenarioRunner {
                     machine.network_partition = u8::from(mask & (1 << server) != 0);
                 }
             }
-            Fault::HealPartition => simulation
-                .machines
-                .iter_mut()
-                .for_each(|machine| machine.network_partition = 0),
+            Fault::CutPair(one, other) => simulation.cut_pair = Some((one, other)),
+            Fault::HealPartition => {
+                simulation.cut_pair = None;
+                simulation
+                    .machines
+                    .iter_mut()
+                    .for_each(|machine| machine.network_partition = 0);
+            }
             Fault::DiskFull(server) => simulation.machines[server].is_disk_full = true,
             Fault::PeerPortTaken(server) => simulation.machines[server].is_peer_port_taken = true,
             Fault::LeaderChange => {
                 for history in 0..simulation.cluster_histories.len() {
                     if let Some(leader) = simulation.cluster_histories[history].leader {
-                        simulation.move_leader(history, leader);
+                        simulation.move_leader(history, leader, |_| true);
                     }
                 }
             }

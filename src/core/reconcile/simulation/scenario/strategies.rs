@@ -17,6 +17,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         1 => server.clone().prop_map(Fault::StopService),
         2 => server.clone().prop_map(Fault::WipeData),
         2 => server.clone().prop_map(Fault::CorruptDataFiles),
+        2 => pair.clone().prop_map(|(one, other)| Fault::CutPair(one, other)),
         1 => pair.prop_map(|(from, to)| Fault::CopyDataFromTo(from, to)),
         1 => server.clone().prop_map(Fault::DiskFull),
         1 => server.prop_map(Fault::PeerPortTaken),

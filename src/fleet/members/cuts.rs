@@ -1,0 +1,72 @@
+//! Finds the pairs of running members that don't reach each other.
+
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::closed_peer_ports::find_closed_ports;
+use super::etcd_client::EtcdClient;
+use super::survey::{QUERY_TIMEOUT, Survey};
+use crate::core::membership::cuts::Cuts;
+use crate::core::membership::peer_connectivity::connected_peers_by_name;
+use crate::etcd::leader_timer::HEAR_FUNCTION;
+use crate::etcd::metrics::active_peers_by_member;
+use crate::host::{Script, hosts_file};
+
+/// Adds the cuts to a survey of three or more voters. Without a cut, that takes one script on each server.
+///
+/// A silent peer may only be streaming from its previous address. So etcd's metric or a dial has to confirm the
+/// silence. The metric alone would miss a cut for minutes.
+pub async fn observe(etcd_client: &EtcdClient<'_>, survey: &mut Survey) {
+    if survey.member_list.voter_count() < 3 {
+        return;
+    }
+    let servers = &survey.responding_servers;
+    let reports = join_all(servers.iter().map(|server| silent_peers(etcd_client, survey, server))).await;
+    let silent: Cuts = reports.into_iter().flatten().flatten().collect();
+    if silent.is_empty() {
+        return;
+    }
+    let metrics = etcd_client.metrics_by_server(servers, QUERY_TIMEOUT).await;
+    let active = connected_peers_by_name(&active_peers_by_member(&metrics), &survey.servers_by_member_id);
+    let is_lost = |from: &str, to: &str| active.get(from).is_some_and(|peers| !peers.contains(to));
+    let closed = find_closed_ports(etcd_client, |from, to| silent.separates(from, to) && !is_lost(from, to)).await;
+    let closed = closed
+        .into_iter()
+        .map(|port| (port.source_server, port.target.server_name));
+    let lost = silent.pairs().filter(|(from, to)| is_lost(from, to));
+    survey.member_list.cuts = lost
+        .map(|(from, to)| (from.to_owned(), to.to_owned()))
+        .chain(closed)
+        .collect();
+}
+
+/// The pairs of `server` and each voter from which it receives nothing.
+async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &str) -> Option<Vec<(String, String)>> {
+    let voters = survey.members.iter().filter(|member| !member.is_learner);
+    let mut peers: Vec<String> = voters
+        .filter_map(|member| {
+            let name = survey
+                .servers_by_member_id
+                .get(&member.id)
+                .filter(|name| *name != server)?;
+            let (_, place) = member.peer_urls.first()?.split_once("://")?;
+            let is_plain = place.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
+            is_plain.then(|| format!("{name}/{place}"))
+        })
+        .collect();
+    peers.sort();
+    let script = Script::new("listening to the peers")
+        .set("hosts_file", hosts_file::PATH)
+        .set("peers", peers.join(" "))
+        .include(HEAR_FUNCTION)
+        .line(r#"(set -f; hear "$hosts_file" $peers) | tell_lines peer"#);
+    let host = etcd_client.connect_to_server(server, QUERY_TIMEOUT).await.ok()?;
+    let output = timeout(QUERY_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
+    let silent = output.values("peer").filter_map(|state| state.strip_suffix("=silent"));
+    Some(
+        silent
+            .filter(|peer| *peer != server)
+            .map(|peer| (server.to_owned(), peer.to_owned()))
+            .collect(),
+    )
+}
