@@ -213,8 +213,10 @@ impl RunNotesFile {
 /// for each key, user and role.
 fn notes_about<'a>(text: &'a str, subject: &'a RunNoteSubject) -> impl Iterator<Item = RunNote> + 'a {
     let mark = subject.line_prefilter_text();
-    text.lines()
-        .filter(move |line| line.contains(&mark))
+    memchr::memmem::find_iter(text.as_bytes(), &mark)
+        .into_owned()
+        .map(|found| text[..found].rfind('\n').map_or(0, |end| end + 1))
+        .filter_map(|start| text[start..].lines().next())
         .filter_map(|line| serde_json::from_str::<RunNote>(line).ok())
         .filter(move |note| note.subject.is_same_subject(subject))
 }
