@@ -68,7 +68,7 @@ follow() {
 # A rescue takes any offer. A return needs one from each follower, so that every pair is connected in both directions.
 choose() {
   to='' why="no member in leader_networks runs etcd $version" offers=$(ctl get --prefix "$keys/offers/")
-  [ "$goal" = return ] || why="there is no steady connection to $unsteady, and no member with the same version and data hears all others"
+  [ "$goal" = return ] || why="there is no steady connection to $unsteady, and no member of this version has reported yet that it hears all others"
   for peer in $peers; do
     name=${peer%%/*}
     # shellcheck disable=SC2046 # four fields

@@ -77,7 +77,7 @@ impl fmt::Display for CutPair {
         let Self(one, other) = self;
         write!(
             f,
-            "{one} and {other} don't reach each other, and without this member no voter would reach all the others. This step changed nothing. \
+            "{one} and {other} don't reach each other, and without this member no voter would reach all the others. \
              Repair the route between the peer ports of {one} and {other}, and run the command again"
         )
     }
