@@ -116,7 +116,7 @@ lead() {
 # Fails unless this member's request or offer is to stay.
 round() {
   next_round=$((now + 6))
-  if [ "$now" -ge $next_look ] || [ "$now" != $heard_at ] || { [ "$me" = "$leader" ] && ! is_preferred "$me"; }; then look || return; fi
+  if [ "$now" -ge $next_look ] || [ "$now" != "$heard_at" ] || { [ "$me" = "$leader" ] && ! is_preferred "$me"; }; then look || return; fi
   if [ -e "$notes.cut" ] && [ $((now - missed_at)) -ge 300 ]; then rm -f "$notes.cut"; fi
   if [ -z "$leader" ]; then false; elif [ "$me" = "$leader" ]; then lead; else follow; fi
 }

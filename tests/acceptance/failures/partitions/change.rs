@@ -110,8 +110,9 @@ impl<'a> PartitionedChange<'a> {
         let output = running.wait()?;
         let took = cut_at.elapsed();
         if self.keeps_quorum {
+            // An apply whose timeout has nearly run out ends before the others have elected a leader.
             ensure!(
-                writer.acknowledged_count() > before,
+                eventually("a write succeeds", || Ok(writer.acknowledged_count() > before)).is_ok(),
                 "{what}: nothing is written while site B is cut off\n{}{}{}",
                 output.stdout,
                 output.stderr,
