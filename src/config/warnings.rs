@@ -283,7 +283,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     .iter()
                     .map(|(id, alarm)| match member_names.get(id) {
                         Some(who) => format!("\n  {who}: {alarm}"),
-                        None => format!("\n  the member with the ID {id:x}: {alarm}"),
+                        None => format!("\n  no current member (ID {id:x}): {alarm}"),
                     });
                 let detail = format!(
                     "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \

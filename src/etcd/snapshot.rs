@@ -33,6 +33,8 @@ pub struct SnapshotInfo {
     pub storage_version: Option<String>,
     /// The version of the cluster that the snapshot was taken from, if the snapshot records it.
     pub cluster_version: Option<String>,
+    pub has_corrupt_alarm: bool,
+    pub is_auth_enabled: bool,
 }
 
 impl SnapshotInfo {
@@ -46,7 +48,7 @@ impl SnapshotInfo {
 /// Why a file is not a snapshot that can be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("{path} can't be read: {source}")]
+    #[error("{path} can't be read: {source}. The file has to be on the machine that runs Terraform, {}", gethostname::gethostname().to_string_lossy())]
     Unreadable { path: String, source: io::Error },
     /// The file is not an etcd snapshot at all.
     #[error("{path} is not a snapshot of etcd: {reason}")]
@@ -150,6 +152,8 @@ pub struct DatabaseMetadata {
     pub revision: i64,
     pub storage_version: Option<String>,
     pub cluster_version: Option<String>,
+    pub has_corrupt_alarm: bool,
+    pub is_auth_enabled: bool,
 }
 
 /// Reads a whole snapshot file, verifies its checksum, and describes it. A damaged or truncated file, or one of another
@@ -178,13 +182,15 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
         checking.update(&piece[..count]);
     }
     let (size, sha256) = checking.verify_into_size_and_sha256(&name)?;
-    let inside = read_revision_and_versions(path)?;
+    let inside = read_metadata(path)?;
     Ok(SnapshotInfo {
         size,
         sha256,
         revision: inside.revision,
         storage_version: inside.storage_version,
         cluster_version: inside.cluster_version,
+        has_corrupt_alarm: inside.has_corrupt_alarm,
+        is_auth_enabled: inside.is_auth_enabled,
     })
 }
 
@@ -193,10 +199,10 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
 /// # Errors
 ///
 /// [`SnapshotError::Unreadable`], [`SnapshotError::NotASnapshot`].
-pub fn read_revision_and_versions(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
+pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let name = path.display().to_string();
     let mut file = open_regular_file(path)?;
-    let looked = bbolt_reader::Database::open(&mut file).and_then(|pages| pages.read_revision_and_versions(&mut file));
+    let looked = bbolt_reader::Database::open(&mut file).and_then(|pages| pages.read_metadata(&mut file));
     looked.map_err(|error| to_snapshot_error(&name, error))
 }
 

@@ -73,7 +73,7 @@ pub(crate) fn snapshot(data: &[u8]) {
 
 fn parse_snapshot_file(path: &Path) {
     let _ = snapshot::read_and_verify(path);
-    let _ = snapshot::read_revision_and_versions(path);
+    let _ = snapshot::read_metadata(path);
 }
 
 /// Fuzzes the parsers of known_hosts lines, host keys in wire format, and login keys.

@@ -53,7 +53,7 @@ variable "name" {
 }
 
 variable "recovery" {
-  description = "`recovery` of `etcd_cluster`: recovers from quorum loss with the data of one server."
+  description = "`recovery` of `etcd_cluster`: rolls back to a snapshot, or recovers from quorum loss with the data of one server."
   type        = any
   default     = null
 }

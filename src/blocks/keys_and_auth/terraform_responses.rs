@@ -32,12 +32,14 @@ pub async fn refresh_response(
         PrivateState::decode(&private).terraform_object_id.as_ref(),
         RunNoteEvent::Goes,
     );
+    let session = connections.cluster_session(before.known(AUTH.cluster().token()).unwrap_or_default());
     let (state, diagnostics) = match found {
         Ok(found) => {
             let (state, private_state) = found.unwrap_or_default();
             private = private_state;
             (state, Diagnostics::new())
         }
+        Err(AccessError::NoQuorum(_)) if session.cluster_observations.is_rolling_back() => (before, Diagnostics::new()),
         // The members' refreshes report the same.
         Err(AccessError::RootCertificateExpired) if !is_first_report_of_message(connections, &before, "expired") => {
             (before, Diagnostics::new())

@@ -180,7 +180,7 @@ impl SnapshotJob<'_> {
             member: member.clone(),
             source,
         };
-        let inside = snapshot::read_revision_and_versions(draft.path()).map_err(useless)?;
+        let inside = snapshot::read_metadata(draft.path()).map_err(useless)?;
         let name = SnapshotName {
             taken_at,
             revision: inside.revision,
@@ -209,6 +209,8 @@ impl SnapshotJob<'_> {
                 revision: inside.revision,
                 storage_version: inside.storage_version,
                 cluster_version: inside.cluster_version,
+                has_corrupt_alarm: inside.has_corrupt_alarm,
+                is_auth_enabled: inside.is_auth_enabled,
             },
             source_server: member.clone(),
             etcd_version: status.version.clone(),

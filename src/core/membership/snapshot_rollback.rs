@@ -32,6 +32,10 @@ pub struct RollbackRequest {
     pub new_token: String,
     /// The servers that the user declares permanently lost.
     pub servers_declared_lost: BTreeSet<String>,
+    /// The servers in `leader_networks`.
+    pub preferred_servers: BTreeSet<String>,
+    /// The `outbound_only` servers. Sending the database from one of them to all others takes longest.
+    pub outbound_servers: BTreeSet<String>,
     pub snapshot: SnapshotInfo,
     /// A revision that the old cluster has reached, according to its Terraform state.
     pub revision_in_terraform_state: i64,
@@ -74,6 +78,8 @@ pub struct RollbackServerFacts {
     pub installed_member: Option<InstalledVersionAndQuota>,
     /// The free space for the member's data, in bytes; `None` if it is unknown.
     pub free_bytes: Option<u64>,
+    /// The size of the data that an earlier attempt has restored here. The next restore replaces it.
+    pub staged_bytes: u64,
     /// The revision in the database of a stopped member; `None` if it was not read.
     pub stopped_member_revision: Option<i64>,
     pub record: Option<RollbackRecordOnServer>,
@@ -86,6 +92,17 @@ pub struct ObservedServers {
     /// The observed state of the planned servers, the lost ones, and the voters that the state lacks, by name.
     pub servers: BTreeMap<String, ObservedServer>,
     pub rollback_facts_by_server: BTreeMap<String, RollbackServerFacts>,
+}
+
+impl ObservedServers {
+    /// Whether an earlier attempt of this rollback has begun to stop the members.
+    pub fn has_begun(&self, rollback: &RollbackRequest) -> bool {
+        let mut records = self
+            .rollback_facts_by_server
+            .values()
+            .filter_map(|facts| facts.record.as_ref());
+        records.any(|record| record.new_cluster_token == rollback.new_token)
+    }
 }
 
 /// How the first member of the new cluster gets its data.
@@ -202,7 +219,9 @@ fn plan_new_rollback(
         ..
     } = rollback.snapshot;
     for one in all {
-        let needed_bytes = size.saturating_add(INITIAL_WAL_BYTES);
+        let needed_bytes = size
+            .saturating_add(INITIAL_WAL_BYTES)
+            .saturating_sub(one.rollback_facts.staged_bytes);
         if let Some(free) = one.rollback_facts.free_bytes.filter(|free| *free < needed_bytes) {
             refuse(
                 one.name,
@@ -217,8 +236,11 @@ fn plan_new_rollback(
         let member_observation = &one.contents.member;
         (
             one.installed_member_if_startable().is_none(),
-            !member_observation.has_leader,
+            one.rollback_facts.staged_bytes == 0,
+            rollback.outbound_servers.contains(one.name),
             !member_observation.is_running,
+            !rollback.preferred_servers.contains(one.name),
+            !member_observation.has_leader,
         )
     })?;
     if let Some(InstalledVersionAndQuota {

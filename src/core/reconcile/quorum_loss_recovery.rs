@@ -44,7 +44,7 @@ pub enum RecoveryError {
     /// touched.
     #[strum(serialize = "not-fenced")]
     StoppingOldMembersFailed(BTreeMap<String, ServerFailure>),
-    /// The snapshot of a rollback could not be restored. No member was stopped.
+    /// The snapshot of a rollback could not be restored. This attempt stopped no member.
     #[strum(serialize = "snapshot-not-restored")]
     RestoreFailed(String),
     /// A step failed on the survivor, or on the first server of a rollback.

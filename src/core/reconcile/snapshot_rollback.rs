@@ -29,17 +29,36 @@ pub trait Backend: Sync {
     async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
 }
 
+#[derive(Debug)]
+pub struct RollbackFailure {
+    pub error: RecoveryError,
+    /// Whether an earlier attempt had begun to stop the members.
+    pub had_begun: bool,
+}
+
 /// Rolls a cluster back to a snapshot, and returns the record that was written on its servers.
 ///
 /// # Errors
 ///
-/// [`RecoveryError`]. Another attempt continues where this one stopped.
+/// [`RollbackFailure`]. Another attempt continues where this one stopped.
 pub async fn roll_back_to_snapshot<B: Backend>(
     backend: &B,
     rollback: &RollbackRequest,
+) -> Result<RollbackRecordOnServer, RollbackFailure> {
+    let observed = backend.observe(rollback).await;
+    let outcome = attempt(backend, rollback, &observed).await;
+    outcome.map_err(|error| RollbackFailure {
+        error,
+        had_begun: observed.has_begun(rollback),
+    })
+}
+
+async fn attempt<B: Backend>(
+    backend: &B,
+    rollback: &RollbackRequest,
+    observed: &ObservedServers,
 ) -> Result<RollbackRecordOnServer, RecoveryError> {
-    let steps = snapshot_rollback::decide_rollback(rollback, &backend.observe(rollback).await)
-        .map_err(RecoveryError::Refused)?;
+    let steps = snapshot_rollback::decide_rollback(rollback, observed).map_err(RecoveryError::Refused)?;
     let record = &steps.record;
     if steps.restoring_member_status != RestoringMemberStatus::SnapshotAlreadyRestored {
         backend

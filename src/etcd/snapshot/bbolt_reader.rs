@@ -87,7 +87,7 @@ impl Database {
         Ok(Self { page_size, root_page })
     }
 
-    pub(super) fn read_revision_and_versions(&self, file: &mut File) -> Result<DatabaseMetadata, DatabaseError> {
+    pub(super) fn read_metadata(&self, file: &mut File) -> Result<DatabaseMetadata, DatabaseError> {
         let no_keys = DatabaseError::InvalidFormat("its database has no bucket with keys");
         let keys = self.find_bucket(file, b"key")?.ok_or(no_keys)?;
         let last = self.last_key(file, keys)?;
@@ -108,7 +108,24 @@ impl Database {
             revision,
             storage_version: text(b"meta", b"storageVersion")?,
             cluster_version: text(b"cluster", b"clusterVersion")?,
+            has_corrupt_alarm: self.has_corrupt_alarm(file)?,
+            is_auth_enabled: self
+                .get_value(file, b"auth", b"authEnabled")?
+                .is_some_and(|value| value == [1]),
         })
+    }
+
+    /// Each alarm is a key: an encoded `AlarmMember`, whose last field is its type. They all fit into one page.
+    fn has_corrupt_alarm(&self, file: &mut File) -> Result<bool, DatabaseError> {
+        const TYPE_IS_CORRUPT: [u8; 2] = [0x10, 2];
+        let Some(alarms) = self.find_bucket(file, b"alarm")? else {
+            return Ok(false);
+        };
+        let page = self.descend_to_leaf(file, alarms, |_| Some(0))?;
+        Ok(page
+            .leaf_elements()?
+            .iter()
+            .any(|alarm| alarm.key.ends_with(&TYPE_IS_CORRUPT)))
     }
 
     fn get_value(&self, file: &mut File, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {

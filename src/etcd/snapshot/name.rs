@@ -41,6 +41,13 @@ impl SnapshotName {
         (name.revision >= 0 && name.taken_at.year() >= 0 && name.to_string() == text).then_some(name)
     }
 
+    /// Parses the last part of a path or URL as the name of any cluster's snapshot.
+    #[must_use]
+    pub fn from_path(path: &str) -> Option<Self> {
+        let name = path.rsplit(['/', '\\']).next()?;
+        Self::parse(name.rsplitn(3, '-').nth(2)?, name)
+    }
+
     /// When the snapshot was taken, in RFC 3339.
     #[must_use]
     pub fn taken_at_rfc3339(&self) -> String {

@@ -389,6 +389,21 @@ impl<'a> Terraform<'a> {
         }
     }
 
+    /// Runs shell lines like [`Self::run_shell`], with an `ssh` that logs in to the lab's hosts, and returns their output.
+    pub(crate) fn run_shell_with_ssh(&self, lines: &str) -> Result<String> {
+        let dir = tempfile::tempdir()?;
+        let (key, known) = (etcd_lab::private_key_file(), self.lab.known_hosts_file());
+        let ssh = dir.path().join("ssh");
+        fs::write(
+            &ssh,
+            format!("#!/bin/sh\nexec /usr/bin/ssh -i {key:?} -o UserKnownHostsFile={known:?} \"$@\"\n"),
+        )?;
+        fs::set_permissions(&ssh, fs::Permissions::from_mode(0o755))?;
+        self.run_shell(&format!("PATH={}:$PATH\n{lines}", dir.path().display()))?
+            .ok()
+            .with_context(|| lines.to_owned())
+    }
+
     /// Starts Terraform in the background, for a test that disturbs it meanwhile. The cluster checker runs after the
     /// next apply.
     pub(crate) fn start_in_background(&self, arguments: &[&str]) -> Result<BackgroundTerraform> {

@@ -10,6 +10,6 @@ mod mocks;
 pub(crate) mod modules;
 pub(crate) mod patroni;
 pub(crate) mod pipelines;
-mod production;
+pub(crate) mod production;
 mod teams;
 mod test_runs;

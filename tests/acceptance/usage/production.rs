@@ -49,7 +49,7 @@ fn prepare_host(lab: &Lab, host: &str) -> Result<()> {
 }
 
 /// A working directory with the module, which is also the user's home.
-fn module_work_dir(lab: &Lab) -> Result<Terraform<'_>> {
+pub(crate) fn module_work_dir(lab: &Lab) -> Result<Terraform<'_>> {
     let mut terraform = Terraform::new(lab, "1.15")?;
     terraform.set_environment("HOME", &terraform.work_dir().display().to_string());
     terraform.set_environment("TF_VAR_secret", SECRET_ACCESS_KEY);
@@ -63,7 +63,7 @@ fn module_work_dir(lab: &Lab) -> Result<Terraform<'_>> {
     Ok(terraform)
 }
 
-fn readme_usage_hcl(more: &str) -> Result<String> {
+pub(crate) fn readme_usage_hcl(more: &str) -> Result<String> {
     let text = PageSection::of_page("examples/modules/cluster/README.md", "Usage")?.next_block("hcl")?;
     Ok(text.replace(
         "  servers = {",

@@ -25,6 +25,10 @@ pub(crate) struct ServerObservation {
     pub member_is_running: bool,
     /// Whether the adoption of the server's member has begun and is not finished.
     pub adoption_is_unfinished: bool,
+    /// The token of the cluster that the server's last rollback began.
+    pub rolled_back_to: Option<String>,
+    /// The token of the cluster that this rollback ended. Earlier provider versions did not record it.
+    pub rolled_back_from: Option<String>,
     /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,
     /// The server's processor type if its preflight listener started, or else why it did not. `None` if no listener was

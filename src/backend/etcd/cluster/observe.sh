@@ -7,6 +7,7 @@ await_start "etcd-$cluster.service" "$etc" "$data"
 if [ -f "$etc/token" ] && ! whole_line "$etc/token"; then tell token-damaged yes; fi
 if whole_line "$etc/token" || whole_line "$etc/founded"; then tell token "$line"; else line=; fi
 tell_permit "$etc"
+if [ -f "$etc/rollback" ]; then tell_pairs rollback. <"$etc/rollback"; fi
 if [ -e "$etc/adopting" ]; then tell adopting yes; fi
 if [ -f "$etc/founded" ] && { [ -z "$line" ] || ! names_another "$etc/founded" "$line"; }; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then

@@ -8,6 +8,7 @@ while [ ! -d "$place/" ]; do place=${place%/*}; done
 tell free "$(df -Pk "$place/" | awk 'NR == 2 { print $4 }')"
 if has_unit "$unit" && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
   user=$(unit_user "$unit")
+  if [ -d "$data/restoring" ]; then tell staged "$(as_user "$user" 60 du -sk "$data/restoring" | cut -f 1)"; fi
   find_tool "$unit"
   if [ -s "$binary" ] && [ -x "$binary" ]; then tell version "$(version_of "$binary")"; fi
   tell quota "$(config_value quota-backend-bytes "$etc/etcd.yaml")"

@@ -194,6 +194,8 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received: Syste
         moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
         member_is_running,
         adoption_is_unfinished: output.value("adopting").is_some(),
+        rolled_back_to: output.value("rollback.token").map(str::to_owned),
+        rolled_back_from: output.value("rollback.old-token").map(str::to_owned),
         clock_offset: ClockOffset::from_script_start_and_end_times(output, received),
         listener_arch_or_error: network_probe::parse_listener_status(output),
         preflight_measurements: parse_probe_results(output),

@@ -52,9 +52,9 @@ pub(crate) struct SnapshotRollbackBackend<'a> {
     pub snapshot: &'a VerifiedLocalSnapshot,
 }
 
-fn render_rollback_record(record: &RollbackRecordOnServer) -> String {
+fn render_rollback_record(record: &RollbackRecordOnServer, old_token: &str) -> String {
     format!(
-        "token={}\nsha256={}\nold-revision={}\nfirst={}",
+        "token={}\nsha256={}\nold-revision={}\nfirst={}\nold-token={old_token}",
         record.new_cluster_token, record.snapshot_sha256, record.old_cluster_max_revision, record.restoring_server
     )
 }
@@ -74,13 +74,14 @@ fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
         })
     };
     let version = output.value("version").and_then(|text| Version::parse(text).ok());
-    let free = output.value("free").and_then(|kib| kib.parse::<u64>().ok());
+    let bytes = |key| Some(output.value(key)?.parse::<u64>().ok()?.saturating_mul(1024));
     RollbackServerFacts {
         installed_member: version.map(|version| InstalledVersionAndQuota {
             minor_version: version.major_minor().1,
             quota_bytes: effective_quota_bytes(output.value("quota")),
         }),
-        free_bytes: free.map(|kib| kib.saturating_mul(1024)),
+        free_bytes: bytes("free"),
+        staged_bytes: bytes("staged").unwrap_or(0),
         stopped_member_revision: database_revision(output).filter(is_plausible_revision),
         record: record(),
         old_machine_has_data: false,
@@ -197,7 +198,10 @@ impl Backend for SnapshotRollbackBackend<'_> {
 
     async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
         let path = format!("/etc/etcd/{}/rollback", self.cluster_name());
-        let record = root_only_one_line_file(path, &render_rollback_record(&steps.record));
+        let record = root_only_one_line_file(
+            path,
+            &render_rollback_record(&steps.record, self.recovery_backend.prior_cluster.token()),
+        );
         self.recovery_backend
             .stop_members_and_move_data_aside(&steps.servers_to_stop, &steps.record.new_cluster_token, Some(&record))
             .await

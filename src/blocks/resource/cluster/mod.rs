@@ -25,6 +25,7 @@ mod schema;
 mod snapshot_rollback;
 #[cfg(test)]
 mod tests;
+mod unfinished_rollback;
 pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,7 @@ use std::future::ready;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
+use super::refusals::ClusterRefusal;
 use super::{
     ClusterResource, outdated_state, planned_attributes, preflight_measurements, recovery, renamed_servers,
     restore_plan, snapshot_rollback,
@@ -28,7 +29,7 @@ use crate::core::reconcile::cluster_session;
 use crate::fleet::servers::unreachable;
 use crate::fleet::{ssh_links, terraform_command};
 use crate::plugin::block::{PlanRequest, PlanResponse};
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostics, Severity};
 use crate::plugin::value::Value;
 
 const ALL_RUN_INTENTS: &[RunIntent] = &[
@@ -87,8 +88,7 @@ impl ClusterResource {
         let (recovery, of_recovery) = recovery::plan_recovery(prior_state, &mut planned, config);
         of_values.append(of_recovery);
         if intent != Destroy {
-            match snapshot_rollback::plan_rollback(&self.connections.snapshot_stores(), prior_state, &mut planned).await
-            {
+            match snapshot_rollback::plan_rollback(&self.connections, prior_state, &mut planned).await {
                 Ok(Some((restore, warnings))) => {
                     snapshot = Some(restore);
                     of_values.append(warnings);
@@ -177,6 +177,23 @@ impl ClusterResource {
             planned_state,
         } = plan;
         let connections = &*self.connections;
+        let is_rolling_back = |token| {
+            connections
+                .cluster_session(token)
+                .cluster_observations
+                .is_rolling_back()
+        };
+        if !matches!(intent, RollBackToSnapshot | Destroy)
+            && prior_state.known(CLUSTER.token()).is_some_and(is_rolling_back)
+        {
+            // An error in `recovery` itself says how to write it.
+            let mut errors: Diagnostics = of_values
+                .into_iter()
+                .filter(|found| found.severity == Severity::Error)
+                .collect();
+            errors.push(ClusterRefusal::RollbackUnfinished.into());
+            return errors;
+        }
         #[rustfmt::skip]
         let checks: [(&[RunIntent], BoxFuture<'_, Diagnostics>); 11] = [
             (ALL_RUN_INTENTS,              ready(of_values).boxed()),

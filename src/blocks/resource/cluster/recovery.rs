@@ -164,7 +164,7 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
 
 /// Derives the new cluster's token from the old token and the survivor's name. All snapshots give the same token. A
 /// repeated run therefore recognizes the work of an interrupted one, even if another server was lost in between.
-fn derive_new_token(before: &str, source: &RecoverySource) -> String {
+pub(super) fn derive_new_token(before: &str, source: &RecoverySource) -> String {
     let source = match source {
         RecoverySource::SurvivorServer(survivor) => survivor,
         // No server has such a name.
@@ -247,34 +247,65 @@ pub(super) async fn recover_from_survivor(
         servers_declared_lost: planned.servers_declared_lost.clone(),
         previously_removed_servers: recovering.private_state.servers_removed_by_updates.clone(),
     };
-    outcome_diagnostics(recovering, planned, recover(recovering, &desired).await.err().as_ref())
+    match recover(recovering, &desired).await {
+        Ok(()) => success_warnings(recovering),
+        Err(error) => errors(&recovering.prior_cluster.name, planned, &error, Attempt::First),
+    }
 }
 
-/// The errors of a failed recovery or rollback, or the warnings of a successful one.
-pub(super) fn outcome_diagnostics(
-    recovering: &QuorumRecoveryBackend<'_>,
+pub(super) fn success_warnings(recovering: &QuorumRecoveryBackend<'_>) -> Diagnostics {
+    let not_bumped = recovering.revision_was_not_bumped.get();
+    not_bumped
+        .map(|()| Warning::RecoveryRevisionNotBumped.into())
+        .into_iter()
+        .collect()
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Attempt {
+    First,
+    /// An earlier attempt of the rollback has begun to stop the members.
+    Continued,
+}
+
+impl Attempt {
+    /// The summary of an error that came before this attempt stopped a member.
+    fn summary(self, cluster: &str, planned: &PlannedRecovery) -> String {
+        let outcome = match self {
+            Self::First => "was not started",
+            Self::Continued => "is still unfinished",
+        };
+        format!("The {} of cluster {cluster} {outcome}", planned.operation_name())
+    }
+
+    /// Describes the cluster after such an error. `untouched` is the text for a first attempt.
+    fn state(self, untouched: &'static str) -> &'static str {
+        match self {
+            Self::First => untouched,
+            Self::Continued => {
+                "An earlier apply has begun to stop the members and to rename their data, so keep `recovery`."
+            }
+        }
+    }
+}
+
+/// The errors of a failed recovery or rollback.
+pub(super) fn errors(
+    cluster: &str,
     planned: &PlannedRecovery,
-    loop_error: Option<&RecoveryError>,
+    loop_error: &RecoveryError,
+    attempt: Attempt,
 ) -> Diagnostics {
-    let Some(loop_error) = loop_error else {
-        let warning = recovering
-            .revision_was_not_bumped
-            .get()
-            .map(|()| Warning::RecoveryRevisionNotBumped.into());
-        return warning.into_iter().collect();
-    };
-    let cluster = &recovering.prior_cluster.name;
     let errors: Diagnostics = match loop_error {
-        RecoveryError::Refused(reasons) => refusal_errors(cluster, planned, reasons),
+        RecoveryError::Refused(reasons) => refusal_errors(cluster, planned, reasons, attempt),
         RecoveryError::StoppingOldMembersFailed(failed) => failed
             .iter()
             .map(|(name, failure)| member_not_stopped_error(planned, name, &failure.message))
             .collect(),
         RecoveryError::RestoreFailed(why) => {
-            let text = format!(
-                "{why}. No member was stopped, and the cluster keeps its data. Correct the cause and run `terraform apply` again."
-            );
-            let error = Diagnostic::error(format!("The rollback of cluster {cluster} was not started"), text);
+            let state = attempt.state("No member was stopped, and the cluster keeps its data.");
+            let text = format!("{why}. {state} Correct the cause and run `terraform apply` again.");
+            let error = Diagnostic::error(attempt.summary(cluster, planned), text);
             error.at(CLUSTER.recovery().snapshot_file()).into()
         }
         RecoveryError::SurvivorStepFailed(why) => step_failed_error(cluster, planned, why).into(),
@@ -324,13 +355,14 @@ fn refusal_errors(
     cluster: &str,
     planned: &PlannedRecovery,
     reasons: &BTreeMap<String, Vec<RecoveryRefusal>>,
+    attempt: Attempt,
 ) -> Diagnostics {
     let refused = reasons.iter().map(|(server, reasons)| {
         let mut text = String::new();
         for reason in reasons {
             let _ = writeln!(text, "Server {server} {reason}.");
         }
-        text.push_str("This step changed nothing on any server.");
+        text.push_str(attempt.state("This step changed nothing on any server."));
         if let Some(way) = reasons
             .iter()
             .find_map(|reason| other_cluster_data_advice(cluster, server, reason))
@@ -346,12 +378,9 @@ fn refusal_errors(
             _ if planned.is_rollback() => RECOVERY.snapshot_file().untyped(),
             _ => RECOVERY.survivor().untyped(),
         };
-        Diagnostic::error(
-            format!("The {} of cluster {cluster} was not started", planned.operation_name()),
-            text,
-        )
-        .at(recovery_attribute_path().join(attribute))
-        .with_default_code(reasons.first().map(Into::into))
+        Diagnostic::error(attempt.summary(cluster, planned), text)
+            .at(recovery_attribute_path().join(attribute))
+            .with_default_code(reasons.first().map(Into::into))
     });
     refused.collect()
 }

@@ -154,12 +154,7 @@ impl ClusterResource {
                 .await;
         refreshed.all_data_is_lost &= !awaits_adoption;
         let session = self.connections.cluster_session(cluster.token());
-        diagnostics.append(record_refreshed_bootstrap_phase(
-            &session,
-            Distribution::Etcd,
-            &mut state,
-            refreshed,
-        ));
+        let mut data_warnings = record_refreshed_bootstrap_phase(&session, Distribution::Etcd, &mut state, refreshed);
         let shown = observed
             .iter()
             .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.token_and_cas())));
@@ -190,7 +185,11 @@ impl ClusterResource {
         });
         let of_new_machines = machine_replacement::record_unavailable_servers(&session, &state, unwritten, machines);
         if !awaits_adoption {
-            diagnostics.append(of_new_machines);
+            data_warnings.append(of_new_machines);
+        }
+        let reached: Vec<&ServerObservation> = observed.values().flatten().collect();
+        if !super::unfinished_rollback::detect(&self.connections, cluster.token(), &reached) {
+            diagnostics.append(data_warnings);
         }
         ca_rotation_progress::advance_ca_rotation_if_step_done(&self.connections, cluster, &mut state).await;
         (state, diagnostics)

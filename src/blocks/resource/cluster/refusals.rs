@@ -14,6 +14,7 @@ pub(crate) enum ClusterRefusal<'a> {
         old_servers: &'a [String],
         reuses_machines_under_new_names: bool,
     },
+    RollbackUnfinished,
     ClusterIdentityChanged {
         attribute: Field,
         old_value: Option<&'a str>,
@@ -210,6 +211,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                  after the apply. Write the values out, or first apply what they depend on.",
             )
             .at(CLUSTER.recovery().snapshot_file()),
+            ClusterRefusal::RollbackUnfinished => Diagnostic::error("A rollback of this cluster is unfinished", super::unfinished_rollback::ADVICE).at(CLUSTER.recovery()),
             ClusterRefusal::RecoveryOfNewCluster => {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
                     snapshot, use `restore`.";

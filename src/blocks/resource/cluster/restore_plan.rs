@@ -13,6 +13,7 @@ use crate::core::membership::run_intent::RunIntent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::cluster_session::PlannedRestore;
 use crate::etcd::snapshot::SnapshotInfo;
+use crate::etcd::snapshot::name::SnapshotName;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -79,11 +80,27 @@ async fn plan_for_new_cluster(
         .ok()?
         .snapshot_info;
     planned.set(CLUSTER.restored(), restored_attribute_value(&facts));
+    if let Some(cluster) = planned.known(CLUSTER.name()) {
+        diagnostics.append(snapshot_warnings(cluster, &model.snapshot_file, &facts));
+    }
     Some(PlannedRestore {
         size_bytes: facts.size,
         min_etcd_minor_version: facts.min_etcd_minor_version(),
         is_rollback: false,
     })
+}
+
+/// The warnings about a snapshot that a cluster is to start from.
+pub(super) fn snapshot_warnings(cluster: &str, file: &str, facts: &SnapshotInfo) -> Diagnostics {
+    let other = SnapshotName::from_path(file).filter(|name| name.cluster != cluster);
+    let warnings = [
+        other.as_ref().map(|name| Warning::SnapshotOfOtherCluster {
+            cluster,
+            named: &name.cluster,
+        }),
+        facts.has_corrupt_alarm.then_some(Warning::SnapshotHasAlarm { cluster }),
+    ];
+    warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
 
 fn plan_for_existing_cluster(

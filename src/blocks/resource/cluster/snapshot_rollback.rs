@@ -12,6 +12,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::snapshot_rollback::SnapshotRollbackBackend;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::cluster::topology;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::data_loss_acknowledgement::{
@@ -23,14 +24,17 @@ use crate::core::reconcile::cluster_session::PlannedRestore;
 use crate::core::reconcile::snapshot_rollback::roll_back_to_snapshot;
 use crate::core::topology::Topology;
 use crate::etcd::snapshot::name::SnapshotName;
+use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
-use crate::store::store_selection::Stores;
 
 /// Adds the snapshot to the plan of a rollback, and returns it with the rollback's warnings. `None` if no rollback is
 /// configured. `Err` is a refusal, or the warning that `recovery.snapshot_file` has no effect.
 pub(super) async fn plan_rollback(
-    stores: &Stores,
+    connections: &Connections,
     prior: &Value,
     planned: &mut Value,
 ) -> Result<Option<(PlannedRestore, Diagnostics)>, Diagnostic> {
@@ -56,6 +60,7 @@ pub(super) async fn plan_rollback(
         }
         _ => {}
     }
+    let stores = connections.snapshot_stores();
     let (file, lost) = match recovery::pending_recovery(prior, planned) {
         Some(PlannedRecovery {
             source: RecoverySource::SnapshotFile(file),
@@ -69,12 +74,25 @@ pub(super) async fn plan_rollback(
         .map_err(|why| unusable_snapshot_error(&why.to_string()))?
         .snapshot_info;
     planned.set(CLUSTER.restored(), restore_plan::restored_attribute_value(&facts));
-    let mut warnings = Diagnostics::from(Diagnostic::from(Warning::RollbackPlanned {
-        cluster,
-        snapshot_file: &file,
-        snapshot_time_phrase: describe_snapshot_time(cluster, &file),
-        snapshot_revision: facts.revision,
-    }));
+    let is_continued = connections
+        .cluster_session(current_token)
+        .cluster_observations
+        .is_rolling_back();
+    let headline = if is_continued {
+        Warning::RollbackContinues
+    } else {
+        Warning::RollbackPlanned {
+            cluster,
+            snapshot_file: &file,
+            snapshot_time_phrase: describe_snapshot_time(&file),
+            snapshot_revision: facts.revision,
+        }
+    };
+    let mut warnings = Diagnostics::from(Diagnostic::from(headline));
+    warnings.append(restore_plan::snapshot_warnings(cluster, &file, &facts));
+    if !facts.is_auth_enabled && !is_continued && Box::pin(is_auth_enabled(connections, prior)).await == Some(true) {
+        warnings.push(Warning::RollbackDisablesAuth.into());
+    }
     let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
     let before: BTreeMap<String, ServerModel> = servers(prior).unwrap_or_default();
     // A machine that is still to be created has no address yet.
@@ -102,14 +120,25 @@ pub(super) async fn plan_rollback(
     Ok(Some((restore, warnings)))
 }
 
+/// Whether the running cluster has authentication enabled. `None` if it has no quorum to say so.
+async fn is_auth_enabled(connections: &Connections, state: &Value) -> Option<bool> {
+    let cluster: ClusterModel = from_value(state).ok()?;
+    let topology = topology(state, &Path::root(), &mut Diagnostics::new())?;
+    let client = client_with_borrowed_certificate(connections, &cluster, &topology, QUERY_TIMEOUT)
+        .await
+        .ok()?;
+    let servers: Vec<String> = cluster.servers.keys().cloned().collect();
+    let members = client.query_statuses(&servers, QUERY_TIMEOUT).await;
+    let (_, api, _) = members
+        .iter()
+        .find(|(.., status)| status.has_leader() && !status.is_learner)?;
+    api.auth_enabled(QUERY_TIMEOUT).await.ok()
+}
+
 /// A phrase for messages that states when a snapshot was taken. The database records no time, so it comes from the
 /// file's name or modification time.
-fn describe_snapshot_time(cluster: &str, file: &str) -> String {
-    if let Some(name) = file
-        .rsplit(['/', '\\'])
-        .next()
-        .and_then(|name| SnapshotName::parse(cluster, name))
-    {
+fn describe_snapshot_time(file: &str) -> String {
+    if let Some(name) = SnapshotName::from_path(file) {
         return format!("was taken at {}", name.taken_at_rfc3339());
     }
     let modified = std::fs::metadata(file).and_then(|file| file.modified()).ok();
@@ -176,10 +205,17 @@ pub(super) async fn run_rollback(
         planned_topology: target.topology,
         snapshot: &snapshot,
     };
+    let outbound = target
+        .cluster
+        .servers
+        .values()
+        .filter(|server| server.outbound_only == Some(true));
     let rollback = RollbackRequest {
         old_token: planned.old_token.clone(),
         new_token: planned.new_token.clone(),
         servers_declared_lost: planned.servers_declared_lost.clone(),
+        preferred_servers: target.cluster.leader_preference().preferred_servers,
+        outbound_servers: outbound.map(|server| server.name.clone()).collect(),
         snapshot: SnapshotInfo {
             sha256: snapshot.snapshot_info.sha256.clone(),
             size_bytes: snapshot.snapshot_info.size,
@@ -189,6 +225,16 @@ pub(super) async fn run_rollback(
         revision_in_terraform_state: target.known_revision_of_old_cluster,
     };
     let outcome = roll_back_to_snapshot(&backend, &rollback).await;
-    let diagnostics = recovery::outcome_diagnostics(&backend.recovery_backend, planned, outcome.as_ref().err());
+    let diagnostics = match &outcome {
+        Ok(_) => recovery::success_warnings(&backend.recovery_backend),
+        Err(failure) => {
+            let attempt = if failure.had_begun {
+                recovery::Attempt::Continued
+            } else {
+                recovery::Attempt::First
+            };
+            recovery::errors(&both.name, planned, &failure.error, attempt)
+        }
+    };
     (outcome.ok(), diagnostics)
 }

@@ -59,6 +59,15 @@ pub(crate) enum Warning<'a> {
         snapshot_time_phrase: String,
         snapshot_revision: i64,
     },
+    RollbackContinues,
+    RollbackDisablesAuth,
+    SnapshotHasAlarm {
+        cluster: &'a str,
+    },
+    SnapshotOfOtherCluster {
+        cluster: &'a str,
+        named: &'a str,
+    },
     /// The configured rollback does not run, because `accept_data_loss` names a different token than the state has.
     #[strum(serialize = "rollback-inert")]
     RollbackHasNoEffect {
@@ -266,6 +275,33 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} will be rolled back"), detail)
                     .at(CLUSTER.recovery())
+            }
+            Warning::RollbackContinues => Diagnostic::warning(
+                code,
+                "This plan continues an unfinished rollback",
+                super::unfinished_rollback::ADVICE,
+            )
+            .at(CLUSTER.recovery()),
+            Warning::RollbackDisablesAuth => {
+                let detail = "The cluster has authentication (RBAC) enabled, and the snapshot does not. After the rollback, every client certificate has \
+                    full access until authentication is enabled again. An `etcd_auth` in this configuration does that at the end of the same apply. \
+                    Otherwise create the users again, and enable it yourself.";
+                Diagnostic::warning(code, "The rollback disables authentication", detail).at(CLUSTER.recovery())
+            }
+            Warning::SnapshotHasAlarm { cluster } => {
+                let detail = format!(
+                    "The members held different data when the snapshot was taken, and a snapshot does not say which member it is from. The new \
+                     cluster inherits the alarm and refuses writes, so the apply will end with an error. If you trust this data, then run `sudo \
+                     etcdctl-{cluster} alarm disarm` on a server, and apply again. Otherwise choose an earlier snapshot."
+                );
+                Diagnostic::warning(code, "The snapshot has the alarm CORRUPT", detail)
+            }
+            Warning::SnapshotOfOtherCluster { cluster, named } => {
+                let detail = format!(
+                    "By its file name, the snapshot is from the cluster {named}. The cluster {cluster} gets all its keys, users and roles. If you \
+                     don't intend that, choose another `snapshot_file`."
+                );
+                Diagnostic::warning(code, "The snapshot is named for another cluster", detail)
             }
             Warning::RollbackHasNoEffect {
                 acknowledged_token,

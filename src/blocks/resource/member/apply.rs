@@ -43,6 +43,9 @@ impl MemberResource {
         match change.run_apply_as_owner(&mut member_apply).await {
             Ok(up) => {
                 let alarms = self.alarm_warnings_after_apply(&change, &member_apply, &up).await;
+                if alarms.has_errors() {
+                    return change.request.failure_response(alarms);
+                }
                 change.success_response(&member_apply, &up, alarms)
             }
             Err(
@@ -76,8 +79,13 @@ impl MemberResource {
         match member_apply.etcd_client() {
             // An initial member without a quorum can't report alarms yet.
             Ok(etcd_client) if up.responded_with_quorum || !member_apply.verify_peer_connections => {
-                Box::pin(self.disarm_stale_alarms_and_warn(&change.decoded_member, etcd_client, up.status.as_ref()))
-                    .await
+                Box::pin(self.disarm_stale_alarms_and_warn(
+                    &change.decoded_member,
+                    etcd_client,
+                    up.status.as_ref(),
+                    change.starts_from_old_data(),
+                ))
+                .await
             }
             _ => Diagnostics::new(),
         }
@@ -174,6 +182,14 @@ impl<'a> DecodedApplyRequest<'a> {
         !verified
             || self.request.planned_state.get(MEMBER.member_id()).is_unknown()
             || drift::has_copied_data(&self.request.prior_state)
+    }
+
+    /// Whether the member is new to a cluster whose data may have come from a snapshot or a survivor.
+    fn starts_from_old_data(&self) -> bool {
+        match self.request.prior_state.known(MEMBER.cluster().token()) {
+            Some(token) => token != self.member().cluster.token(),
+            None => self.member().cluster.founded_empty_at.is_none(),
+        }
     }
 
     fn was_ever_in_quorum(&self) -> bool {

@@ -253,7 +253,16 @@ impl Resource for MemberResource {
             state::store_majority_round_trips(&mut request.state, &session);
         }
         let mut private = PrivateState::decode(&request.private).with_flag(PrivateFlag::RefreshCouldNotObserveServer);
-        let (state, diagnostics) = self.refresh(request.state, &mut private).await;
+        let token = request.state.known(MEMBER.cluster().token()).unwrap_or_default();
+        let is_rolling_back = self
+            .connections
+            .cluster_session(token)
+            .cluster_observations
+            .is_rolling_back();
+        let (state, mut diagnostics) = self.refresh(request.state, &mut private).await;
+        if is_rolling_back && !diagnostics.has_errors() {
+            diagnostics = Diagnostics::new();
+        }
         self.record_member_in_state(&state);
         ReadResponse {
             state,

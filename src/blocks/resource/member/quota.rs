@@ -101,12 +101,14 @@ impl MemberResource {
     }
 
     /// The warnings about the alarms that are raised at the end of a change. Disarms `NOSPACE` alarms of members that
-    /// are no longer listed. `status` is the member's last status, if the change queried it.
+    /// are no longer listed. `status` is the member's last status, if the change queried it. After a start from old
+    /// data, a `CORRUPT` alarm of such a member is an error: only the user can know whose data it is.
     pub(super) async fn disarm_stale_alarms_and_warn(
         &self,
         decoded_member: &DecodedMember,
         etcd_client: &EtcdClient<'_>,
         status: Option<&Status>,
+        starts_from_old_data: bool,
     ) -> Diagnostics {
         if status.is_some_and(|status| status.errors.is_empty()) {
             return Diagnostics::new();
@@ -125,6 +127,14 @@ impl MemberResource {
         {
             let listed: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
             for (id, alarm) in alarms {
+                if alarm == Alarm::Corrupt && starts_from_old_data && !listed.contains(&id) {
+                    let member = &decoded_member.member;
+                    return Diagnostic::from(MemberBlockRefusal::AlarmInherited {
+                        cluster: &member.cluster.name,
+                        server: &member.server,
+                    })
+                    .into();
+                }
                 if alarm == Alarm::NoSpace && !listed.contains(&id) {
                     // If that fails, the warning names the alarm.
                     api.disarm_alarm(id, alarm, ETCD_QUERY_TIMEOUT).await.ok();

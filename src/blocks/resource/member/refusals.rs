@@ -9,6 +9,10 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum MemberBlockRefusal<'a> {
+    AlarmInherited {
+        cluster: &'a str,
+        server: &'a str,
+    },
     MemberDataDirChanged {
         old_dir: &'a str,
         new_dir: &'a str,
@@ -86,6 +90,14 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
     fn from(refusal: MemberBlockRefusal<'_>) -> Self {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
+            MemberBlockRefusal::AlarmInherited { cluster, server } => Diagnostic::error(
+                format!("Cluster {cluster} refuses writes: the alarm CORRUPT came with its data"),
+                format!(
+                    "The member on {server} runs. The alarm was raised for a member that no longer exists, and the provider can't tell whether this \
+                     data is that member's. If you trust the data, run this on {server}:\n\n  sudo etcdctl-{cluster} alarm disarm\n\nThen run \
+                     `terraform apply` again. Otherwise roll back to an earlier snapshot."
+                ),
+            ),
             MemberBlockRefusal::MemberDataDirChanged { old_dir, new_dir } => {
                 let detail = format!(
                     "The member has data_dir {old_dir:?}, but the configuration has {new_dir:?}, which would replace the member. If all members change, \

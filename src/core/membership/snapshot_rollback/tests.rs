@@ -17,7 +17,7 @@ fn rollback_request(lost: &[&str]) -> RollbackRequest {
             revision: 10,
             min_etcd_minor_version: None,
         },
-        revision_in_terraform_state: 0,
+        ..RollbackRequest::default()
     }
 }
 
@@ -193,4 +193,18 @@ fn only_the_recorded_snapshot_continues_a_cluster_that_has_data() {
         (steps.servers_to_stop.len(), steps.restoring_member_status),
         (0, RestoringMemberStatus::SnapshotAlreadyRestored)
     );
+}
+
+#[test]
+fn the_cluster_begins_near_its_leader_unless_an_attempt_has_begun_elsewhere() {
+    let (mut request, mut observed) = (rollback_request(&[]), healthy_servers());
+    let first = |request: &_, observed: &_| decide_rollback(request, observed).unwrap().record.restoring_server;
+    request.outbound_servers.insert("a".into());
+    assert_eq!(first(&request, &observed), "b");
+    request.preferred_servers.extend(["a".into(), "c".into()]);
+    assert_eq!(first(&request, &observed), "c");
+    let facts = rollback_facts_mut(&mut observed, "b");
+    facts.staged_bytes = INITIAL_WAL_BYTES;
+    facts.free_bytes = Some(request.snapshot.size_bytes);
+    assert_eq!(first(&request, &observed), "b");
 }

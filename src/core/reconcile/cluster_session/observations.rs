@@ -28,6 +28,7 @@ struct ClusterObservationsOfRunState {
     /// Whether the refresh reached all servers, and found a member's data on none of them.
     no_server_has_data: bool,
     refresh_found_no_quorum: bool,
+    is_rolling_back: bool,
     had_quorum_before_peer_address_change: bool,
     voter_count_at_last_failed_step: Option<usize>,
 }
@@ -40,6 +41,16 @@ impl ClusterObservationsOfRun {
             is_bootstrapped: facts.is_bootstrapped.filter(|bootstrapped| *bootstrapped),
             ..ClusterObservationsOfRunState::default()
         };
+    }
+
+    /// Records that a rollback has begun to end the cluster with this token.
+    pub fn record_rolling_back(&self) {
+        lock_ignoring_poison(&self.state).is_rolling_back = true;
+    }
+
+    /// Whether a rollback has begun to end this cluster. Its members are then down on purpose, and need no advice.
+    pub fn is_rolling_back(&self) -> bool {
+        lock_ignoring_poison(&self.state).is_rolling_back
     }
 
     /// Records whether the cluster was observed to be bootstrapped.
