@@ -71,6 +71,25 @@ pub struct InstalledVersionAndQuota {
     pub quota_bytes: u64,
 }
 
+impl InstalledVersionAndQuota {
+    /// Why this member can't run with the snapshot, if it can't.
+    fn misfit(self, snapshot: &SnapshotInfo) -> Option<RecoveryRefusal> {
+        if let Some(required_minor) = snapshot
+            .min_etcd_minor_version
+            .filter(|minor| self.minor_version < *minor)
+        {
+            return Some(RecoveryRefusal::EtcdTooOldForSnapshot {
+                installed_minor: self.minor_version,
+                required_minor,
+            });
+        }
+        (self.quota_bytes <= snapshot.size_bytes).then_some(RecoveryRefusal::QuotaTooSmallForSnapshot {
+            quota: self.quota_bytes,
+            snapshot_size: snapshot.size_bytes,
+        })
+    }
+}
+
 /// What a rollback needs to know about a reachable server, beyond what a recovery needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RollbackServerFacts {
@@ -110,7 +129,7 @@ impl ObservedServers {
 pub enum RestoringMemberStatus {
     /// The member is already installed. The rollback restores the snapshot, and starts the member.
     AlreadyInstalled,
-    /// The member is not installed yet. Its own apply installs it, and restores the snapshot.
+    /// No member that fits is installed. Its own apply installs it, and restores the snapshot.
     NotYetInstalled,
     /// An earlier attempt has restored the snapshot.
     SnapshotAlreadyRestored,
@@ -213,13 +232,10 @@ fn plan_new_rollback(
     all: &[&ReachableServer],
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<RollbackPlan> {
-    let SnapshotInfo {
-        size_bytes: size,
-        min_etcd_minor_version,
-        ..
-    } = rollback.snapshot;
     for one in all {
-        let needed_bytes = size
+        let needed_bytes = rollback
+            .snapshot
+            .size_bytes
             .saturating_add(INITIAL_WAL_BYTES)
             .saturating_sub(one.rollback_facts.staged_bytes);
         if let Some(free) = one.rollback_facts.free_bytes.filter(|free| *free < needed_bytes) {
@@ -243,30 +259,18 @@ fn plan_new_rollback(
             !member_observation.has_leader,
         )
     })?;
-    if let Some(InstalledVersionAndQuota {
-        minor_version: minor,
-        quota_bytes: quota,
-    }) = first.installed_member_if_startable()
-    {
-        if let Some(needs) = min_etcd_minor_version.filter(|needs| minor < *needs) {
-            refuse(
-                first.name,
-                RecoveryRefusal::EtcdTooOldForSnapshot {
-                    installed_minor: minor,
-                    required_minor: needs,
-                },
-            );
+    let misfit = first
+        .installed_member_if_startable()
+        .map(|installed| installed.misfit(&rollback.snapshot));
+    let restoring_member_status = match misfit {
+        Some(None) => RestoringMemberStatus::AlreadyInstalled,
+        // A cluster that works is not stopped before its snapshot is restored. One that is down takes no other change.
+        Some(Some(refusal)) if all.iter().any(|one| one.contents.member.has_leader) => {
+            refuse(first.name, refusal);
+            return None;
         }
-        if quota <= size {
-            refuse(
-                first.name,
-                RecoveryRefusal::QuotaTooSmallForSnapshot {
-                    quota,
-                    snapshot_size: size,
-                },
-            );
-        }
-    }
+        _ => RestoringMemberStatus::NotYetInstalled,
+    };
     let revisions = all.iter().flat_map(|one| {
         let recorded = one
             .rollback_record_for_token(&rollback.new_token)
@@ -280,11 +284,7 @@ fn plan_new_rollback(
     let known = rollback.revision_in_terraform_state.max(rollback.snapshot.revision);
     Some(RollbackPlan {
         servers_to_stop: all.iter().map(|one| one.name.clone()).collect(),
-        restoring_member_status: first
-            .installed_member_if_startable()
-            .map_or(RestoringMemberStatus::NotYetInstalled, |_| {
-                RestoringMemberStatus::AlreadyInstalled
-            }),
+        restoring_member_status,
         record: RollbackRecordOnServer {
             new_cluster_token: rollback.new_token.clone(),
             snapshot_sha256: rollback.snapshot.sha256.clone(),

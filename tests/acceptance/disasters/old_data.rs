@@ -161,3 +161,33 @@ fn an_interrupted_rollback_has_one_advice() -> Result<()> {
     }
     terraform.assert_empty_plan()
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_cluster_without_data_takes_a_larger_quota_with_its_rollback() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("old-quota"))
+        .only_hosts(&["a1", "b1"])
+        .start()?;
+    let base = Configuration::new(&lab, &lab.hosts(), DEFAULT_ETCD_VERSION)?;
+    let terraform = bootstrap(&lab, &base)?;
+    run_on(
+        &lab,
+        "a1",
+        "for n in 1 2 3; do head -c 1000000 /dev/zero | etcdctl-main put large/$n; done",
+    )?;
+    save_snapshot(&lab, &terraform, "large.db")?;
+    terraform.destroy()?;
+    terraform.converge(
+        &base
+            .clone()
+            .with_member("config", "{ quota-backend-bytes = 2000000 }")
+            .render(),
+    )?;
+    for host in lab.hosts() {
+        run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    }
+    request_rollback(&terraform, &base, "large.db")?;
+    terraform.apply()?;
+    ensure!(run_etcdctl(&lab, "b1", "get --keys-only large/3")?.contains("large/3"));
+    terraform.assert_empty_plan()
+}

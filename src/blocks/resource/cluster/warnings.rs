@@ -309,7 +309,7 @@ impl From<Warning<'_>> for Diagnostic {
             } => {
                 let detail = format!(
                     "`accept_data_loss` gives up the cluster with the token {acknowledged_token}, and this cluster has the token {current_token}. The snapshot is not \
-                     read. If the rollback is done, remove `recovery`. To roll this cluster back, put its token into the sentence."
+                     read. If the rollback was interrupted, apply this plan to finish it. Then remove `recovery`. For another rollback, put its token into the sentence."
                 );
                 Diagnostic::warning(code, "`recovery` has no effect", detail).at(CLUSTER.recovery().accept_data_loss())
             }
