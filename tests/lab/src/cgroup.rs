@@ -2,22 +2,31 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use crate::command::run_checked;
+
 /// The mount point of the cgroup v2 hierarchy: `/sys/fs/cgroup`, or a directory below it on machines that also have v1.
+/// A container on such a machine has none, so this mounts one.
 pub(crate) fn mount_point() -> Result<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts").context("reading /proc/self/mounts")?;
-    let found = mounts.lines().filter_map(|line| {
+    let found = mounts.lines().find_map(|line| {
         let mut fields = line.split(' ');
         let path = fields.nth(1)?;
         (fields.next()? == "cgroup2").then(|| PathBuf::from(path))
     });
-    found
-        .into_iter()
-        .next()
-        .context("no cgroup2 is mounted on this machine; the lab needs it")
+    if let Some(path) = found {
+        return Ok(path);
+    }
+    let path = "/run/etcd-lab-cgroup";
+    run_checked(
+        Command::new("mount").args(["--mkdir", "-t", "cgroup2", "cgroup2", path]),
+        "",
+    )?;
+    Ok(path.into())
 }
 
 /// A cgroup, identified by its directory.

@@ -3,6 +3,8 @@
 use std::io::Write as _;
 use std::process::Command;
 
+use rustix::thread::{CapabilitySet, capabilities};
+
 /// Returns `there`, which is whether this machine has the prerequisite `part`. The test returns early if it is false.
 ///
 /// # Panics
@@ -15,14 +17,15 @@ pub fn prerequisite(part: &str, there: bool) -> bool {
         );
         let test = std::thread::current().name().unwrap_or("a test").to_owned();
         // The harness hides what `eprintln!` prints in a test that passes.
-        let _ = writeln!(std::io::stderr(), "SKIPPED in {test}: it needs {part}");
+        let _ = std::io::stderr().write_all(format!("SKIPPED in {test}: it needs {part}\n").as_bytes());
     }
     there
 }
 
-/// Whether this process is root. Skips or panics like [`prerequisite`] if it is not.
+/// Whether this process is root and may mount. Skips or panics like [`prerequisite`] otherwise.
 pub fn root_privileges() -> bool {
-    prerequisite("root", rustix::process::geteuid().is_root())
+    let may_mount = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
+    prerequisite("root's privileges", rustix::process::geteuid().is_root() && may_mount)
 }
 
 /// Whether the program `name` is on the PATH. Skips or panics like [`prerequisite`] if it is not.
