@@ -85,7 +85,6 @@ impl SnapshotError {
 
 /// Computes the checksums of a streamed snapshot, in constant memory.
 pub struct SnapshotHasher {
-    file_hash: Context,
     database_hash: Context,
     possible_checksum_tail: Vec<u8>,
     size: u64,
@@ -94,7 +93,6 @@ pub struct SnapshotHasher {
 impl Default for SnapshotHasher {
     fn default() -> Self {
         Self {
-            file_hash: Context::new(&SHA256),
             database_hash: Context::new(&SHA256),
             possible_checksum_tail: Vec::new(),
             size: 0,
@@ -104,7 +102,6 @@ impl Default for SnapshotHasher {
 
 impl SnapshotHasher {
     pub fn update(&mut self, bytes: &[u8]) {
-        self.file_hash.update(bytes);
         self.size += bytes.len() as u64;
         // The last bytes may be the checksum itself, so they are held back.
         if bytes.len() >= CHECKSUM_LEN {
@@ -133,6 +130,8 @@ impl SnapshotHasher {
                 size,
             });
         }
+        let mut file_hash = self.database_hash.clone();
+        file_hash.update(&self.possible_checksum_tail);
         let found = self.database_hash.finish();
         if found.as_ref() != self.possible_checksum_tail {
             return Err(SnapshotError::ChecksumMismatch {
@@ -141,7 +140,7 @@ impl SnapshotHasher {
                 computed_checksum: HEXLOWER.encode(found.as_ref()),
             });
         }
-        Ok((size, HEXLOWER.encode(self.file_hash.finish().as_ref())))
+        Ok((size, HEXLOWER.encode(file_hash.finish().as_ref())))
     }
 }
 

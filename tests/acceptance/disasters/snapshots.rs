@@ -252,9 +252,6 @@ resource "terraform_data" "version" {{
     Ok(())
 }
 
-/// How many MiB are written to the database before the snapshot is measured.
-const MEASURED_DATABASE_MIB: u32 = 1024;
-
 /// The most memory that a process has had, in KiB.
 fn peak_memory_kib(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
@@ -300,6 +297,16 @@ fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path) -> Result<Duration> {
 #[test]
 #[ignore = "a measurement: run it by name with --ignored, and with a provider of the release profile in ACCEPTANCE_PROVIDER"]
 fn how_long_a_gibibyte_takes() -> Result<()> {
+    measure_snapshot(1024, 0.0)
+}
+
+#[test]
+#[ignore = "a measurement: run it by name with --ignored, and with the provider of ./install in ACCEPTANCE_PROVIDER"]
+fn how_long_a_distant_snapshot_takes() -> Result<()> {
+    measure_snapshot(143, 100.0)
+}
+
+fn measure_snapshot(mebibytes: u32, round_trip_ms: f64) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("snapshot-large"))
         .only_hosts(&["a1"])
         .start()?;
@@ -314,9 +321,10 @@ fn how_long_a_gibibyte_takes() -> Result<()> {
         "head -c 1048000 /dev/urandom | base64 -w 0 | head -c 1048000 >/tmp/value",
     )?
     .ok()?;
-    for at in 0..MEASURED_DATABASE_MIB {
+    for at in 0..mebibytes {
         crate::harness::observe::run_etcdctl(&lab, "a1", &format!("put large/{at} </tmp/value"))?;
     }
+    lab.set_all_link_delays(etcd_lab::Delay::ms(round_trip_ms / 2.0))?;
     let path = terraform.work_dir().join("large.db");
     let mut table = Vec::new();
     for round in 0..3 {

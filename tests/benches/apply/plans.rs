@@ -11,33 +11,31 @@ use crate::terraform::Terraform;
 use crate::{Arguments, print_and_flush, terraform_variables};
 
 /// Starts the lab for the plan benchmark. Each cluster needs its own ports, so every host has a public address.
-fn lab() -> Result<Lab> {
+fn lab(number: usize) -> Result<Lab> {
     let c1 = HostSpec::new("c1", "C", [192, 168, 7, 31]).one_to_one([203, 0, 113, 31]);
-    LabSpec::standard("bench")
+    LabSpec::standard(&format!("bench{number}"))
         .only_hosts(&["a1", "b1"])
         .with_host(c1)
         .start()
 }
 
 pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()> {
-    let lab = lab()?;
-    let mut variables = terraform_variables(&lab, arguments)?;
-    variables["clusters"] = clusters.into();
+    // Builds may install different files, so each has servers of its own.
+    let labs: Vec<Lab> = (0..arguments.provider.len()).map(lab).collect::<Result<_>>()?;
     let mut providers: Vec<Terraform<'_>> = Vec::new();
-    for path in &arguments.provider {
-        let provider = Terraform::new(&lab, &arguments.terraform, path, include_str!("clusters.tf"))?;
+    for (path, lab) in arguments.provider.iter().zip(&labs) {
+        let mut variables = terraform_variables(lab, arguments)?;
+        variables["clusters"] = clusters.into();
+        let provider = Terraform::new(lab, &arguments.terraform, path, include_str!("clusters.tf"))?;
         provider.prepare(&variables)?;
-        match providers.first() {
-            Some(first) => provider.copy_state_from(first)?,
-            None => provider.apply()?,
-        }
+        provider.apply()?;
         providers.push(provider);
     }
     let probe = |host: &str| InstallScript {
         host: host.to_owned(),
         script: include_str!("look.sh").to_owned(),
     };
-    let looks: Vec<InstallScript> = lab.hosts().into_iter().map(probe).collect();
+    let looks: Vec<InstallScript> = labs[0].hosts().into_iter().map(probe).collect();
     print_and_flush(&format!(
         "a plan without changes: {} members in {clusters} clusters; seconds\n{:>8}  {:<14} {:>8} {:>8} {:>8} {:>10} {:>12} {:>8}\n",
         clusters * looks.len(),
@@ -52,10 +50,13 @@ pub(crate) fn measure_plans(arguments: &Arguments, clusters: usize) -> Result<()
     ))?;
     let mut nearest: Option<(f64, Vec<f64>)> = None;
     for rtt in &arguments.rtt {
-        lab.set_all_link_delays(Delay::ms(rtt / 2.0))?;
+        for lab in &labs {
+            lab.set_all_link_delays(Delay::ms(rtt / 2.0))?;
+        }
         let mut ways = vec![Vec::new(); 1 + providers.len()];
         for _ in 0..arguments.rounds {
-            ways[0].push(time(|| openssh_baseline::run_install_scripts(&lab, &looks)).context("looking by OpenSSH")?);
+            ways[0]
+                .push(time(|| openssh_baseline::run_install_scripts(&labs[0], &looks)).context("looking by OpenSSH")?);
             for (times, provider) in ways[1..].iter_mut().zip(&providers) {
                 times.push(time(|| provider.run_empty_plan())?);
             }

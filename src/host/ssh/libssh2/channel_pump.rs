@@ -11,6 +11,9 @@ use crate::host::ssh::channel_socket::IoThreadEnd;
 
 /// The size of each copy buffer, which holds two of SSH's largest packets.
 const BUFFER_BYTES: usize = 64 * 1024;
+/// The size to which an incoming buffer grows once a read has filled it. libssh2 adds the size of a read to the
+/// channel's window, which limits how much of a snapshot arrives in one round trip.
+const BULK_BUFFER_BYTES: usize = 1024 * 1024;
 
 pub(super) struct ChannelPump {
     channel: ssh2::Channel,
@@ -354,6 +357,9 @@ impl IncomingBuffer {
             if self.undelivered_start == self.undelivered_end {
                 if self.reached_eof {
                     return Ok(());
+                }
+                if self.undelivered_end == BUFFER_BYTES && self.buffer.len() == BUFFER_BYTES {
+                    self.buffer = vec![0; BULK_BUFFER_BYTES].into();
                 }
                 match channel.read(&mut self.buffer) {
                     Ok(0) => {
