@@ -1,7 +1,7 @@
 //! The provider's schema and the registry of its blocks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 
@@ -34,6 +34,7 @@ use crate::blocks::resource::role::RoleResource;
 use crate::blocks::resource::server::ServerResource;
 use crate::blocks::resource::snapshot::SnapshotResource;
 use crate::blocks::resource::user::UserResource;
+use crate::config::accepted_warnings::AcceptedWarnings;
 use crate::config::provider::PROVIDER;
 use crate::config::refusals::refusal_applies_to_destroy;
 use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
@@ -95,11 +96,13 @@ pub fn provider() -> impl Provider {
             Box::new(ClusterResource::new(Arc::clone(&connections))),
         ))],
         connections,
+        accepted_warnings: Mutex::default(),
     }
 }
 
 struct EtcdProvider {
     connections: Arc<Connections>,
+    accepted_warnings: Mutex<AcceptedWarnings>,
     resources: Vec<Box<dyn Resource>>,
     data_sources: Vec<Box<dyn DataSource>>,
     functions: Vec<Box<dyn Function>>,
@@ -123,6 +126,8 @@ impl Provider for EtcdProvider {
     }
 
     async fn configure(&self, context: &Context, config: &Value) -> Diagnostics {
+        *self.accepted_warnings.lock().unwrap_or_else(PoisonError::into_inner) =
+            AcceptedWarnings::new(config.get(PROVIDER.accepted_warnings()));
         self.connections
             .configure_snapshot_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
         let Some(ssh) = decode_ssh_config(config) else {
@@ -163,16 +168,17 @@ impl Provider for EtcdProvider {
         run_notes::note_that_process_refreshed();
     }
 
-    /// During a destroy, drops the diagnostics that don't concern it. A destroy begins with a plan of the configuration
-    /// that is never applied, and a refusal of that plan would only stop the destroy.
-    fn filter_plan_diagnostics(&self, findings: Diagnostics, deletes: bool) -> Diagnostics {
+    /// Drops accepted warnings, and during a destroy the diagnostics that don't concern it. A destroy begins with a
+    /// plan of the configuration that is never applied, and a refusal of that plan would only stop the destroy.
+    fn filter_plan_diagnostics(&self, findings: Diagnostics, prior: &Value, planned: &Value) -> Diagnostics {
+        let accepted = self.accepted_warnings.lock().unwrap_or_else(PoisonError::into_inner);
         let concerns_destroy = |one: &Diagnostic| {
-            one.code.is_some_and(refusal_applies_to_destroy) || (deletes && one.severity == Severity::Warning)
+            one.code.is_some_and(refusal_applies_to_destroy) || (planned.is_null() && one.severity == Severity::Warning)
         };
         let kept = findings
             .into_iter()
             .filter(|one| !terraform_command::is_destroy() || concerns_destroy(one));
-        kept.collect()
+        kept.filter_map(|one| accepted.filter(one, prior, planned)).collect()
     }
 
     fn resources(&self) -> &[Box<dyn Resource>] {

@@ -35,7 +35,7 @@ body:
     id: log
     attributes:
       label: Log
-      description: "The output of `TF_LOG_PROVIDER=info terraform apply`. No level of the log has secrets."
+      description: "The output of `TF_LOG_PROVIDER=debug terraform apply`. No level of the log has secrets."
       render: text
   - type: checkboxes
     id: cluster

@@ -3,6 +3,7 @@
 //! [`schema`] declares the attributes with the macros of `declare`, [`field`] gives typed access to them, and [`model`]
 //! reads and checks them. `refusals` and `warnings` have the codes that belong to no single block.
 
+pub(crate) mod accepted_warnings;
 pub(crate) mod declare;
 pub mod distribution_wording;
 pub mod field;

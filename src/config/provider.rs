@@ -1,6 +1,6 @@
 //! The attributes of the provider block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,10 @@ attributes! {
         /// provider would know nothing about the cluster or that server. Environment: `ETCD_ALLOW_UNREACHABLE`.
         /// Default: false.
         allow_unreachable: bool,
+        /// The codes of warnings that a plan shows only if it changes their cause: `layout-critical-network`,
+        /// `layout-even-voters`, `layout-few-relays`, `even-servers`, `version-vulnerable`, `version-newer-than-known`
+        /// and `without-tls`. `etcd_cluster_status` is not affected.
+        accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of your own CAs, by the name of the cluster. The CA certificates go into `tls` of the
         /// `etcd_cluster`. Terraform never stores provider configurations.
         certificate_authorities: BTreeMap<String, CaKeysModel>,

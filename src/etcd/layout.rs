@@ -150,6 +150,22 @@ pub fn data_dir_apart_from_other_installs(cluster: &str) -> String {
     format!("/var/lib/etcd-members/{cluster}")
 }
 
+/// Parses a data directory that the user chose.
+///
+/// # Errors
+/// [`PathError`] if the service can't use the directory, or shares it with others.
+pub fn parse_data_dir(text: &str) -> Result<ServerPath, PathError> {
+    let path = ServerPath::parse(text)?;
+    check_not_hidden_by_sandbox(&path)?;
+    if path.is_system_dir() {
+        return Err(PathError {
+            path: text.to_owned(),
+            reason: "the system uses this directory; etcd needs a directory of its own",
+        });
+    }
+    Ok(path)
+}
+
 /// The paths of one cluster's member on a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
@@ -167,17 +183,7 @@ impl Layout {
     pub fn new(cluster: &ClusterName, data_dir: Option<&str>) -> Result<Self, PathError> {
         let data = match data_dir {
             None => ServerPath(format!("/var/lib/etcd/{cluster}")),
-            Some(text) => {
-                let path = ServerPath::parse(text)?;
-                check_not_hidden_by_sandbox(&path)?;
-                if path.is_system_dir() {
-                    return Err(PathError {
-                        path: text.to_owned(),
-                        reason: "the system uses this directory; etcd needs a directory of its own",
-                    });
-                }
-                path
-            }
+            Some(text) => parse_data_dir(text)?,
         };
         Ok(Self {
             cluster: cluster.clone(),

@@ -94,7 +94,7 @@ impl Lock {
                 taken => return taken,
             }
             match Self::acquire_as_lock_files(apis, servers, key, holder).await {
-                Err(last) if Instant::now() < deadline => tracing::info!(%last, "waiting for the cluster's lock"),
+                Err(last) if Instant::now() < deadline => tracing::debug!(%last, "waiting for the cluster's lock"),
                 taken => return taken,
             }
             sleep(RETRY_INTERVAL).await;
@@ -108,6 +108,7 @@ impl Lock {
         holder: &str,
         deadline: Instant,
     ) -> Result<Self, LockError> {
+        let mut has_waited = false;
         loop {
             let last = match self.try_create_key(apis, key, holder).await {
                 Ok(()) => return Ok(self),
@@ -118,7 +119,9 @@ impl Lock {
                 self.release().await;
                 return Err(last);
             }
-            tracing::debug!(%last, "waiting for the cluster's lock");
+            if !std::mem::replace(&mut has_waited, true) {
+                tracing::info!("waiting for the cluster's lock: {last}");
+            }
             sleep(RETRY_INTERVAL).await;
         }
     }

@@ -229,7 +229,7 @@ impl SshConnectionPool {
             shell_tunnels: Arc::new(shell_tunnel::ShellTunnelPool::new()),
             ssh,
         };
-        tracing::info!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
+        tracing::debug!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
         *cached = Some(connection.clone());
         Ok(connection)
     }

@@ -309,9 +309,9 @@ pub trait Provider: Send + Sync {
     /// Called when this process refreshes a resource. A process that only plans a destroy never gets this call.
     fn on_refresh(&self) {}
 
-    /// Selects the diagnostics of a resource's plan that are passed to Terraform. `deletes` is true for the plan of a
+    /// Selects the diagnostics of a resource's plan that are passed to Terraform. `planned` is null for the plan of a
     /// delete.
-    fn filter_plan_diagnostics(&self, findings: Diagnostics, _deletes: bool) -> Diagnostics {
+    fn filter_plan_diagnostics(&self, findings: Diagnostics, _prior: &Value, _planned: &Value) -> Diagnostics {
         findings
     }
 

@@ -116,7 +116,12 @@ where
             }
         }
         event.record(&mut line);
-        let line = render_json_line(line.0, *event.metadata().level(), event.metadata().target());
+        // Up to `info`, the log is for operators, who need no names from the code.
+        if self.level > LevelFilter::INFO {
+            line.0
+                .insert("@module".into(), module_name(event.metadata().target()).into());
+        }
+        let line = render_json_line(line.0, *event.metadata().level());
         if let Ok(mut output) = self.output.lock() {
             // There is nowhere to say that the log can't be written.
             let _ = output.write_all(line.as_bytes());
@@ -124,7 +129,13 @@ where
     }
 }
 
-fn render_json_line(mut fields: Map<String, Value>, level: Level, target: &str) -> String {
+fn module_name(target: &str) -> String {
+    let module = target.strip_prefix(crate_name()).unwrap_or(target);
+    let module = format!("provider.{}", module.trim_start_matches(['_', ':']).replace("::", "."));
+    module.trim_end_matches('.').to_owned()
+}
+
+fn render_json_line(mut fields: Map<String, Value>, level: Level) -> String {
     let message = fields.remove("message").unwrap_or_else(|| "".into());
     let mut room = 2 * MAX_FIELD_BYTES;
     fields.retain(|_, value| {
@@ -141,10 +152,6 @@ fn render_json_line(mut fields: Map<String, Value>, level: Level, target: &str) 
     fields.insert("@level".into(), level.as_str().to_lowercase().into());
     fields.insert("@message".into(), message);
     fields.insert("@timestamp".into(), now.into());
-    let module = target.strip_prefix(crate_name()).unwrap_or(target);
-    let module = format!("provider.{}", module.trim_start_matches(['_', ':']).replace("::", "."));
-    let module = module.trim_end_matches('.');
-    fields.insert("@module".into(), module.into());
     let mut line = Value::Object(fields).to_string();
     line.push('\n');
     line

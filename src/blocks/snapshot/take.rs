@@ -165,6 +165,7 @@ impl SnapshotJob<'_> {
         let (member, api, status) =
             found.ok_or(TakeSnapshotError::NoSuitableMember(SnapshotRefusal::NoMemberResponds))?;
         (self.on_progress)(SnapshotProgress::SourceMemberChosen(member));
+        tracing::info!("{member}: sending a snapshot");
         let taken_at = clock::now();
         let unwritable = |path: &str, source| TakeSnapshotError::WriteFailed {
             path: path.to_owned(),

@@ -169,6 +169,8 @@ pub enum DialOutcome {
     NameNotResolved(String),
     /// Something that is no server of the cluster responded.
     UnknownServiceResponded,
+    /// The connection was accepted, and nothing responded in time.
+    Silent,
     /// The named server of the cluster responded, instead of the one that was dialed.
     WrongServerResponded(String),
     Open(ConnectionStats),

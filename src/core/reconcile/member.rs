@@ -322,6 +322,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     self.rejoin_if_exit_was_for_stale_data(started).await?;
                 }
                 Step::MoveRemovedMemberDataAside => {
+                    self.log("moving its old data aside");
                     backend.stop_and_move_data_aside().await?;
                     self.server_observation = backend.observe_server().await?;
                     (
@@ -340,6 +341,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     self.perform_member_list_step(step).await?
                 }
                 Step::PromoteToVoter => {
+                    self.log("catching up to become a voter");
                     self.lock_cluster_and_survey_members().await?;
                     self.perform_member_list_step(step).await?;
                     self.run_memory.reported_role = None;
@@ -368,6 +370,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
             self.run_memory.data_lacks_acknowledged_entries,
         ) = (None, true);
         Ok(())
+    }
+
+    /// Logs an event that an operator waits for.
+    fn log(&self, event: &str) {
+        tracing::info!("{}: {event}", self.desired.server);
     }
 
     /// Removes the stored survey and returns it. A survey is valid for one change, so the next change needs a new one.
@@ -406,6 +413,13 @@ impl<B: Backend> MemberReconciler<'_, B> {
             }
             StartMode::KeepRunning => {}
         }
+        self.log(match start {
+            StartMode::Bootstrap => "starting as an initial member",
+            StartMode::Join => "joining the cluster",
+            StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => "starting with its data",
+            StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => "restarting",
+            StartMode::KeepRunning => "updating its files while it runs",
+        });
         self.may_start_again_if_process_exits &= start == StartMode::KeepRunning;
         let survey = self.member_survey.take();
         self.server_observation = self

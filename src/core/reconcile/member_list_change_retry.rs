@@ -46,7 +46,7 @@ where
         if limits.time_remaining().is_zero() {
             return Err(MemberListChangeUnconfirmed::TimedOut(last));
         }
-        tracing::info!(?last, "waiting for the member list to change");
+        tracing::debug!(?last, "waiting for the member list to change");
         waited.close_stale_connections_if_due(close_stale()).await;
         limits
             .sleep_unless_interrupted(RETRY_INTERVAL)

@@ -457,6 +457,7 @@ impl<B: Backend> MemberRemover<'_, B> {
                 }
                 self.backend.disconnect_peers_from_silent_member(survey).await;
                 if let Some(id) = list.own_id {
+                    tracing::info!("{}: leaving the cluster", self.request.server);
                     self.remove_from_member_list(survey, id).await?;
                 }
             }

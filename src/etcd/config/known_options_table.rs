@@ -70,7 +70,8 @@ impl EtcdOption {
     /// Whether a configuration file has this option inside one of the TLS sections.
     #[must_use]
     pub fn is_in_tls_section(&self) -> bool {
-        self.reserved_for_provider == Some(RESERVED_TLS) && (self.key.ends_with("-file") || self.key.ends_with("-auth"))
+        (self.reserved_for_provider == Some(RESERVED_TLS) && self.key.ends_with("-file"))
+            || self.key.ends_with("client-cert-auth")
     }
 
     /// Whether `version` is a patch release of 3.4 to which this option was backported.
@@ -183,6 +184,11 @@ const RESERVED_TLS: ReservedOptionReason = reserved_with_alternative(
     "tls of the cluster",
     "certificates are issued and placed by the provider",
 );
+const RESERVED_CLIENT_AUTH: ReservedOptionReason = reserved_without_alternative(
+    "with TLS, every client needs a certificate. Give users who log in with a password an `etcd_client_certificate` without `common_name`",
+);
+const RESERVED_PEER_AUTH: ReservedOptionReason =
+    reserved_without_alternative("with TLS, members always check each other's certificates");
 const RESERVED_PEER_NAME_CHECKS: ReservedOptionReason = reserved_without_alternative(
     "the provider issues peer certificates that pass etcd's default checks, also behind NAT",
 );
@@ -220,7 +226,7 @@ pub const OPTIONS: &[EtcdOption] = &[
     reserved_option("cert-file", Text, V3_4, RESERVED_TLS),
     user_option("cipher-suites", List, V3_4),
     reserved_option("client-cert-allowed-hostname", Text, V3_4, RESERVED_PEER_NAME_CHECKS),
-    reserved_option("client-cert-auth", Bool, V3_4, RESERVED_TLS),
+    reserved_option("client-cert-auth", Bool, V3_4, RESERVED_CLIENT_AUTH),
     reserved_option("client-cert-file", Text, V3_5, RESERVED_TLS),
     reserved_option("client-crl-file", Text, V3_4, RESERVED_TLS),
     reserved_option("client-key-file", Text, V3_5, RESERVED_TLS),
@@ -324,7 +330,7 @@ pub const OPTIONS: &[EtcdOption] = &[
     reserved_option("peer-cert-allowed-cn", Text, V3_4, RESERVED_PEER_NAME_CHECKS),
     reserved_option("peer-cert-allowed-hostname", Text, V3_4, RESERVED_PEER_NAME_CHECKS),
     reserved_option("peer-cert-file", Text, V3_4, RESERVED_TLS),
-    reserved_option("peer-client-cert-auth", Bool, V3_4, RESERVED_TLS),
+    reserved_option("peer-client-cert-auth", Bool, V3_4, RESERVED_PEER_AUTH),
     reserved_option("peer-client-cert-file", Text, V3_5, RESERVED_TLS),
     reserved_option("peer-client-key-file", Text, V3_5, RESERVED_TLS),
     reserved_option("peer-crl-file", Text, V3_4, RESERVED_TLS),

@@ -104,7 +104,7 @@ async fn compare_hashes_twice_if_different(
     let began = tokio::time::Instant::now();
     let first = compare_hashes_once(subject, voters).await;
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    tracing::info!(millis, "compared the members' data");
+    tracing::debug!(millis, "compared the members' data");
     first?;
     compare_hashes_once(subject, voters).await
 }

@@ -34,5 +34,10 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
         return Ok(());
     };
     let api = etcd_client.member_api(name, REQUEST_TIMEOUT).await?;
+    let to = survey
+        .servers_by_member_id
+        .get(&successor)
+        .map_or("another member", String::as_str);
+    tracing::info!("{name}: handing the leadership to {to}");
     Ok(api.move_leader(successor, REQUEST_TIMEOUT).await?)
 }

@@ -320,7 +320,7 @@ impl Backend for RemovalBackend<'_> {
     }
 
     fn report_waiting_on_refusal(&self, refusal: &LeavingRefusal) {
-        tracing::info!(server = self.member.server, %refusal, "waiting to leave");
+        tracing::info!("{}: waiting to leave ({})", self.member.server, <&str>::from(refusal));
     }
 
     async fn is_owned_by_newer_terraform_object(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {

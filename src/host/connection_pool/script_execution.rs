@@ -15,6 +15,9 @@ use crate::host::{ClockOffset, RunError, Script, ScriptOutput};
 /// queries no longer than this.
 const MIN_WAIT_FOR_EARLIER_SCRIPTS: Duration = Duration::from_secs(60);
 
+/// A step that takes this long is one that an operator waits for, such as a download.
+const LONG_STEP: std::time::Duration = std::time::Duration::from_secs(5);
+
 impl Host {
     /// Sets the caller's deadline on this handle. Scripts without a fixed timeout may run until then.
     #[must_use]
@@ -77,19 +80,25 @@ impl Host {
             return Err(self.to_run_error(script.title(), ShellError::Cancelled));
         }
         let connection = self.reuse_or_reconnect().await?;
-        // One line for each step, so users see which server and step they wait for.
-        tracing::info!(server = %self.target, "{}", script.title());
+        tracing::debug!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
         crate::host::script_recorder::record(&self.target, script);
         let mut sent = script.clone().extend_timeout_unless_fixed(self.time_until_deadline());
         if self.clock_offset().is_none() {
             sent = sent.with_server_time_report();
         }
-        let ran = connection
+        let mut running = connection
             .shell
             .run(sent, self.time_until_deadline().max(MIN_WAIT_FOR_EARLIER_SCRIPTS))
             .boxed();
-        let output = ran.await.map_err(|error| self.to_run_error(script.title(), error))?;
+        let ran = match tokio::time::timeout(LONG_STEP, &mut running).await {
+            Ok(ran) => ran,
+            Err(_) => {
+                tracing::info!("{}: still {}", self.target, script.title());
+                running.await
+            }
+        };
+        let output = ran.map_err(|error| self.to_run_error(script.title(), error))?;
         if let Some(offset) = ClockOffset::from_one_reported_time(&output, clock::system_time()) {
             *self
                 .pool_entry

@@ -73,7 +73,7 @@ impl Service {
         let stop = self.stop.child_token();
         let abandoned = stop.clone().drop_guard();
         let number = self.request_counter.fetch_add(1, Ordering::Relaxed);
-        let span = tracing::info_span!("rpc", tf_rpc = rpc, tf_resource_type = block, tf_req_id = number);
+        let span = tracing::debug_span!("rpc", tf_rpc = rpc, tf_resource_type = block, tf_req_id = number);
         let work = task(Arc::clone(&self.provider), Context { stop }).instrument(span.clone());
         span.in_scope(|| tracing::trace!("begins"));
         let result = tokio::spawn(work).await;

@@ -294,9 +294,11 @@ impl Service {
             return Ok(plan_resource_change::Response {
                 planned_state: request.proposed_new_state,
                 planned_private: remembered_write_only::encode_private_state(&saved, &private).into(),
-                diagnostics: protobuf_encoding::encode_diagnostics(
-                    self.provider.filter_plan_diagnostics(diagnostics, true),
-                ),
+                diagnostics: protobuf_encoding::encode_diagnostics(self.provider.filter_plan_diagnostics(
+                    diagnostics,
+                    &stored,
+                    &Value::Null,
+                )),
                 ..Default::default()
             });
         }
@@ -367,9 +369,11 @@ impl Service {
                 .collect(),
             planned_private: remembered_write_only::encode_private_state(&saved, &answer.private).into(),
             planned_identity,
-            diagnostics: protobuf_encoding::encode_diagnostics(
-                self.provider.filter_plan_diagnostics(answer.diagnostics, false),
-            ),
+            diagnostics: protobuf_encoding::encode_diagnostics(self.provider.filter_plan_diagnostics(
+                answer.diagnostics,
+                &stored,
+                &answer.planned,
+            )),
             deferred: None,
         })
     }

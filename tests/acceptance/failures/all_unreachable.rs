@@ -171,7 +171,7 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
     ensure!(text.contains("Server c1 can't be reached"), "{text}");
 
     // Each step is a line of the log, if it is asked for.
-    terraform.set_environment("TF_LOG_PROVIDER", "info");
+    terraform.set_environment("TF_LOG_PROVIDER", "debug");
     let (text, _) = plan_output_and_exit_code(&terraform)?;
     ensure!(text.contains("observing the member"), "no steps in the log: {text}");
     terraform.set_environment("TF_LOG_PROVIDER", "off");

@@ -10,6 +10,7 @@ mod mocks;
 pub(crate) mod modules;
 pub(crate) mod patroni;
 pub(crate) mod pipelines;
+mod plans;
 pub(crate) mod production;
 mod teams;
 mod test_runs;

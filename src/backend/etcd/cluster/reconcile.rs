@@ -452,6 +452,7 @@ impl Backend for ClusterBackend<'_> {
         look: &ServerObservations,
         fresh: &BTreeSet<String>,
     ) -> PreflightMeasurements {
+        tracing::info!("testing the connections between the servers");
         let started = Instant::now();
         let down = self.create_ssh_links_once().await;
         let findings = self

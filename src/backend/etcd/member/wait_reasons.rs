@@ -90,7 +90,7 @@ impl MemberApplyContext<'_> {
             return true;
         }
         let down = self.observe_member_states().await.down_members;
-        tracing::info!(server = self.member.server, %refusal, down = format_as_lines(&down), "waiting for other members");
+        tracing::debug!(server = self.member.server, %refusal, down = format_as_lines(&down), "waiting for other members");
         !down.is_empty() && down.iter().all(|one| one.will_stay_down(incoming_servers))
     }
 

@@ -272,7 +272,7 @@ impl ClusterServerScripts for K3sServerBackend<'_, '_> {
         refusal: &MemberRefusal,
         incoming_servers: &BTreeSet<String>,
     ) -> bool {
-        tracing::info!(server = self.server_name(), ?refusal, "waiting for other servers");
+        tracing::debug!(server = self.server_name(), ?refusal, "waiting for other servers");
         let down = self.apply_context.other_members_down().await;
         !down.is_empty() && down.iter().all(|one| one.will_stay_down(incoming_servers))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::refusals::{MemberBlockRefusal, version_change_error};
 use super::schema::{self, MemberModel};
-use super::warnings::Warning;
+use super::warnings::{Warning, version_warning_to_diagnostic};
 use super::{drift, etcd_3_4, metrics};
 use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::derived_settings::default_data_dir;
@@ -37,6 +37,11 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
     }
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());
+        diagnostics.extend(version.warning().as_ref().map(version_warning_to_diagnostic));
+        let revoked = planned.get(MEMBER.cluster().tls().revoked()).as_list();
+        if version.is_newer_than_known() && !revoked.unwrap_or_default().is_empty() {
+            diagnostics.push(MemberBlockRefusal::RevocationUnsupportedForVersion.into());
+        }
     }
     if planned.get(MEMBER.version()).is_unknown() {
         planned.set(MEMBER.running_version(), Value::Unknown);
@@ -46,6 +51,7 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
     }
     ServiceState::Running.set_as_service_attribute_of(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
+    diagnostics.extend(check_server_is_listed(&planned));
     // The cluster reports problems with the servers, so they appear only once.
     let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut Diagnostics::new());
     diagnostics.extend(metrics::plan_scrape_target(&mut planned, topology.as_ref()));
@@ -110,22 +116,27 @@ pub(super) fn changes_data_dir(prior: &Value, planned: &Value) -> bool {
     prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::is_adoption_not_begun(prior)
 }
 
+/// Needs only the names of the servers, since their addresses may be unknown until the apply.
+fn check_server_is_listed(planned: &Value) -> Option<Diagnostic> {
+    let server = planned.known(MEMBER.server())?;
+    let servers = planned.known(MEMBER.cluster().servers())?;
+    let names: Vec<&str> = servers.keys().map(String::as_str).collect();
+    let detail = format!(
+        "The cluster has no server {server:?}. Its servers are: {}.",
+        names.join(", ")
+    );
+    (!servers.contains_key(server))
+        .then(|| Diagnostic::error("No such server in the cluster", detail).at(MEMBER.server()))
+}
+
 fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
     let Some(server) = planned.known(MEMBER.server()) else {
         return;
     };
-    let known = topology
-        .servers()
-        .keys()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(", ");
     let Some(name) = ServerName::parse(server)
         .ok()
         .filter(|name| topology.servers().contains_key(name))
     else {
-        let text = format!("The cluster has no server {server:?}. Its servers are: {known}.");
-        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(MEMBER.server()));
         return;
     };
     planned.set(MEMBER.peer_url(), topology.stable_peer_url(&name).ok());
@@ -153,12 +164,6 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
     let compacts = planned.get(MEMBER.cluster().founded_empty_at());
-    if !revoked.as_list().unwrap_or_default().is_empty()
-        && let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse)
-        && version.is_newer_than_known()
-    {
-        diagnostics.push(MemberBlockRefusal::RevocationUnsupportedForVersion.into());
-    }
     if measured
         .iter()
         .chain(&written)
@@ -247,8 +252,7 @@ fn is_same_version(one: &Value, other: &Value) -> bool {
 /// If `data_dir` is not a valid data directory.
 pub(super) fn member_file_layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
     let chosen = block.known(MEMBER.data_dir());
-    Layout::new(cluster, chosen)
-        .map_err(|error| Diagnostic::error("Invalid data directory", error.to_string()).at(MEMBER.data_dir()))
+    Layout::new(cluster, chosen).map_err(|error| schema::data_dir_error(block, &error))
 }
 
 /// Whether the member's server may be a different machine after this plan, on which the member would have to join

@@ -18,6 +18,8 @@ use crate::plugin::value::Value;
 enum UpdateEffectOnProcess {
     RejoinsCluster,
     StartsStoppedMember,
+    /// The plan sees no reason for a restart, and can't rule one out. The text says what would cause one.
+    MayRestart(&'static str),
     /// The member is running, and restarts for the reasons in these two sets. If both are empty, it keeps running.
     AlreadyRunning {
         restart_reasons_from_changes: BTreeSet<RestartReason>,
@@ -44,15 +46,31 @@ impl UpdateEffectOnProcess {
         }
     }
 
-    /// All reasons for which the update restarts a running member. `None` if the member is not running, or has to
-    /// rejoin.
+    /// Withdraws "no restart" if the refresh has not seen the process and the machine that the apply will find.
+    fn with_doubts(self, prior: &Value, planned: &Value, private: &PrivateState) -> Self {
+        if self.restart_reasons().is_none_or(|reasons| !reasons.is_empty()) {
+            self
+        } else if planned.get(MEMBER.member_id()).is_unknown() {
+            Self::MayRestart("no restart, unless the machine is new")
+        } else if prior.get(REFERENCE.cluster_revision()).is_null() {
+            Self::MayRestart("restarts if the cluster differs")
+        } else if private.has_flag(PrivateFlag::RefreshCouldNotObserveServer) {
+            Self::MayRestart("restarts if the server differs")
+        } else if ServiceState::Restarting.is_service_attribute_of(prior) {
+            Self::StartsStoppedMember
+        } else {
+            self
+        }
+    }
+
+    /// All reasons for which the update restarts a running member. `None` if the plan promises nothing.
     fn restart_reasons(&self) -> Option<BTreeSet<RestartReason>> {
         match self {
             Self::AlreadyRunning {
                 restart_reasons_from_changes,
                 restart_reasons_from_drift,
             } => Some(restart_reasons_from_changes | restart_reasons_from_drift),
-            Self::RejoinsCluster | Self::StartsStoppedMember => None,
+            Self::RejoinsCluster | Self::StartsStoppedMember | Self::MayRestart(_) => None,
         }
     }
 
@@ -78,16 +96,16 @@ impl UpdateEffectOnProcess {
         labels
     }
 
-    /// Describes the effect for the attribute `last_change`, such as "no restart". `doubt` is the text for a plan
-    /// that sees no reason for a restart, and can't rule one out.
-    fn last_change_attribute_text(&self, doubt: Option<&str>) -> String {
+    /// Describes the effect for the attribute `last_change`, such as "no restart".
+    fn last_change_attribute_text(&self) -> String {
         match (self, self.definite_restart_reason_labels().as_slice()) {
             (Self::RejoinsCluster, _) => "joins again".to_owned(),
             (Self::StartsStoppedMember, _) => "starts".to_owned(),
             (_, []) if self.restart_reasons().is_some_and(|reasons| !reasons.is_empty()) => {
                 "restarts if the binary differs".to_owned()
             }
-            (_, []) => doubt.unwrap_or("no restart").to_owned(),
+            (Self::MayRestart(text), _) => (*text).to_owned(),
+            (_, []) => "no restart".to_owned(),
             (_, labels) => format!("restarts: {}", labels.join(", ")),
         }
     }
@@ -99,7 +117,7 @@ pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
 }
 
 /// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records
-/// the reasons for a restart in `private`, if the refresh has inspected the machine that the apply will change.
+/// the reasons for a restart in `private`, so that the apply keeps to that text.
 pub(super) fn plan_last_change_and_restart_reasons(
     prior: &Value,
     planned: &mut Value,
@@ -122,20 +140,8 @@ pub(super) fn plan_last_change_and_restart_reasons(
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
     }
-    let effect = UpdateEffectOnProcess::from_plan(prior, planned);
-    let doubt = if planned.get(MEMBER.member_id()).is_unknown() {
-        Some("no restart, unless the machine is new")
-    } else if lacks_cluster {
-        Some("restarts if the cluster differs")
-    } else {
-        None
-    };
-    // A member in a crash loop has no process that a promise could keep.
-    let is_running = ServiceState::Running.is_service_attribute_of(prior);
-    let reasons = effect
-        .restart_reasons()
-        .filter(|_| is_running && doubt.is_none() && !private.has_flag(PrivateFlag::RefreshCouldNotObserveServer));
-    private.planned_restart_reasons = reasons.map(|reasons| {
+    let effect = UpdateEffectOnProcess::from_plan(prior, planned).with_doubts(prior, planned, private);
+    private.planned_restart_reasons = effect.restart_reasons().map(|reasons| {
         reasons
             .into_iter()
             .map(|reason| <&str>::from(reason).to_owned())
@@ -144,7 +150,7 @@ pub(super) fn plan_last_change_and_restart_reasons(
     let number = number.unwrap_or(0).saturating_add(1);
     planned.set(
         MEMBER.last_change(),
-        format!("#{number} {}", effect.last_change_attribute_text(doubt)),
+        format!("#{number} {}", effect.last_change_attribute_text()),
     );
 }
 

@@ -1,15 +1,14 @@
 //! The schema of a member, and the validation of its configuration.
 
-use super::warnings::version_warning_to_diagnostic;
 use super::{metrics, snapshots};
-use crate::backend::etcd::member::derived_settings::parse_renewal_window;
+use crate::backend::etcd::member::derived_settings::{default_data_dir, parse_renewal_window};
 use crate::config::field::Field;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::download_password;
 use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
 use crate::etcd::config::{OptionError, check_and_convert_option, reason_if_reserved_for_provider};
-use crate::etcd::layout::ancestor_hidden_by_sandbox;
+use crate::etcd::layout::{PathError, ServerPath, ancestor_hidden_by_sandbox, parse_data_dir};
 use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -34,12 +33,7 @@ pub fn schema() -> Schema {
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let version = match config.known(MEMBER.version()).map(Version::parse) {
-        Some(Ok(version)) => {
-            if let Some(warning) = version.warning() {
-                diagnostics.push(version_warning_to_diagnostic(&warning));
-            }
-            Some(version)
-        }
+        Some(Ok(version)) => Some(version),
         Some(Err(error)) => {
             diagnostics.push(Diagnostic::error("Invalid etcd version", error.to_string()).at(MEMBER.version()));
             None
@@ -54,20 +48,17 @@ pub fn validate(config: &Value) -> Diagnostics {
     ));
     metrics::validate(config, &mut diagnostics);
     snapshots::validate(config, &mut diagnostics);
-    if let Some(directory) = config
-        .known(MEMBER.data_dir())
-        .filter(|path| !is_shell_safe_absolute_path(path))
-    {
-        diagnostics.push(
-            Diagnostic::error(
-                "Invalid data directory",
-                format!("{directory:?} has to be an absolute path below the root, without spaces, quotes or \"..\"."),
-            )
-            .at(MEMBER.data_dir()),
-        );
+    if let Some(Err(error)) = config.known(MEMBER.data_dir()).map(parse_data_dir) {
+        diagnostics.push(data_dir_error(config, &error));
     }
-
     diagnostics
+}
+
+pub(super) fn data_dir_error(block: &Value, error: &PathError) -> Diagnostic {
+    let default = default_data_dir(block.known(MEMBER.cluster().name()).unwrap_or("<cluster>"));
+    let detail =
+        format!("{error}. Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get {default}.");
+    Diagnostic::error("Invalid data directory", detail).at(MEMBER.data_dir())
 }
 
 fn validate_etcd_options(config: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
@@ -142,20 +133,7 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
             ),
         );
     }
-    if let Some(path) = binary
-        .known(BINARY.host_path())
-        .filter(|path| !is_shell_safe_absolute_path(path))
-    {
-        wrong(
-            at.join(BINARY.host_path()),
-            format!("{path:?} has to be an absolute path without spaces or quotes."),
-        );
+    if let Some(Err(error)) = place.map(ServerPath::parse) {
+        wrong(at.join(BINARY.host_path()), format!("{error}."));
     }
-}
-
-/// Whether `path` is absolute, and safe to use in a unit file and a shell script: it has no `..`, and no characters
-/// that need quoting.
-fn is_shell_safe_absolute_path(path: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@".contains(&byte);
-    path.len() > 1 && path.starts_with('/') && path.bytes().all(plain) && !path.split('/').any(|part| part == "..")
 }

@@ -111,6 +111,7 @@ fn parse_dial_outcome_for_server(output: &dyn ProbeOutput, to: &str, machine: &s
             },
             "open" => connected = output.parse_milliseconds(rest),
             "stranger" => outcome = Some(DialOutcome::UnknownServiceResponded),
+            "silent" => outcome = Some(DialOutcome::Silent),
             "hello" => {
                 let name = words.first().copied().unwrap_or_default();
                 if name != to {

@@ -27,7 +27,10 @@ fn check_peer_port(pair: &PeerPortDialTest, report: &mut PreflightReport) {
     } else if pair.private_ip_may_be_at_other_site
         && matches!(
             pair.outcome,
-            DialOutcome::PortClosed(_) | DialOutcome::UnknownServiceResponded | DialOutcome::WrongServerResponded(_)
+            DialOutcome::PortClosed(_)
+                | DialOutcome::Silent
+                | DialOutcome::UnknownServiceResponded
+                | DialOutcome::WrongServerResponded(_)
         )
     {
         let (one, other) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
@@ -98,6 +101,13 @@ fn issue_for_pair(pair: &PeerPortDialTest) -> Option<PreflightIssue> {
         }
         DialOutcome::UnknownServiceResponded => {
             PreflightIssue::error_as_table_row("stranger-answers", leads_elsewhere("something else"))
+        }
+        DialOutcome::Silent => {
+            let remedy = format!("check the load of {to}, and that {} leads to it", pair.dialed_endpoint);
+            PreflightIssue::error_as_table_row(
+                "peer-port-silent",
+                Row::from_pair(pair, "connected, but no answer".to_owned(), remedy),
+            )
         }
         DialOutcome::WrongServerResponded(name) => {
             PreflightIssue::error_as_table_row("other-server-answers", leads_elsewhere(name))

@@ -166,6 +166,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
             }
             Operation::AdoptFromForeignService => {
                 run.mark_restarted_unless_other_failed()?;
+                run.log("restarting under the provider's service");
                 let survey = run.consume_member_survey();
                 run.server_observation = backend
                     .adopt_from_foreign_service(&run.server_observation, survey.as_ref())

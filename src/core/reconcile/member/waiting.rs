@@ -69,6 +69,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let Some(restarting) = &self.pending_restart_guard else {
             return Ok(());
         };
+        self.log("waiting for the others to restart first");
         restarting.set_lets_others_restart_first(true);
         while restarting.others_await_restart() {
             self.limits
@@ -120,6 +121,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let mut wait = match self.transient_refusal_timers.take() {
             Some(wait) => wait,
             None => {
+                self.log(&format!("waiting for other members ({})", <&str>::from(&refusal)));
                 let stay_down = self
                     .backend
                     .unhealthy_members_will_stay_down(
@@ -268,7 +270,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 .check_peer_connections(self.servers_to_verify_connections_with.as_ref(), last.take())
                 .await?
             {
-                PeerConnectivity::Connected(verified) => return Ok(verified),
+                PeerConnectivity::Connected(verified) => {
+                    self.log("healthy, and connected to its peers");
+                    return Ok(verified);
+                }
                 PeerConnectivity::ConnectionsMissing(missing) => missing,
             };
             if yields

@@ -199,6 +199,38 @@ fn a_probe_tells_the_right_listener_from_other_responders() {
 }
 
 #[test]
+fn a_slow_listener_is_no_stranger() {
+    let listen = |first: &'static str| {
+        serve_one_connection_with_script(move |port| format!("{first}\n{}", listener_script_for_server("b1")(port)))
+    };
+    let text = format!(
+        "LC_ALL=C; probes= seconds=5 nonce=n1\n{VALUE_REPORTING_SHELL_FUNCTIONS}{}\n\
+         probe_one b1 127.0.0.1 {} by-steps & probe_one c1 127.0.0.1 {} by-steps & probe_one d1 127.0.0.1 {} by-steps & wait",
+        network_probe::DIAL_TEST_LISTENERS_SCRIPT,
+        listen("sleep 6"),
+        listen("cat >/dev/null"),
+        listen("exit"),
+    );
+    let ran = Command::new("sh")
+        .args(["-euc", &text])
+        .output()
+        .expect("the shell runs");
+    let output = String::from_utf8_lossy(&ran.stdout);
+    let outcomes = ["b1", "c1", "d1"].map(|to| outcome_from_output(&output, to));
+    assert!(
+        matches!(
+            outcomes,
+            [
+                DialOutcome::Open(_),
+                DialOutcome::Silent,
+                DialOutcome::UnknownServiceResponded
+            ]
+        ),
+        "{output}"
+    );
+}
+
+#[test]
 fn a_probe_reads_only_its_own_socket() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let older = std::net::TcpStream::connect(listener.local_addr().expect("an address"));

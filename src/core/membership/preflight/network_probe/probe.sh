@@ -4,11 +4,11 @@
 # The connection is opened under a time limit, and goes on in the background. A message goes both ways at the same time. Its size is what
 # goes out at once before an answer is waited for (ten packets) where more would be felt, and more where it costs no time or there may be
 # something to see: at a distance, and where packets were lost. If nothing at all comes back it is tried again by small steps: the first line
-# may have been lost with the large packets that followed it.
+# may have been lost with the large packets that followed it, or the listener may be slow.
 probe_in_bash='
 name=$1 address=$2 port=$3 how=$4
 now() { if [ -n "$EPOCHREALTIME" ]; then moment=${EPOCHREALTIME/[.,]/}; else moment=$(($(date +%s%N) / 1000)); fi; }
-# exchange OUT BACK: so many bytes each way.
+# exchange OUT BACK [SECONDS]: so many bytes each way. Returns 1 for a foreign answer, 2 for a hangup and 3 for silence.
 exchange() {
   printf "%s %s %s\n" "$nonce" "$1" "$2" >&3 || return
   sender=
@@ -16,12 +16,13 @@ exchange() {
   else ( exec timeout 8 head -c "$1" /dev/zero ) >&3 2>/dev/null & sender=$!
   fi
   hello=
-  IFS= read -r -n 300 -t 5 hello <&3
+  IFS= read -r -n 300 -t "${3:-5}" hello <&3
+  status=$?
   case $hello in
     "$nonce "*) echo "$name hello ${hello#* }" ;;
     *)
       if [ -n "$sender" ]; then kill $sender; fi
-      if [ -n "$hello" ]; then return 1; else return 2; fi ;;
+      if [ -n "$hello" ]; then return 1; elif [ $status -le 128 ]; then return 2; else return 3; fi ;;
   esac
   got=0
   if [ "$2" != 0 ]; then
@@ -46,8 +47,12 @@ now; took=$((moment - first))
 echo "$name open $((took / 1000)).$(printf %03d $((took % 1000)))"
 {
   if [ "$how" = by-steps ]; then
-    exchange 0 0 || { echo "$name stranger"; exit; }
-    exchange 14000 0 && exchange 0 14000
+    exchange 0 0 20
+    case $? in
+      0) exchange 14000 0 && exchange 0 14000 ;;
+      3) echo "$name silent" ;;
+      *) echo "$name stranger" ;;
+    esac
     exit
   fi
   if [ $took -ge 150000 ]; then size=262144 more=262144
@@ -58,7 +63,7 @@ echo "$name open $((took / 1000)).$(printf %03d $((took % 1000)))"
   case $? in
     0) case $kernel in *retrans:*) exchange $more $more ;; esac ;;
     1) echo "$name stranger" ;;
-    2) echo "$name nothing" ;;
+    *) echo "$name nothing" ;;
   esac
 } &
 '

@@ -1,0 +1,86 @@
+//! The provider's `accepted_warnings`: warnings about a lasting choice, which a plan then shows only if it changes
+//! that choice.
+
+use std::collections::BTreeSet;
+
+use crate::config::schema::cluster::CLUSTER;
+use crate::config::schema::member::MEMBER;
+use crate::config::schema::server::SERVER;
+use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::value::Value;
+
+#[derive(Clone, Copy)]
+enum Choice {
+    Layout,
+    Version,
+    Tls,
+}
+
+const CHOICES: [(&str, Choice); 7] = [
+    ("even-servers", Choice::Layout),
+    ("layout-critical-network", Choice::Layout),
+    ("layout-even-voters", Choice::Layout),
+    ("layout-few-relays", Choice::Layout),
+    ("version-newer-than-known", Choice::Version),
+    ("version-vulnerable", Choice::Version),
+    ("without-tls", Choice::Tls),
+];
+
+impl Choice {
+    fn of(code: &str) -> Option<Self> {
+        CHOICES
+            .iter()
+            .find(|(known, _)| *known == code)
+            .map(|(_, choice)| *choice)
+    }
+
+    /// The values with which a resource makes this choice.
+    fn values(self, resource: &Value) -> Vec<&Value> {
+        match self {
+            Self::Version => vec![resource.get(MEMBER.version())],
+            Self::Tls => vec![resource.get(CLUSTER.tls().enabled())],
+            Self::Layout => {
+                let servers = resource.known(CLUSTER.servers()).into_iter().flatten();
+                servers
+                    .flat_map(|(_, server)| [server.get(SERVER.network()), server.get(SERVER.outbound_only())])
+                    .collect()
+            }
+        }
+    }
+}
+
+fn codes(attribute: &Value) -> impl Iterator<Item = &str> {
+    attribute.as_list().unwrap_or_default().iter().filter_map(Value::as_str)
+}
+
+pub(super) fn check(attribute: &Value) -> Option<Diagnostic> {
+    let wrong = codes(attribute).find(|code| Choice::of(code).is_none())?;
+    let allowed = CHOICES.map(|(code, _)| code).join(", ");
+    let detail = format!("{wrong:?} can't be accepted. Only these warnings describe a lasting choice: {allowed}.");
+    Some(Diagnostic::error("Invalid accepted_warnings", detail))
+}
+
+#[derive(Default)]
+pub(crate) struct AcceptedWarnings(BTreeSet<String>);
+
+impl AcceptedWarnings {
+    pub(crate) fn new(attribute: &Value) -> Self {
+        Self(codes(attribute).map(str::to_owned).collect())
+    }
+
+    /// The diagnostic as the plan from `prior` to `planned` shows it, if it does.
+    pub(crate) fn filter(&self, mut diagnostic: Diagnostic, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+        let Some((code, choice)) = diagnostic.code.and_then(|code| Some((code, Choice::of(code)?))) else {
+            return Some(diagnostic);
+        };
+        let remark = if !self.0.contains(code) {
+            format!("To accept this choice, add {code:?} to `accepted_warnings` of the provider.")
+        } else if choice.values(prior) != choice.values(planned) {
+            "You have accepted this warning. It shows because this plan changes its cause.".to_owned()
+        } else {
+            return None;
+        };
+        diagnostic.detail = format!("{}\n\n{remark}", diagnostic.detail);
+        Some(diagnostic)
+    }
+}
