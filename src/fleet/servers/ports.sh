@@ -3,9 +3,11 @@ report_ports() {
   any=
   for port in $1; do any="${any:+$any or }sport = :$port"; done
   if [ -z "$any" ]; then return 0; fi
-  if [ "$2" = 0 ] && command -v ss >/dev/null 2>&1; then
-    # Usually no process listens. One call for all ports shows that, without a search through all processes.
-    listening=$(ss -Hltn "( $any )" 2>/dev/null)
+  if command -v ss >/dev/null 2>&1; then
+    # Usually no other process listens, which one call for all ports shows. With -p, ss searches through all processes.
+    if [ "$2" = 0 ]; then listening=$(ss -Hltn "( $any )" 2>/dev/null)
+    else listening=$(ss -Hltnp "( $any )" 2>/dev/null | sed "/\",pid=$2,fd=[^\"]*\$/d")
+    fi
     if [ -z "$listening" ]; then return 0; fi
   fi
   for port in $1; do
