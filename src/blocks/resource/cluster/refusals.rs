@@ -211,7 +211,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                  after the apply. Write the values out, or first apply what they depend on.",
             )
             .at(CLUSTER.recovery().snapshot_file()),
-            ClusterRefusal::RollbackUnfinished => Diagnostic::error("A rollback of this cluster is unfinished", super::unfinished_rollback::ADVICE).at(CLUSTER.recovery()),
+            ClusterRefusal::RollbackUnfinished => Diagnostic::error("A rollback of this cluster is unfinished", super::warnings::FINISH_ROLLBACK).at(CLUSTER.recovery()),
             ClusterRefusal::RecoveryOfNewCluster => {
                 let detail = "The plan creates this cluster, so there is nothing to recover. Remove `recovery`. To restore a cluster from a \
                     snapshot, use `restore`.";

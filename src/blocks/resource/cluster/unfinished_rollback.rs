@@ -5,9 +5,6 @@ use super::recovery::{RecoverySource, derive_new_token};
 use crate::backend::etcd::cluster::observation::ServerObservation;
 use crate::fleet::servers::connections::Connections;
 
-pub(super) const ADVICE: &str = "An earlier apply has begun to stop the members for a rollback, and their data is kept as `member.before-<time>`. \
-    Keep `recovery` in the cluster, or put it back with the same `snapshot_file`, and run `terraform apply`.";
-
 /// Whether the servers show an unfinished rollback of the cluster with this token. Also tells the refreshes of the
 /// members, whose states keep the old token for longer than the cluster's does.
 pub(super) fn detect(connections: &Connections, token: &str, servers: &[&ServerObservation]) -> bool {

@@ -7,6 +7,9 @@ use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
 use crate::plugin::diagnostics::Diagnostic;
 
+pub(super) const FINISH_ROLLBACK: &str = "An earlier apply has begun to stop the members for a rollback, and their data is kept as `member.before-<time>`. \
+    Keep `recovery` in the cluster, or put it back with the same `snapshot_file`, and run `terraform apply`.";
+
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum Warning<'a> {
@@ -276,12 +279,10 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Cluster {cluster} will be rolled back"), detail)
                     .at(CLUSTER.recovery())
             }
-            Warning::RollbackContinues => Diagnostic::warning(
-                code,
-                "This plan continues an unfinished rollback",
-                super::unfinished_rollback::ADVICE,
-            )
-            .at(CLUSTER.recovery()),
+            Warning::RollbackContinues => {
+                Diagnostic::warning(code, "This plan continues an unfinished rollback", FINISH_ROLLBACK)
+                    .at(CLUSTER.recovery())
+            }
             Warning::RollbackDisablesAuth => {
                 let detail = "The cluster has authentication (RBAC) enabled, and the snapshot does not. After the rollback, every client certificate has \
                     full access until authentication is enabled again. An `etcd_auth` in this configuration does that at the end of the same apply. \
