@@ -297,16 +297,17 @@ fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path) -> Result<Duration> {
 #[test]
 #[ignore = "a measurement: run it by name with --ignored, and with a provider of the release profile in ACCEPTANCE_PROVIDER"]
 fn how_long_a_gibibyte_takes() -> Result<()> {
-    measure_snapshot(1024, 0.0)
+    measure_snapshot(1024, 0.0, 64)
 }
 
 #[test]
 #[ignore = "a measurement: run it by name with --ignored, and with the provider of ./install in ACCEPTANCE_PROVIDER"]
 fn how_long_a_distant_snapshot_takes() -> Result<()> {
-    measure_snapshot(143, 100.0)
+    // The unoptimized code alone takes 25 MiB more.
+    measure_snapshot(143, 100.0, 89)
 }
 
-fn measure_snapshot(mebibytes: u32, round_trip_ms: f64) -> Result<()> {
+fn measure_snapshot(mebibytes: u32, round_trip_ms: f64, max_memory_mib: u64) -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("snapshot-large"))
         .only_hosts(&["a1"])
         .start()?;
@@ -366,6 +367,6 @@ fn measure_snapshot(mebibytes: u32, round_trip_ms: f64) -> Result<()> {
         "best of three: {theirs:.1?} and {ours:.1?}, {:.2} times",
         ours.as_secs_f64() / theirs.as_secs_f64()
     );
-    ensure!(peak < 64 * 1024, "the provider took {peak} KiB");
+    ensure!(peak < max_memory_mib * 1024, "the provider took {peak} KiB");
     Ok(())
 }
