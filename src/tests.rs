@@ -81,7 +81,8 @@ fn the_page_lists_exactly_the_codes() {
     let listed = cells.flat_map(|(codes, _)| codes.split("`, `"));
     let listed: BTreeSet<&str> = listed.chain(WRAPPER_CODES_NEVER_SHOWN.iter().copied()).collect();
     let codes: BTreeSet<&str> = DIAGNOSTIC_CODES.concat().into_iter().collect();
-    let (new, gone) = (&codes - &listed, &listed - &codes);
+    let new = &codes - &listed;
+    let gone = &listed - &codes;
     assert!(new.is_empty(), "docs/guides/codes.md lacks {new:?}");
     assert!(gone.is_empty(), "{gone:?} must stay: users may rely on them");
 }

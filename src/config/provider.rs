@@ -88,7 +88,8 @@ fn s3_settings(s3: &Value) -> Settings {
 
 /// Builds the snapshot stores from the provider's configuration and the environment.
 pub fn snapshot_stores(config: &Value, stop: CancellationToken) -> Stores {
-    let (s3, identity) = (config.get(PROVIDER.s3()), config.get(PROVIDER.age_identity()));
+    let s3 = config.get(PROVIDER.s3());
+    let identity = config.get(PROVIDER.age_identity());
     let inherited = || {
         std::env::var("ETCD_AGE_IDENTITY")
             .ok()

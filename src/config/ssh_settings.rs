@@ -374,7 +374,8 @@ impl SshConfig {
         pinned_key: Option<String>,
         jumps: usize,
     ) -> Result<SshTarget, SshConfigError> {
-        let (port, user) = (port.or(self.port), user.or_else(|| self.user.clone()));
+        let port = port.or(self.port);
+        let user = user.or_else(|| self.user.clone());
         let reported = self.openssh_host_settings(&host, port, user.as_deref())?;
         if let Some(file) = reported
             .as_ref()

@@ -639,7 +639,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
 }
 
 pub(crate) fn failure_domain_warning(warning: &FailureDomainWarning) -> Diagnostic {
-    let (code, detail) = (warning.into(), warning.to_string());
+    let code = warning.into();
+    let detail = warning.to_string();
     match warning {
         FailureDomainWarning::EvenVoters { .. } => {
             Diagnostic::warning(code, "The cluster has an even number of members", detail)

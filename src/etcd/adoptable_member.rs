@@ -277,7 +277,9 @@ fn options_for_config_attribute(
     version: &Version,
     blockers: &mut Vec<AdoptionBlocker>,
 ) -> (Options, Vec<String>) {
-    let (mut config, mut dropped, mut gates) = (Options::new(), Vec::new(), Vec::new());
+    let mut config = Options::new();
+    let mut dropped = Vec::new();
+    let mut gates = Vec::new();
     let our_gates = provider_default_for_option(FEATURE_GATES_OPTION, version).unwrap_or_default();
     for (key, value) in options {
         if OPTIONS_HANDLED_BY_PROVIDER.contains(&key.as_str()) || option_has_no_effect(key, value) {

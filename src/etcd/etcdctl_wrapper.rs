@@ -18,7 +18,8 @@ pub fn wrapper_path(layout: &Layout) -> String {
 /// variables, since etcdctl exits if a flag is also set in the environment.
 #[must_use]
 pub fn render_wrapper(layout: &Layout, etcd: &str, endpoint: &str) -> String {
-    let (dir, pki) = (etcd.rsplit_once('/').map_or("", |(dir, _)| dir), layout.pki_dir());
+    let dir = etcd.rsplit_once('/').map_or("", |(dir, _)| dir);
+    let pki = layout.pki_dir();
     let tls = match endpoint.starts_with("https:") {
         true => format!(" --cacert={pki}/client-ca.crt --cert={pki}/operator.crt --key={pki}/operator.key"),
         false => String::new(),

@@ -409,10 +409,8 @@ mod tests {
     fn user_names_fit_and_stay_distinct() {
         let user = |name: &str| Layout::new(&cluster_name(name), None).unwrap().system_user_name();
         assert_eq!(user("main"), "etcd-main");
-        let (a, b) = (
-            user(&format!("{}a", "x".repeat(40))),
-            user(&format!("{}b", "x".repeat(40))),
-        );
+        let a = user(&format!("{}a", "x".repeat(40)));
+        let b = user(&format!("{}b", "x".repeat(40)));
         assert_eq!((a.len(), b.len()), (32, 32));
         assert_ne!(a, b);
         assert_eq!(user(&"x".repeat(27)).len(), 32);

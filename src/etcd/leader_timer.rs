@@ -39,7 +39,8 @@ pub fn script_and_unit_paths(layout: &Layout) -> [String; 3] {
 /// The contents of the files in [`script_and_unit_paths`], in the same order. An import reads the networks back from
 /// the script's comment, where JSON keeps them on one line.
 pub fn script_and_unit_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
-    let (cluster, [file, ..]) = (layout.cluster(), script_and_unit_paths(layout));
+    let cluster = layout.cluster();
+    let [file, ..] = script_and_unit_paths(layout);
     let script = format!(
         "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{HEAR_FUNCTION}{}",
         serde_json::json!(networks),

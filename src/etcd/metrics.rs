@@ -84,7 +84,8 @@ impl Metrics {
                     .saturating_sub(before.wal_fsync_count_within_64ms?),
             ),
         };
-        let (count, mean) = (all.count?, all.mean_seconds()?);
+        let count = all.count?;
+        let mean = all.mean_seconds()?;
         Some((count, mean * 1000.0, count.saturating_sub(quick)))
     }
 

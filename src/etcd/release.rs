@@ -63,7 +63,8 @@ const BUILT_IN_CHECKSUMS: &str = include_str!("release/sums.txt");
 /// The checksum of the official archive for this version and architecture, if the provider knows it.
 #[must_use]
 pub fn built_in_checksum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
-    let (version, arch) = (version.to_string(), arch.to_string());
+    let version = version.to_string();
+    let arch = arch.to_string();
     let of_it = BUILT_IN_CHECKSUMS.lines().find_map(|line| {
         let mut words = line.split(' ');
         (words.next() == Some(&version) && words.next() == Some(&arch)).then(|| words.next())?

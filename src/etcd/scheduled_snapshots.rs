@@ -81,7 +81,8 @@ pub fn validate_directory(layout: &Layout, chosen: &str) -> Result<ServerPath, P
             "the system uses this directory; snapshots need a directory of their own",
         ));
     }
-    let (own, data) = (path.as_str(), layout.data_dir());
+    let own = path.as_str();
+    let data = layout.data_dir();
     if path.is_within(data.as_str()) || data.is_within(own) {
         return Err(bad(
             "the data directory is renamed as a whole when the member leaves, but snapshots have to stay in place. Choose a directory next to the data \
@@ -143,7 +144,8 @@ pub fn render_timer(cluster: &ClusterName, schedule: &str) -> String {
 /// certificate, but without any capabilities.
 #[must_use]
 pub fn render_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
-    let (cluster, writable) = (layout.cluster(), what.writable_dirs());
+    let cluster = layout.cluster();
+    let writable = what.writable_dirs();
     let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
     let mut unit = Unit::service(description, StartedWhen::Exited)
         .documentation("https://etcd.io/docs/")
@@ -189,7 +191,8 @@ pub fn render_script(layout: &Layout, what: &ScheduledSnapshotSettings) -> Strin
     } else {
         String::new()
     };
-    let (mut first, mut after) = (String::new(), String::new());
+    let mut first = String::new();
+    let mut after = String::new();
     if what.bucket.is_some() {
         after += bucket::RECORD_NEWEST_SNAPSHOT_SCRIPT;
     }

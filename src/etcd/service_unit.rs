@@ -36,12 +36,10 @@ pub struct UnitSpec {
 pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let cluster = layout.cluster();
     let user = layout.system_user_name();
-    let (guard, data, run, binary) = (
-        layout.start_guard_script_file(),
-        layout.data_dir(),
-        layout.run_dir(),
-        &spec.binary,
-    );
+    let guard = layout.start_guard_script_file();
+    let data = layout.data_dir();
+    let run = layout.run_dir();
+    let binary = &spec.binary;
     let capabilities = if spec.lowest_listen_port < 1024 {
         "CAP_NET_BIND_SERVICE"
     } else {

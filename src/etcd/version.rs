@@ -236,7 +236,8 @@ impl Version {
         if self == to {
             return Ok(VersionChange::None);
         }
-        let (from_line, to_line) = ((self.0.major, self.0.minor), (to.0.major, to.0.minor));
+        let from_line = (self.0.major, self.0.minor);
+        let to_line = (to.0.major, to.0.minor);
         if from_line == to_line {
             return Ok(VersionChange::Patch);
         }

@@ -154,7 +154,8 @@ impl ValueBuilder {
                     else {
                         return Err(YamlError::AliasesExpandTooMuch);
                     };
-                    let (value, size) = (value.clone(), *size);
+                    let value = value.clone();
+                    let size = *size;
                     self.spend_size_budget(1 + size)?;
                     match value {
                         Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
@@ -178,7 +179,8 @@ impl ValueBuilder {
 
     fn record_anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, left_before: usize) {
         if anchor > 0 {
-            let (value, expanded_size) = (value(), left_before - self.remaining_size_budget);
+            let value = value();
+            let expanded_size = left_before - self.remaining_size_budget;
             self.anchors.insert(anchor, AnchoredValue { value, expanded_size });
         }
     }

@@ -194,10 +194,8 @@ impl SshLinkReconciler<'_> {
         if !self.links_of_leaving_servers.is_empty()
             && !outbound_servers.any(|outbound_server| remaining.contains(outbound_server.as_str()))
         {
-            let (servers_with_prior_ssh_links, links_of_leaving_servers) = (
-                self.servers_with_prior_ssh_links.clone(),
-                lockout_protection::LinksKeptForLeavingServers::new(),
-            );
+            let servers_with_prior_ssh_links = self.servers_with_prior_ssh_links.clone();
+            let links_of_leaving_servers = lockout_protection::LinksKeptForLeavingServers::new();
             SshLinkReconciler {
                 servers_with_prior_ssh_links,
                 links_of_leaving_servers,
@@ -227,8 +225,10 @@ impl SshLinkReconciler<'_> {
                     && of[name].1.accepted_servers_with_permissions.is_empty() != relays
             })
         };
-        let (outbound_servers, relays) = (having_keys(false), having_keys(true));
-        let (mut put, mut down) = (ResultsByServer::new(), ResultsByServer::new());
+        let outbound_servers = having_keys(false);
+        let relays = having_keys(true);
+        let mut put = ResultsByServer::new();
+        let mut down = ResultsByServer::new();
         // A connection keeps the permissions that it began with, so relays come first. But when keys switch, relays
         // close links, and SSH to an `outbound_only` server may use one.
         for servers in if switch {

@@ -220,7 +220,10 @@ mod tests {
 
     #[test]
     fn a_missing_algorithm_is_named_by_its_kind() {
-        let (kex, key, cipher, mac) = ("curve25519-sha256", "ssh-ed25519", "aes128-ctr", "hmac-sha2-256");
+        let kex = "curve25519-sha256";
+        let key = "ssh-ed25519";
+        let cipher = "aes128-ctr";
+        let mac = "hmac-sha2-256";
         assert!(mismatched_kinds([kex, key, cipher, cipher, mac, mac]).is_empty());
         assert_eq!(
             mismatched_kinds(["diffie-hellman-group1-sha1", key, cipher, cipher, mac, mac]),

@@ -124,7 +124,8 @@ mod tests {
     /// Returns the output and the number of files in the directory.
     fn write_with_fake_sync(shell: &[&str], sync: &str) -> (Output, usize) {
         let folder = tempfile::tempdir().unwrap();
-        let (user, group) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+        let user = rustix::process::getuid().as_raw();
+        let group = rustix::process::getgid().as_raw();
         let files = ["./one", "./two.crt"].map(|path| FileToWrite {
             owner: format!("{user}:{group}"),
             ..FileToWrite::owned_by_root(path, 0o600, "text\n")

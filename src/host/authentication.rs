@@ -152,10 +152,8 @@ fn preferred_host_key_algorithms(known: &KnownKeysOfHost) -> Vec<&'static str> {
     };
     let split =
         |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
-    let ((keys, other_keys), (certified, other_certified)) = (
-        split(algorithms::HOST_KEY_ALGORITHMS),
-        split(algorithms::HOST_CERTIFICATE_ALGORITHMS),
-    );
+    let (keys, other_keys) = split(algorithms::HOST_KEY_ALGORITHMS);
+    let (certified, other_certified) = split(algorithms::HOST_CERTIFICATE_ALGORITHMS);
     match known.ca_keys_with_origin() {
         [] => [keys, certified, other_keys, other_certified].concat(),
         _ => [keys, certified, other_certified, other_keys].concat(),
@@ -179,7 +177,8 @@ fn missing_known_hosts_messages(target: &SshTarget) -> Vec<String> {
 /// Checks the presented host key against the known keys and the target's policy. If it accepts a new key, it returns
 /// the known_hosts lines that could not be used.
 fn verify_host_key(target: &SshTarget, known: &KnownKeysOfHost, key: &HostKey) -> Result<Vec<String>, ConnectError> {
-    let (server, presented_key) = (target.to_string(), Box::new(key.clone()));
+    let server = target.to_string();
+    let presented_key = Box::new(key.clone());
     match known.check_key(key) {
         HostKeyCheckResult::Trusted => Ok(Vec::new()),
         HostKeyCheckResult::Unknown { unusable_lines } if target.host_key_policy.accepts_unknown_hosts() => {
@@ -273,7 +272,9 @@ fn authenticate(
     target: &SshTarget,
     broken: impl FnOnce(TransportError) -> ConnectError,
 ) -> Result<(), ConnectError> {
-    let (mut tried, mut known, mut asked) = (Vec::new(), Vec::new(), 0);
+    let mut tried = Vec::new();
+    let mut known = Vec::new();
+    let mut asked = 0;
     let mut refused_keys = Vec::new();
     let offer = |credential: &Credential| {
         let attempts = session.try_credential(&target.user, credential, &refused_keys);

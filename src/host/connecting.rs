@@ -62,7 +62,8 @@ where
 {
     let started = Instant::now();
     let mut pause = INITIAL_RETRY_DELAY;
-    let (mut attempts, mut refusals) = (0, 0);
+    let mut attempts = 0;
+    let mut refusals = 0;
     let mut before: Option<ConnectError> = None;
     let mut refused: Option<ConnectError> = None;
     loop {
@@ -307,7 +308,8 @@ mod tests {
 
     #[test]
     fn dns_errors_are_retried_for_a_shorter_time() {
-        let (server, detail) = ("a".to_owned(), "no".to_owned());
+        let server = "a".to_owned();
+        let detail = "no".to_owned();
         let resolve = ConnectError::NameResolutionFailed {
             server: server.clone(),
             host: "a.example".to_owned(),
@@ -381,7 +383,8 @@ mod tests {
         knows_the_key_after: Duration,
     ) -> (Result<(), ConnectError>, usize) {
         let started = Instant::now();
-        let (mut free, mut ignored) = (started, 0);
+        let mut free = started;
+        let mut ignored = 0;
         let outcome = connect_with_retries("a", started + Duration::from_secs(300), true, |_| {
             let now = Instant::now();
             let outcome = if free.saturating_duration_since(now) >= Duration::from_secs(15) {

@@ -62,7 +62,9 @@ mod tests {
     /// Simulates a caller that retries each second against `ufw limit`, and returns the second at which it connects.
     /// The server's sshd listens from second `up` on.
     fn seconds_until_connected(up: u64) -> Option<u64> {
-        let (began, mut backoff, mut dials) = (Instant::now(), Backoff::default(), Vec::new());
+        let began = Instant::now();
+        let mut backoff = Backoff::default();
+        let mut dials = Vec::new();
         let rejected = ConnectError::Unreachable {
             server: "a1".to_owned(),
             detail: "connection refused".to_owned(),

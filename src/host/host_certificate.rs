@@ -66,7 +66,8 @@ impl HostCertificate {
     }
 
     fn verify_signature(&self) -> Option<()> {
-        let (signature, signed) = (self.certificate.signature(), &self.signed_bytes);
+        let signature = self.certificate.signature();
+        let signed = &self.signed_bytes;
         let mut bytes = signature.as_bytes();
         match (self.certificate.signature_key(), signature.algorithm()) {
             (KeyData::Ed25519(key), Algorithm::Ed25519) => UnparsedPublicKey::new(&checks::ED25519, key.0)
@@ -94,10 +95,8 @@ impl HostCertificate {
                     HashAlg::Sha512 => &checks::RSA_PKCS1_2048_8192_SHA512,
                     _ => return None,
                 };
-                let (n, e) = (
-                    strip_leading_zero(key.n().as_bytes()),
-                    strip_leading_zero(key.e().as_bytes()),
-                );
+                let n = strip_leading_zero(key.n().as_bytes());
+                let e = strip_leading_zero(key.e().as_bytes());
                 RsaPublicKeyComponents { n, e }.verify(check, signed, bytes).ok()
             }
             _ => None,

@@ -148,7 +148,8 @@ pub fn add_steps_to_write_peer_addresses(
     kept: &[String],
     make_dir: impl FnOnce(Script) -> Script,
 ) -> Script {
-    let (cluster, block) = (topology.cluster_name(), render_block_for_server(topology, server, kept));
+    let cluster = topology.cluster_name();
+    let block = render_block_for_server(topology, server, kept);
     let looks_up = look_up::server_has_peers_with_dns_names(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
     let script = make_dir(with_block_delimiter_variables(with_edit_functions(script), cluster).set("block", &block));
@@ -174,7 +175,8 @@ pub fn add_steps_to_write_peer_addresses(
 
 /// The command with which a user removes the cluster's block from the file and its templates.
 pub fn manual_removal_command(cluster: &ClusterName) -> String {
-    let (begin, end) = (begin_mark(cluster), end_mark(cluster));
+    let begin = begin_mark(cluster);
+    let end = end_mark(cluster);
     format!(
         "sed -i '/^{begin}$/,/^{end}$/d' $(readlink -f {PATH}) $(grep -ls '^# BEGIN etcd' /etc/cloud/templates/hosts.*)"
     )
@@ -202,7 +204,8 @@ impl<'a> BlockEntry<'a> {
             None => (text, None),
         };
         let mut words = entry.split_whitespace();
-        let (address, member_host_name) = (words.next()?, words.next()?);
+        let address = words.next()?;
+        let member_host_name = words.next()?;
         Some(Self {
             address,
             member_host_name,

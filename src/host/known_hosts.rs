@@ -186,8 +186,10 @@ pub fn known_hosts_name(host: &str, port: u16) -> String {
 
 /// Whether `name` matches `pattern`, with `*` and `?` as in OpenSSH.
 fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
-    let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
-    let (mut at_pattern, mut at_name) = (0, 0);
+    let pattern = pattern.as_bytes();
+    let name = name.as_bytes();
+    let mut at_pattern = 0;
+    let mut at_name = 0;
     let mut last_star = None;
     while at_name < name.len() {
         match pattern.get(at_pattern) {

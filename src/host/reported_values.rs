@@ -63,7 +63,9 @@ impl ReportedValues {
     ///
     /// The error of the first reported line that is invalid.
     pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
-        let (mut answers, mut rest, mut fault) = (Self::default(), String::new(), None);
+        let mut answers = Self::default();
+        let mut rest = String::new();
+        let mut fault = None;
         for line in output.split_inclusive('\n') {
             match line.strip_prefix(mark) {
                 Some(answer) => {

@@ -129,7 +129,8 @@ async fn run_queued_scripts(
             },
         };
         let (mut result, size) = loop {
-            let (frame, text) = (ScriptFrame::new(random_nonce()), job.script.render(init));
+            let frame = ScriptFrame::new(random_nonce());
+            let text = job.script.render(init);
             let packed = if packs { frame.encode_compressed(&text) } else { None };
             let is_packed = packed.is_some();
             let bytes = packed.unwrap_or_else(|| frame.encode(&text, ScriptStdin::Empty));
@@ -253,7 +254,8 @@ impl RunningRootShell {
         tokio::pin!(sending);
         let mut stdout_open = true;
         let mut stderr_open = true;
-        let (mut out, mut err) = (vec![0; READ_BUFFER_BYTES], vec![0; READ_BUFFER_BYTES]);
+        let mut out = vec![0; READ_BUFFER_BYTES];
+        let mut err = vec![0; READ_BUFFER_BYTES];
         let lost = |sent, error| ScriptExchangeError::ConnectionLost {
             script_was_sent: sent,
             error,

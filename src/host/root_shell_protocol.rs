@@ -58,10 +58,8 @@ const SUDO_NOEXEC_CHECK_SCRIPT: &str =
 /// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process
 /// list, and the user's login shell may be any.
 pub fn root_shell_command(sudo: &Sudo) -> String {
-    let (inner, may_execute) = (
-        quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {ROOT_SHELL_MAIN_LOOP}")),
-        quote(SUDO_NOEXEC_CHECK_SCRIPT),
-    );
+    let inner = quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {ROOT_SHELL_MAIN_LOOP}"));
+    let may_execute = quote(SUDO_NOEXEC_CHECK_SCRIPT);
     // doas reads passwords from a terminal alone, so it has to allow this user without one.
     let without_sudo = format!(
         "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {inner}; echo tpe:no-sudo >&2; exit 96; }}; "
@@ -345,7 +343,8 @@ mod tests {
         let noise: String = (0..60_000_u64)
             .map(|number| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
             .collect();
-        let (long, next) = (ScriptFrame::new(11), ScriptFrame::new(12));
+        let long = ScriptFrame::new(11);
+        let next = ScriptFrame::new(12);
         let mut packed = long.encode_compressed(&format!("# {noise}")).expect("it is long");
         assert!(packed.len() > 300_000);
         // With another first byte gzip ends at once. A server without gzip does the same.

@@ -141,7 +141,8 @@ impl Script {
         } else {
             ""
         };
-        let (functions, own) = (init.shell_functions(), self.render_without_shared_functions());
+        let functions = init.shell_functions();
+        let own = self.render_without_shared_functions();
         format!(
             "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",
             *TIMEOUT_FUNCTIONS, *COMMON_FUNCTIONS

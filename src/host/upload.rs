@@ -109,7 +109,8 @@ impl Host {
             )
         })?;
         let mut chunk = vec![0; CHUNK_BYTES];
-        let (mut bytes, mut waited) = (0, Duration::ZERO);
+        let mut bytes = 0;
+        let mut waited = Duration::ZERO;
         let mut digest = Sha256::new();
         loop {
             let count = tokio::select! {
@@ -120,7 +121,8 @@ impl Host {
             // The empty piece at the end is packed too, since gzip refuses an empty input.
             let packed =
                 packs.then(|| compression::gzip_chunk(&chunk[..count], compression::choose_level(bytes, waited)));
-            let (packed, offered) = (packed.transpose().map_err(local)?, std::time::Instant::now());
+            let packed = packed.transpose().map_err(local)?;
+            let offered = std::time::Instant::now();
             let taking = tokio::time::timeout(
                 stall,
                 shell

@@ -31,7 +31,8 @@ pub fn resembles_file_contents(text: &str) -> bool {
 /// removed too.
 #[must_use]
 pub fn redact_private_keys(text: &str) -> String {
-    let (mut shown, mut rest) = (String::new(), text);
+    let mut shown = String::new();
+    let mut rest = text;
     while let Some((start, end)) = find_first_private_key(rest) {
         shown.push_str(&rest[..start]);
         shown.push_str(REDACTED_PLACEHOLDER);

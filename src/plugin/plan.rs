@@ -59,7 +59,8 @@ fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: 
     let Value::Map(object) = planned else { return };
     for one in attributes {
         let slot = object.entry(one.name.to_owned()).or_default();
-        let (given, before) = (config.entry(one.name), prior.entry(one.name));
+        let given = config.entry(one.name);
+        let before = prior.entry(one.name);
         let computed = matches!(one.presence, Presence::Computed | Presence::OptionalComputed);
         if given.is_null() && computed && one.default.is_none() {
             *slot = if one.use_state_for_unknown && !before.is_null() {
@@ -323,7 +324,8 @@ pub(crate) fn errors_for_write_only_values(schema: &Schema, config: &Value) -> D
 
 fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Path, found: &mut Diagnostics) {
     for one in attributes {
-        let (given, here) = (config.entry(one.name), path.attribute(one.name));
+        let given = config.entry(one.name);
+        let here = path.attribute(one.name);
         if one.write_only && !given.is_null() {
             let detail = format!(
                 "{here} is write-only: it must not be stored, and this version of Terraform would store it. \

@@ -161,9 +161,11 @@ fn encode_diagnostic(one: Diagnostic) -> pb::Diagnostic {
         Severity::Warning => pb::diagnostic::Severity::Warning,
     };
     // Texts may quote a configuration or a server, so they stay out of the log.
-    let (code, is_error) = (one.code.unwrap_or("none"), one.severity == Severity::Error);
+    let code = one.code.unwrap_or("none");
+    let is_error = one.severity == Severity::Error;
     tracing::info!(code, is_error, "diagnostic");
-    let (mut detail, mut attribute) = (one.detail, None);
+    let mut detail = one.detail;
+    let mut attribute = None;
     if let Some(full_path) = &one.path {
         let shown = full_path.shortened_to_what_terraform_locates();
         if *full_path != shown

@@ -152,7 +152,8 @@ mod tests {
     fn every_run_has_its_own_certificate() {
         let (client, _) = generate_self_signed().unwrap();
         let pem = pem::encode(&pem::Pem::new("CERTIFICATE", client.to_vec()));
-        let (one, two) = (ServerTls::new(&pem).unwrap(), ServerTls::new(&pem).unwrap());
+        let one = ServerTls::new(&pem).unwrap();
+        let two = ServerTls::new(&pem).unwrap();
         assert_ne!(one.certificate, two.certificate);
     }
 }

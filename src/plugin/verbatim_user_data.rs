@@ -107,10 +107,8 @@ impl UnsafeStringFilter<'_> {
             let Some(value) = entries.get_mut(one.name) else {
                 continue;
             };
-            let (path, is_computed) = (
-                path.attribute(one.name),
-                in_computed || one.presence == Presence::Computed,
-            );
+            let path = path.attribute(one.name);
+            let is_computed = in_computed || one.presence == Presence::Computed;
             match (&one.kind, value) {
                 (AttributeKind::Plain(_), value) => self.filter_plain_value(value, &path, is_computed),
                 (AttributeKind::SingleNested(nested), value) => self.filter_object(nested, value, &path, is_computed),
@@ -246,7 +244,9 @@ mod tests {
             Attribute::map("config", Type::String),
             Attribute::string("file").computed().verbatim(),
         ];
-        let (own, foreign, json) = ("own\u{1b}", "x\n\u{1b}[2K", r#"{"a":"b\nc"}"#);
+        let own = "own\u{1b}";
+        let foreign = "x\n\u{1b}[2K";
+        let json = r#"{"a":"b\nc"}"#;
         let state = |roles: Vec<Value>, config: &[(&str, Value)], file: &str| {
             let config = config.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
             Value::object([

@@ -58,7 +58,8 @@ impl DraftFile {
         convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
     ) -> Result<Self, E> {
         let made = Self::create_in_system_temp_dir()?;
-        let (from, into) = (from.to_owned(), made.writer()?);
+        let from = from.to_owned();
+        let into = made.writer()?;
         tokio::task::spawn_blocking(move || convert(&from, into))
             .await
             .map_err(io::Error::from)??;

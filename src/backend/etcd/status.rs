@@ -138,7 +138,8 @@ pub(crate) fn observation_most_voters_agree_with<'a>(
         .collect();
     let responses = voters.iter().enumerate().filter_map(|(at, (name, look))| {
         let status = look.etcd_status.as_ref().filter(|_| look.quorum_confirmed_read)?;
-        let (leader_id, members) = (status.leader_id, look.member_list.clone()?);
+        let leader_id = status.leader_id;
+        let members = look.member_list.clone()?;
         let runs_on_another_members_data = detect_copied_data(
             name.as_str(),
             status.member_id,

@@ -96,11 +96,9 @@ pub fn address_translation_files(
 /// Returns the command with which a user removes the provider's k3s installation from a server, except the data. A
 /// reboot removes the rest.
 pub fn manual_cleanup_command(cluster: &str) -> String {
-    let (etc, unit, units) = (
-        cluster_config_dir(cluster),
-        address_translation_unit_name(cluster),
-        UNIT_DIR,
-    );
+    let etc = cluster_config_dir(cluster);
+    let unit = address_translation_unit_name(cluster);
+    let units = UNIT_DIR;
     let table = ClusterName::parse(cluster)
         .map(|name| nft_table_name(&name))
         .unwrap_or_default();
@@ -168,7 +166,8 @@ mod tests {
     #[test]
     fn a_binary_that_others_can_change_is_not_started_and_uses_up_no_permit() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (here, program) = (dir.path().join("here"), dir.path().join("k3s"));
+        let here = dir.path().join("here");
+        let program = dir.path().join("k3s");
         std::fs::create_dir(&here).expect("a folder");
         std::fs::write(&program, "#!/bin/sh\necho started\n").expect("a file");
         std::fs::write(here.join("binary"), program.display().to_string()).expect("a file");

@@ -64,7 +64,8 @@ async fn compact_history(
     history: HistoryToKeep,
     physical: bool,
 ) -> Result<(), Diagnostic> {
-    let (invocation, progress) = (backend.invocation, backend.progress);
+    let invocation = backend.invocation;
+    let progress = backend.progress;
     let current = observed.responding_voter_api.revision(QUERY_TIMEOUT).await;
     let current =
         current.map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))?;

@@ -82,7 +82,9 @@ impl Backend for MaintenanceBackend<'_> {
     }
 
     async fn defragment(&self, observed: &Survey, id: u64) -> Result<u64, Diagnostic> {
-        let (invocation, etcd_client, progress) = (self.invocation, &self.etcd_client, self.progress);
+        let invocation = self.invocation;
+        let etcd_client = &self.etcd_client;
+        let progress = self.progress;
         let name = server_name_or_id(observed, id);
         let failed = |why: String| match invocation.remaining_time().is_zero() {
             true => invocation.timeout_error(&format!("The member on {name} was being defragmented: {why}")),

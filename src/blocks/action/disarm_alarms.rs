@@ -80,7 +80,8 @@ async fn disarm_resolved_alarms(
     alarms: &BTreeSet<(u64, Alarm)>,
     corrupt: bool,
 ) -> Result<(), Diagnostics> {
-    let (invocation, progress) = (backend.invocation, backend.progress);
+    let invocation = backend.invocation;
+    let progress = backend.progress;
     if alarms.is_empty() {
         progress.report("no alarm is raised");
     }

@@ -85,10 +85,8 @@ async fn choose_and_move_leader(
         );
     }
     let chosen = choose_next_leader(&members, observed.leader_id, desired, &preference).map_err(refused)?;
-    let (from, leader) = (
-        server_name_or_id(observed, observed.leader_id),
-        server_name_or_id(observed, chosen.unwrap_or(observed.leader_id)),
-    );
+    let from = server_name_or_id(observed, observed.leader_id);
+    let leader = server_name_or_id(observed, chosen.unwrap_or(observed.leader_id));
     match chosen {
         Some(id) => {
             if let Some(stranded) = observed.member_list.stranded_under(&leader).first() {

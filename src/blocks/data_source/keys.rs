@@ -63,7 +63,8 @@ impl KeysDataSource {
                 .unwrap_or_default();
             return Err(AccessRefusal::KeysTooLargeForState(format!("the listing of {asked:?}")).into());
         };
-        let (mut values, mut encoded) = (BTreeMap::new(), BTreeMap::new());
+        let mut values = BTreeMap::new();
+        let mut encoded = BTreeMap::new();
         for stored in &keys {
             let name = key_as_text(&stored.key, config)?;
             values.insert(name.to_owned(), Value::from(as_safe_text(&stored.value).ok()));

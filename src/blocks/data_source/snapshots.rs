@@ -113,7 +113,8 @@ impl DataSource for SnapshotsDataSource {
         let [dir, cluster] =
             [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
         let store = self.connections.snapshot_stores().store_for_path(dir);
-        let (mut state, mut diagnostics) = (config.clone(), Diagnostics::new());
+        let mut state = config.clone();
+        let mut diagnostics = Diagnostics::new();
         match store.list_snapshots(dir, cluster, clock::now()).await {
             Ok(listed) => {
                 let newest = listed

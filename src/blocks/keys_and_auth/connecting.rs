@@ -101,10 +101,8 @@ impl TargetCluster<'_> {
                 "the refresh of the members showed that the cluster has no quorum".to_owned(),
             ));
         }
-        let (shared, began) = (
-            self.shared_etcd_connection().map_err(AccessError::NoQuorum)?,
-            Instant::now(),
-        );
+        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let began = Instant::now();
         fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
         let why = match self.try_connect_until(began + REFRESH_TIMEOUT).await {
             Ok(api) => return Ok(api),
@@ -187,7 +185,8 @@ impl TargetCluster<'_> {
     /// Returns the connection that another block has made if its member still responds, or else connects once. An
     /// attempt of another block that ends in the meantime counts for this block too.
     async fn reuse_shared_connection_or_connect(&self) -> Result<MemberApi, String> {
-        let (shared, asked) = (self.shared_etcd_connection()?, Instant::now());
+        let shared = self.shared_etcd_connection()?;
+        let asked = Instant::now();
         // Without the lock, so that the blocks don't wait for each other's round trips.
         let last = shared.last_connection_attempt.lock().await.clone();
         if let Some((at, Ok(api))) = last

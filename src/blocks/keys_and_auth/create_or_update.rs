@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_state_without_the_snapshot_checksum_is_not_a_replaced_cluster() {
-        let (prior, planned) = (user_block(&[], "t", None, None), user_block(&[], "t", None, Some("0a")));
+        let prior = user_block(&[], "t", None, None);
+        let planned = user_block(&[], "t", None, Some("0a"));
         assert_eq!(
             ApplyReason::from_plan(&prior, &planned, &[]),
             ApplyReason::OnlyClusterAttributeChanged

@@ -107,17 +107,15 @@ impl KeyOrAuthEntity {
             .newest_terraform_objects()
             .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own));
         // Both calls record the plan.
-        let (here, elsewhere) = (
-            connections
-                .cluster_session(token)
-                .shared_plan_info
-                .record_rbac_plan_and_detect_recreate(&self.key_in_process, is_delete),
-            run_notes::append_note_and_find_opposite_plan(
-                &self.run_note_subject(),
-                RunNoteEvent::from_is_delete(is_delete),
-            )
-            .is_some(),
-        );
+        let here = connections
+            .cluster_session(token)
+            .shared_plan_info
+            .record_rbac_plan_and_detect_recreate(&self.key_in_process, is_delete);
+        let elsewhere = run_notes::append_note_and_find_opposite_plan(
+            &self.run_note_subject(),
+            RunNoteEvent::from_is_delete(is_delete),
+        )
+        .is_some();
         known.is_none() && (here || elsewhere)
     }
 
@@ -142,7 +140,8 @@ impl KeyOrAuthEntity {
         is_delete: bool,
     ) -> Diagnostics {
         let private = PrivateState::decode(private);
-        let (block, name) = (format!("etcd_{}", self.kind), self.to_string());
+        let block = format!("etcd_{}", self.kind);
+        let name = self.to_string();
         terraform_objects::refuse_if_at_two_terraform_addresses(
             connections,
             (&block, &name),

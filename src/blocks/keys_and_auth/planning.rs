@@ -43,11 +43,10 @@ fn resource_id(block: &Value) -> Value {
 /// Plans the ID of a block, and a replacement if its cluster changes. A recovered or restored cluster of the same name
 /// keeps its users and roles. So they are observed there, and not deleted from the dead cluster.
 pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
-    let (prior, mut planned) = (request.prior, request.planned);
-    let (before, now) = (
-        KeyOrAuthEntity::from_block(kind, &prior),
-        KeyOrAuthEntity::from_block(kind, &planned),
-    );
+    let prior = request.prior;
+    let mut planned = request.planned;
+    let before = KeyOrAuthEntity::from_block(kind, &prior);
+    let now = KeyOrAuthEntity::from_block(kind, &planned);
     let mut private = PrivateState::decode(&request.private);
     // An update moves the keys of a prefix.
     let is_movable =

@@ -26,7 +26,8 @@ pub async fn refresh_response(
     request: ReadRequest,
     found: Result<Option<(Value, Vec<u8>)>, AccessError>,
 ) -> ReadResponse {
-    let (before, mut private) = (request.state, request.private);
+    let before = request.state;
+    let mut private = request.private;
     // Only a refresh gets the ID of a tainted object. The plan of an object that stays overrides this note.
     record_object_event_in_run_notes(
         PrivateState::decode(&private).terraform_object_id.as_ref(),
@@ -164,10 +165,8 @@ fn failed_delete_diagnostic(
     (plan, allows_unreachable): (PlannedClusterOutcome, bool),
     error: &AccessError,
 ) -> Diagnostic {
-    let (cluster, why) = (
-        prior.known(AUTH.cluster().name()).unwrap_or_default(),
-        error_as_sentence(error),
-    );
+    let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
+    let why = error_as_sentence(error);
     let removal_command =
         manual_commands::removal_command(cluster, kind, entity_name(prior).as_str().unwrap_or_default());
     let mut failed = error_diagnostic(&format!("{resource_description} could not be removed"), error);

@@ -67,7 +67,8 @@ pub(crate) fn refuse_server_swap_with_restart(
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let (leaving, incoming_servers) = (list(&before, &after), list(&after, &before));
+    let leaving = list(&before, &after);
+    let incoming_servers = list(&after, &before);
     let detail = format!(
         "This plan removes {leaving}, adds {incoming_servers}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
          rolling restart without quorum loss, and {incoming_servers} can't join until they have restarted. This step changed nothing. Change the servers in one apply, \
@@ -109,7 +110,8 @@ pub(crate) fn refuse_replace_with_new_minor_version(planned: &Value, others: &[u
     if !have_all_answered || others.contains(&minor) || !size.restart_must_wait_for_join(others.len(), true) {
         return None;
     }
-    let (server, other) = (planned.known(MEMBER.server())?, others.first()?);
+    let server = planned.known(MEMBER.server())?;
+    let other = others.first()?;
     Some(needs_two_applies_error(format!(
         "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
          without it they are too few for a rolling restart. This step changed nothing. Replace the member with `version` set to a release of 3.{other}, and \

@@ -28,7 +28,8 @@ pub fn moved_aside_data_warning(
 
 /// Returns advice on how to keep the cluster that is already on the servers, with `moved` or `import` blocks.
 pub fn keep_existing_cluster_advice(kind: Distribution, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
-    let (cluster, member) = (kind.cluster_resource_type(), kind.member_resource_type());
+    let cluster = kind.cluster_resource_type();
+    let member = kind.member_resource_type();
     let each = servers.iter().fold(String::new(), |text, (name, server)| {
         text + "    " + name + " = " + &import_arguments_hcl(server) + "\n"
     });

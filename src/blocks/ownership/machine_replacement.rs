@@ -106,7 +106,8 @@ pub fn record_unavailable_servers<'a>(
     unwritten: &BTreeSet<String>,
     machines: impl Iterator<Item = (&'a str, ServerContentsAtRefresh)>,
 ) -> Diagnostics {
-    let (mut absent, mut servers) = (UnavailableServers::default(), Vec::new());
+    let mut absent = UnavailableServers::default();
+    let mut servers = Vec::new();
     for (name, holds) in machines {
         match holds {
             ServerContentsAtRefresh::Unreachable => absent.unreachable.insert(name.to_owned()),

@@ -98,7 +98,8 @@ pub fn record_and_check_planned_delete(
     let mut diagnostics = refuse_cluster_at_two_addresses(connections, kind, prior, true);
     let cluster = to_planned_cluster(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
-        let (resource_type, cluster_name) = (kind.cluster_resource_type, &cluster.name);
+        let resource_type = kind.cluster_resource_type;
+        let cluster_name = &cluster.name;
         diagnostics.push(
             SharedRefusal::ClusterDeletionProtected {
                 resource_type,

@@ -93,10 +93,8 @@ impl MemberResourceType {
         let Some((cluster, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
-        let (resource, private) = (
-            (self.make_key_in_process)(cluster, server),
-            PrivateState::decode(private),
-        );
+        let resource = (self.make_key_in_process)(cluster, server);
+        let private = PrivateState::decode(private);
         let name = format!("member {server}");
         refuse_if_at_two_terraform_addresses(connections, (self.type_name, &name), (&resource, &private), is_delete)
     }

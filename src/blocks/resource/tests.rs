@@ -109,7 +109,8 @@ fn a_failed_update_keeps_the_state_of_a_member_and_a_server() {
             ("service", "running".into()),
         ])
     };
-    let (prior, planned) = (member("3.6.15", 1), member("3.6.16", 2));
+    let prior = member("3.6.15", 1);
+    let planned = member("3.6.16", 2);
     let response = run_failing_update(
         &MemberResource::new(Arc::clone(&connections)),
         &prior,

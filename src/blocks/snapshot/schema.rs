@@ -56,11 +56,9 @@ pub const ATTRIBUTES_COMPUTED_PER_SNAPSHOT: [Field; 8] = [
 ];
 
 pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
-    let (path, directory, keep) = (
-        config.get(SNAPSHOT.path()),
-        config.get(SNAPSHOT.directory()),
-        config.get(SNAPSHOT.keep()),
-    );
+    let path = config.get(SNAPSHOT.path());
+    let directory = config.get(SNAPSHOT.directory());
+    let keep = config.get(SNAPSHOT.keep());
     let mut wrong = |attribute: Field, text: &str| {
         diagnostics.push(Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute));
     };

@@ -113,7 +113,8 @@ fn refuse_swapped_cas(prior: &Value, peers: &[CertificateInfo], clients: &[Certi
         let text = ca_in_state(prior, kind).known(CA.certificate());
         text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
     };
-    let (of_peers, of_clients) = (present(CLUSTER_CAS.peer()), present(CLUSTER_CAS.client()));
+    let of_peers = present(CLUSTER_CAS.peer());
+    let of_clients = present(CLUSTER_CAS.client());
     let is_in =
         |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
     let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]

@@ -88,7 +88,8 @@ pub fn ssh_link_settings_change(prior: &Value, planned: &Value) -> bool {
 pub fn share_ssh_route_or_private_address(one: &Value, other: &Value) -> bool {
     let known = |value: &Value| value.as_str().map(str::to_owned);
     let way = |server: &Value| {
-        let (host, public) = (server.get(SERVER.ssh().host()), server.get(SERVER.public_address()));
+        let host = server.get(SERVER.ssh().host());
+        let public = server.get(SERVER.public_address());
         let parts = [
             host,
             public,

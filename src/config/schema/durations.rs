@@ -82,10 +82,8 @@ impl DurationRange {
             let example = self.example_for_messages;
             format!("{text:?} is not a duration ({error}). Write a number with a unit, such as \"{example}\": {self}.")
         })?;
-        let (shortest, longest) = (
-            Duration::from_secs(self.min_text_and_seconds.1),
-            Duration::from_secs(self.max_text_and_seconds.1),
-        );
+        let shortest = Duration::from_secs(self.min_text_and_seconds.1);
+        let longest = Duration::from_secs(self.max_text_and_seconds.1);
         if (shortest..=longest).contains(&parsed) {
             Ok(parsed)
         } else if parsed < shortest {

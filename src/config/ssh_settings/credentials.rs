@@ -51,7 +51,8 @@ impl ConfiguredLoginKey {
 
 /// Reads the `IdentityFile` keys of ssh's configuration. Also returns a message for each file that could not be read.
 fn read_identity_files(reported: &OpenSshHostSettings) -> (Vec<ConfiguredLoginKey>, Vec<String>) {
-    let (mut keys, mut unread) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut unread = Vec::new();
     let names = |name: &&str| reported.identity_files.iter().any(|path| path.ends_with(name));
     let are_usual = DEFAULT_KEY_FILE_NAMES.iter().all(names);
     let mut missing = Vec::new();
@@ -103,7 +104,8 @@ impl SshConfig {
         let (of_ssh, unread) = reported.map(read_identity_files).unwrap_or_default();
         let mut certificates = Vec::new();
         // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
-        let (mut locked, mut all_named) = (false, true);
+        let mut locked = false;
+        let mut all_named = true;
         for key in self.read_configured_keys()?.into_iter().chain(of_ssh) {
             certificates.extend(
                 key.certificates

@@ -172,7 +172,8 @@ impl OpenSshHostSettings {
                 .map(|file| expand_environment_variables(&expanded(&file.to_string_lossy())).into())
                 .collect()
         };
-        let (keys, certificates) = (files(&read.identity_files), files(&read.certificate_files));
+        let keys = files(&read.identity_files);
+        let certificates = files(&read.certificate_files);
         let proxy_command = read.proxy_command.as_deref().map(expanded);
         (read.identity_files, read.certificate_files, read.proxy_command) = (keys, certificates, proxy_command);
         read

@@ -14,7 +14,8 @@ pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Ve
     let path = |from: usize, to: usize| with_home(&words[from..to].join(" "));
     let end_of_file = |from: usize| (from + 1..=words.len()).rev().find(|to| is_file(&path(from, *to)));
     let begins = |at: &usize| path(*at, at + 1).is_absolute() || end_of_file(*at).is_some();
-    let (mut paths, mut from) = (Vec::new(), 0);
+    let mut paths = Vec::new();
+    let mut from = 0;
     while from < words.len() {
         let to = end_of_file(from).or_else(|| (from + 1..words.len()).find(begins));
         let to = to.unwrap_or(words.len());

@@ -74,7 +74,8 @@ impl KeyRange {
     /// The range as the values of the attributes `key`, `prefix` and `range_end`, in that order.
     #[must_use]
     pub fn to_key_prefix_and_range_end(&self) -> [Option<&[u8]>; 3] {
-        let (key, end) = (Some(self.key.as_slice()), Some(self.end.as_slice()));
+        let key = Some(self.key.as_slice());
+        let end = Some(self.end.as_slice());
         if self.end.is_empty() {
             [key, None, None]
         } else if self.key == b"\0" && self.end == UNBOUNDED_RANGE_END {

@@ -95,10 +95,8 @@ mod tests {
 
     #[test]
     fn a_rebootstrap_is_detected_in_either_planning_order() {
-        let (main, renamed) = (
-            planned_cluster("main", &["1", "2"]),
-            planned_cluster("prod", &["2", "3"]),
-        );
+        let main = planned_cluster("main", &["1", "2"]);
+        let renamed = planned_cluster("prod", &["2", "3"]);
         let mut plan = ClustersInPlan::default();
         assert_eq!(plan.record_destroy_and_find_successor("t", main.clone()), None);
         assert_eq!(

@@ -141,10 +141,8 @@ mod tests {
 
     #[test]
     fn a_cluster_that_had_a_quorum_stays_bootstrapped() {
-        let (member, blank) = (
-            &reachable_server(true, false, true),
-            &reachable_server(false, false, false),
-        );
+        let member = &reachable_server(true, false, true);
+        let blank = &reachable_server(false, false, false);
         let gone = &ObservedServer::Unreachable("gone".to_owned());
         assert_eq!(
             phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [member, member, gone]),
@@ -162,10 +160,8 @@ mod tests {
 
     #[test]
     fn new_machines_do_not_show_that_there_was_no_quorum() {
-        let (blank, waiting) = (
-            &reachable_server(false, false, false),
-            &reachable_server(true, true, false),
-        );
+        let blank = &reachable_server(false, false, false);
+        let waiting = &reachable_server(true, true, false);
         assert_eq!(
             phase_and_data_loss_after_refresh(BootstrapPhase::BootstrapPermitsIssued, [blank; 3]),
             (BootstrapPhase::Bootstrapped, true)

@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn a_quorum_needs_a_member_that_reaches_it() {
         let five = ["a1", "a2", "b1", "b2", "c1"];
-        let (pair, sites) = (between(&["a1"], &["b1"]), between(&five[..2], &five[2..4]));
+        let pair = between(&["a1"], &["b1"]);
+        let sites = between(&five[..2], &five[2..4]);
         assert_eq!(
             [&Cuts::default(), &pair, &sites].map(|cuts| cuts.failures_to_end_quorum(&five, 3)),
             [3, 3, 1]

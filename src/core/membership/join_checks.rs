@@ -76,11 +76,9 @@ pub fn join_refusal(facts: &JoinPreconditions) -> Option<JoinRefusal> {
     if facts.has_ca_keys == Some(false) {
         return Some(JoinRefusal::NoCaKeys);
     }
-    let (joining_member_quota, db_size, min_existing_quota) = (
-        facts.joining_member_quota?,
-        facts.largest_db_size?,
-        facts.min_existing_quota?,
-    );
+    let joining_member_quota = facts.joining_member_quota?;
+    let db_size = facts.largest_db_size?;
+    let min_existing_quota = facts.min_existing_quota?;
     // With the quota of the others, a member makes a full cluster no fuller.
     (joining_member_quota <= db_size && joining_member_quota < min_existing_quota).then_some(
         JoinRefusal::QuotaTooSmall {

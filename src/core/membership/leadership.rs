@@ -52,10 +52,8 @@ impl LeaderPreference {
     /// The round trips of `leader` and `other` to a majority in ms, if `other` would be a much faster leader and the
     /// user should be warned.
     pub fn round_trips_if_other_leads_faster(&self, leader: &str, other: &str) -> Option<(u32, u32)> {
-        let (far, near) = (
-            *self.round_trip_to_majority_ms.get(leader)?,
-            *self.round_trip_to_majority_ms.get(other)?,
-        );
+        let far = *self.round_trip_to_majority_ms.get(leader)?;
+        let near = *self.round_trip_to_majority_ms.get(other)?;
         ((self.is_indifferent() || !self.preferred_servers.contains(leader))
             && is_much_slower(far, near)
             && self.is_allowed_and_fast_leader(other))

@@ -457,7 +457,8 @@ mod tests {
 
     #[test]
     fn an_interrupted_teardown_continues_and_touches_no_data() {
-        let (leaving, gone) = (name_set(&["s1", "s2"]), name_set(&["s0"]));
+        let leaving = name_set(&["s1", "s2"]);
+        let gone = name_set(&["s0"]);
         let no_servers = BTreeSet::new();
         let members = voters_with_health(&[false, true, true]);
         let decided = |gone| {
@@ -557,7 +558,8 @@ mod tests {
             is_healthy,
             is_abandoned_initial_member: false,
         };
-        let (none, own) = (BTreeSet::new(), BTreeSet::from(["a".to_owned()]));
+        let none = BTreeSet::new();
+        let own = BTreeSet::from(["a".to_owned()]);
         let run = PlannedMembershipChanges {
             plan_keeps_cluster: true,
             leaving_servers: &own,

@@ -47,7 +47,9 @@ pub fn find_quorum_risk(
     machines: &BTreeMap<String, MachinePlan>,
     absent: &UnavailableServers,
 ) -> Option<MachineReplacementQuorumRisk> {
-    let (mut replaced_servers, mut others, mut certain) = (Vec::new(), Vec::new(), 0);
+    let mut replaced_servers = Vec::new();
+    let mut others = Vec::new();
+    let mut certain = 0;
     for (name, machine) in machines {
         let empty = absent.without_data.contains(name);
         let down = absent.with_member_down.contains(name);

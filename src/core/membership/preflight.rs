@@ -238,7 +238,8 @@ impl PreflightIssue {
 
     /// An error about a pair of servers, which is shown as a row of the table.
     fn error_as_table_row(code: &'static str, row: failed_pairs_table::Row) -> Self {
-        let (severity, body) = (Severity::Error, IssueBody::TableRow(row));
+        let severity = Severity::Error;
+        let body = IssueBody::TableRow(row);
         Self { code, severity, body }
     }
 }

@@ -244,7 +244,8 @@ pub(crate) fn decide_recovery(
 ) -> RecoveryDecision {
     let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
-    let (mut member_states, mut reports) = (BTreeMap::new(), BTreeMap::new());
+    let mut member_states = BTreeMap::new();
+    let mut reports = BTreeMap::new();
     for (name, observation) in servers {
         let ServerStateForRecovery {
             member,
@@ -266,10 +267,8 @@ pub(crate) fn decide_recovery(
                 continue;
             }
         };
-        let (member_state, is_survivor) = (
-            member.member_state(&[&desired.old_token, &desired.new_token]),
-            *name == desired.survivor,
-        );
+        let member_state = member.member_state(&[&desired.old_token, &desired.new_token]);
+        let is_survivor = *name == desired.survivor;
         match &member_state {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
             _ if *has_data_of_recovered_cluster => continue,

@@ -75,7 +75,8 @@ impl Remedy {
             found.map(|(name, _)| name.clone()).collect()
         };
         let count = |desired: MemberState| servers(&|member_state| *member_state == desired).len();
-        let (running, stopped) = (servers(&MemberState::is_running).len(), count(MemberState::Stopped));
+        let running = servers(&MemberState::is_running).len();
+        let stopped = count(MemberState::Stopped);
         let mut survivors = servers(&MemberState::has_data_to_vote_with);
         let lost_servers: BTreeSet<String> = servers(&|one| *one == MemberState::Unreachable).into_iter().collect();
         let needed = quorum(voters.len());
@@ -266,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_only_while_the_others_are_a_quorum() {
-        let (resource_type, server) = ("etcd_member", "b1".to_owned());
+        let resource_type = "etcd_member";
+        let server = "b1".to_owned();
         let replace = Remedy::ReplaceMember { resource_type, server };
         let reports = |others, healthy| DataDamage::CorruptFiles.repair_advice(&replace, (others, healthy), "");
         assert!(reports(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
@@ -277,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_member_whose_copy_runs_elsewhere_is_not_replaced() {
-        let (resource_type, server) = ("etcd_member", "a1".to_owned());
+        let resource_type = "etcd_member";
+        let server = "a1".to_owned();
         let advice = DataDamage::CopyRunsOnOtherServer {
             copy_server: "b1".into(),
         }

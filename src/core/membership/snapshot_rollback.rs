@@ -190,7 +190,9 @@ pub(crate) fn decide_rollback(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
 ) -> Result<RollbackPlan, RefusalsByServer> {
-    let (mut refused, mut reached, none) = (RefusalsByServer::new(), Vec::new(), RollbackServerFacts::default());
+    let mut refused = RefusalsByServer::new();
+    let mut reached = Vec::new();
+    let none = RollbackServerFacts::default();
     let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
     for (name, observation) in &observed.servers {
         let rollback_facts = observed.rollback_facts_by_server.get(name).unwrap_or(&none);

@@ -471,7 +471,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let Some(survey) = &self.consume_member_survey() else {
             return Ok(());
         };
-        let (backend, list) = (self.backend, self.backend.member_list(survey));
+        let backend = self.backend;
+        let list = self.backend.member_list(survey);
         match (
             step,
             list.own_id,

@@ -52,7 +52,8 @@ impl IpOrDnsName {
             ("brackets", |text| text.strip_prefix('[')?.strip_suffix(']')),
             ("a trailing dot", |text| text.strip_suffix('.')),
         ];
-        let (mut bare, mut found) = (text, Vec::new());
+        let mut bare = text;
+        let mut found = Vec::new();
         for (what, strip) in ways {
             if let Some(shorter) = strip(bare).filter(|shorter| *shorter != bare) {
                 bare = shorter;

@@ -28,7 +28,8 @@ impl AdvertisedClientUrlKind {
 
     #[must_use]
     pub fn client_url(self, topology: &Topology, server: &Server) -> String {
-        let (scheme, port) = (topology.scheme(), server.client_port);
+        let scheme = topology.scheme();
+        let port = server.client_port;
         let address = match (self, &server.public_address) {
             (Self::Names, _) => {
                 return format!(
@@ -121,7 +122,8 @@ mod tests {
 
     #[test]
     fn private_addresses_mislead_only_across_networks() {
-        let (one, two) = (topology(["a", "a"]), topology(["a", "b"]));
+        let one = topology(["a", "a"]);
+        let two = topology(["a", "b"]);
         assert_eq!(
             AdvertisedClientUrlKind::PrivateAddresses.servers_advertising_unroutable_ip(&two),
             ["a1", "a2"]

@@ -119,7 +119,8 @@ impl FailureDomains {
             warnings.push(FailureDomainWarning::EvenVoters { voters });
         }
         let several = by_network.len() > 1;
-        let (mut networks_whose_loss_keeps_quorum, mut networks_needed_for_quorum) = (Vec::new(), Vec::new());
+        let mut networks_whose_loss_keeps_quorum = Vec::new();
+        let mut networks_needed_for_quorum = Vec::new();
         for (network, voters_in_network) in by_network {
             if largest_connected_group(all.iter().filter(|voter| voter.network != *network)) >= quorum_size {
                 networks_whose_loss_keeps_quorum.push(network.clone());

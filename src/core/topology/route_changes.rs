@@ -19,7 +19,8 @@ pub struct ChangedPeerRoute {
 /// addresses, so such a pair counts if the addresses of either server change.
 pub fn changed_peer_routes(before: &Topology, after: &Topology) -> Vec<ChangedPeerRoute> {
     let route = |from: &Server, to: &Server| {
-        let (from_name, to_name) = (from.name.as_str(), to.name.as_str());
+        let from_name = from.name.as_str();
+        let to_name = to.name.as_str();
         let old = before.peer_endpoint_dialed_from(from_name, to_name).ok()?;
         let new_endpoint = after.peer_endpoint_dialed_from(from_name, to_name).ok()?;
         let uses_ssh_link = to.is_reached_by_ssh_link_from(&from.network);

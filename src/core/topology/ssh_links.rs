@@ -143,7 +143,8 @@ pub fn ssh_links_by_server(topology: &Topology, traffic: SshLinkTraffic<'_>) -> 
                 relay_endpoint: at.clone(),
                 forwards,
             };
-            let (links, mut allowed_connect_targets) = (all.entry(own.name.clone()).or_default(), BTreeSet::new());
+            let links = all.entry(own.name.clone()).or_default();
+            let mut allowed_connect_targets = BTreeSet::new();
             for peer in servers().filter(|peer| traffic.goes_through_ssh_link(own, peer)) {
                 let Some(forwards) = traffic.forwards_through_relay(relay, peer) else {
                     continue;

@@ -99,8 +99,11 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
-        let (mut keys, mut bytes, mut revision) = (Vec::new(), 0, 0);
-        let (mut from, mut limit) = (key.to_vec(), FIRST_PAGE_KEYS);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        let mut revision = 0;
+        let mut from = key.to_vec();
+        let mut limit = FIRST_PAGE_KEYS;
         loop {
             let options = GetOptions::new()
                 .with_range(end)

@@ -168,7 +168,8 @@ fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
         .to_owned();
     let constraints = certificate.basic_constraints().ok().flatten();
     let max_intermediate_cas = constraints.and_then(|constraints| constraints.value.path_len_constraint);
-    let (mut subject_key_id, mut authority_key_id) = (None, None);
+    let mut subject_key_id = None;
+    let mut authority_key_id = None;
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(id) => subject_key_id = Some(id.0.to_vec()),
@@ -200,7 +201,8 @@ fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
 }
 
 fn alternative_names(certificate: &X509Certificate<'_>) -> (Vec<String>, Vec<IpAddr>) {
-    let (mut names, mut addresses) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut addresses = Vec::new();
     let extension = certificate.subject_alternative_name().ok().flatten();
     for name in extension.iter().flat_map(|e| &e.value.general_names) {
         match name {

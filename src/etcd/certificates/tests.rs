@@ -30,7 +30,8 @@ fn server() -> Server {
 }
 
 fn sample_leaf_requests() -> [(LeafRequest, &'static str, &'static str); 5] {
-    let (server, domain) = (server(), domain());
+    let server = server();
+    let domain = domain();
     [
         (
             LeafRequest::for_incoming_peers(&server, &domain, MinorVersion::V3_5),
@@ -284,10 +285,8 @@ fn a_ca_may_have_any_name() {
         ("ed25519", "/CN=CA+serialNumber=2/emailAddress=pki@example.com"),
     ] {
         let ca = generate_ca_with_openssl(dir.path(), key, subject, "keyUsage=keyCertSign");
-        let (request, now) = (
-            LeafRequest::for_serving_clients(&server(), &domain()),
-            OffsetDateTime::now_utc(),
-        );
+        let request = LeafRequest::for_serving_clients(&server(), &domain());
+        let now = OffsetDateTime::now_utc();
         std::fs::write(dir.path().join("leaf"), ca.issue(&request, now).unwrap().cert_pem).unwrap();
         let mut verify = Command::new("openssl");
         verify.current_dir(dir.path()).args(["verify", "-CAfile", "ca", "leaf"]);

@@ -59,7 +59,8 @@ pub fn reason_if_reserved_for_provider(key: &str) -> Option<ReservedOptionReason
 /// [`OptionError`]. An unknown option is accepted, with a guessed type, only if the version is newer than any that the
 /// provider knows.
 pub fn check_and_convert_option(key: &str, value: &str, version: &Version) -> Result<Value, OptionError> {
-    let (minor, known) = (version.nearest_known_minor(), find_option(key));
+    let minor = version.nearest_known_minor();
+    let known = find_option(key);
     match known {
         Some(EtcdOption {
             reserved_for_provider: Some(owned),

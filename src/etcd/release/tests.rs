@@ -111,7 +111,8 @@ impl FakeFileServer {
         let address = listener.local_addr().unwrap();
         let responses_by_path: Arc<Mutex<BTreeMap<String, FakeResponse>>> = Arc::default();
         let request_count: Arc<AtomicUsize> = Arc::default();
-        let (served, counted) = (responses_by_path.clone(), request_count.clone());
+        let served = responses_by_path.clone();
+        let counted = request_count.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let mut stream: Box<dyn ReadWrite> = match &tls {
@@ -381,7 +382,8 @@ fn a_curl_that_may_write_no_file_downloads_the_archive() {
         [ -p /dev/stdout ] && [ -p /dev/stderr ] || exit 23\nexec /usr/bin/curl \"$@\"\n";
     fs::write(bin.join("curl"), confined).unwrap();
     fs::set_permissions(bin.join("curl"), fs::Permissions::from_mode(0o755)).unwrap();
-    let (target, url) = (dir.path().join("3.6.14"), files.url("/etcd.tar.gz"));
+    let target = dir.path().join("3.6.14");
+    let url = files.url("/etcd.tar.gz");
     let output = run_fetch_etcd(Some(&bin), &target, &url, &sha256_hex(&good), ALL_BINARIES);
     assert_eq!(stdout_of_success(&output), "changed");
 }
@@ -421,7 +423,8 @@ fn wget_works_too_and_having_no_downloader_is_reported() {
 /// For each of curl and wget that is installed, creates a directory for `PATH` that has only that downloader.
 fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
     let of = |name: &str| {
-        let (program, bin) = (Path::new("/usr/bin").join(name), dir.join(name));
+        let program = Path::new("/usr/bin").join(name);
+        let bin = dir.join(name);
         link_tools_except_downloaders(&bin);
         symlink(&program, bin.join(name)).unwrap();
         etcd_lab::needs::prerequisite(name, program.exists()).then_some(bin)
@@ -431,7 +434,8 @@ fn path_dir_per_downloader(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_download_over_tls_never_continues_without_it() {
-    let (plain, secure) = (FakeFileServer::start(), FakeFileServer::start_with_tls());
+    let plain = FakeFileServer::start();
+    let secure = FakeFileServer::start_with_tls();
     let trust = secure.create_dir_with_ca_and_wgetrc();
     let good = build_fake_archive(ALL_BINARIES);
     let sums = format!("{}  etcd.tar.gz\n", sha256_hex(&good));
@@ -555,7 +559,8 @@ fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (bin, folder) = (dir.path().join("bin"), dir.path().join("3.6.14"));
+    let bin = dir.path().join("bin");
+    let folder = dir.path().join("3.6.14");
     link_tools_except_downloaders(&bin);
     symlink("/usr/bin/curl", bin.join("curl")).unwrap();
     fs::remove_file(bin.join("tar")).unwrap();

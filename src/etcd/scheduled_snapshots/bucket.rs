@@ -132,7 +132,8 @@ pub fn copy_script_file(layout: &Layout) -> String {
 /// the service needs none.
 #[must_use]
 pub fn render_copy_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
-    let (cluster, writable) = (layout.cluster(), what.writable_dirs());
+    let cluster = layout.cluster();
+    let writable = what.writable_dirs();
     let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
     Unit::service(description, StartedWhen::Exited)
         .after(&[&super::service_name(cluster)])

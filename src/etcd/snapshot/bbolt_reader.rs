@@ -235,7 +235,9 @@ impl Page {
     fn leaf_element(&self, at: usize) -> Option<LeafElement<'_>> {
         let element = PAGE_HEADER_LEN + at * ELEMENT_LEN;
         let part = |offset| usize::try_from(read_u32_le(&self.0, element + offset)?).ok();
-        let (position, key, value) = (part(4)?, part(8)?, part(12)?);
+        let position = part(4)?;
+        let key = part(8)?;
+        let value = part(12)?;
         Some(LeafElement {
             flags: read_u32_le(&self.0, element)?,
             key: self.bytes_relative_to_element(element, position, key)?,

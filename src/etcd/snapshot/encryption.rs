@@ -121,12 +121,14 @@ mod tests {
         let plain = vec![7; 70_000];
         std::fs::write(&file, &plain).unwrap();
         assert!(!is_encrypted(file.path()));
-        let (key, other) = (Identity::generate(), Identity::generate());
+        let key = Identity::generate();
+        let other = Identity::generate();
         let mut sealed = Vec::new();
         encrypt(file.path(), &mut sealed, &[key.to_public().to_string()]).unwrap();
         let open = |bytes: &[u8], key: &Identity| {
             std::fs::write(&file, bytes).unwrap();
-            let (mut opened, key) = (Vec::new(), Secret::new(key.to_string().expose_secret()));
+            let mut opened = Vec::new();
+            let key = Secret::new(key.to_string().expose_secret());
             decrypt(file.path(), &mut opened, Some(&key)).map(|()| opened)
         };
         assert_eq!(open(&sealed, &key).unwrap(), plain);

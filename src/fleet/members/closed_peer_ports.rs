@@ -41,7 +41,9 @@ pub async fn find_closed_ports(
     etcd_client: &EtcdClient<'_>,
     is_asked: impl Fn(&str, &str) -> bool,
 ) -> Vec<ClosedPeerPort> {
-    let (connections, cluster, topology) = (etcd_client.connections, etcd_client.cluster, etcd_client.topology());
+    let connections = etcd_client.connections;
+    let cluster = etcd_client.cluster;
+    let topology = etcd_client.topology();
     let dialed = cluster.servers.iter().map(|(from, server)| {
         let peers = cluster.servers.keys().filter(|to| *to != from && is_asked(from, to));
         let targets = peers.filter_map(|to| {

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn the_advice_for_k3s_names_nothing_that_only_etcd_members_have() {
-        let (corrupt_servers, distribution) = ("b1".to_owned(), Distribution::K3s);
+        let corrupt_servers = "b1".to_owned();
+        let distribution = Distribution::K3s;
         for error in [
             ClusterTurnError::CorruptAlarmOnOtherMembers {
                 corrupt_servers,

@@ -66,7 +66,8 @@ impl BorrowedClientCertificate {
                 key: Secret::new(decoded("key")?),
             })
         };
-        let (root, member) = (borrowed("operator"), borrowed("server"));
+        let root = borrowed("operator");
+        let member = borrowed("server");
         let now = clock::now();
         let ended =
             |borrowed: &Self| parse(&borrowed.certificate).is_ok_and(|certificate| certificate.not_after <= now);

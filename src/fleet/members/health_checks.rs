@@ -91,7 +91,8 @@ impl ClusterHealthChecks<'_> {
         let down_members_text = format_as_lines(&standing.down_members)
             + &closed_peer_ports::describe_closed_ports_with_advice(&closed)
             + &self.advice_for_peers_with_dns_names();
-        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
+        let distribution = self.distribution;
+        let cluster_name = self.configured_cluster_name;
         Some(
             SharedWarning::NoQuorum {
                 distribution,
@@ -233,7 +234,8 @@ impl ClusterHealthChecks<'_> {
             self.distribution,
         )
         .await?;
-        let (cluster_name, found) = (self.configured_cluster_name, found.to_string());
+        let cluster_name = self.configured_cluster_name;
+        let found = found.to_string();
         self.is_first_report_in_run("different data").then(|| {
             MemberWarning::MemberDataDiffers {
                 cluster_name,
@@ -257,7 +259,8 @@ impl ClusterHealthChecks<'_> {
         if let Some(voter) = unstarted
             .find(|one| !known.contains_key(&one.id) && super::survey::server_name_from_peer_url(one, domain).is_none())
         {
-            let (cluster_name, member_id) = (self.configured_cluster_name, voter.id);
+            let cluster_name = self.configured_cluster_name;
+            let member_id = voter.id;
             return self.is_first_report_in_run("unstarted voter").then(|| {
                 MemberWarning::VoterNeverStarted {
                     cluster_name,
@@ -341,7 +344,8 @@ impl ClusterHealthChecks<'_> {
         if second_partition_members.is_empty() || !self.is_first_report_in_run("split") {
             return None;
         }
-        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
+        let distribution = self.distribution;
+        let cluster_name = self.configured_cluster_name;
         Some(
             SharedWarning::SplitBrain {
                 distribution,
@@ -362,7 +366,8 @@ impl ClusterHealthChecks<'_> {
         }
         let member_names: BTreeMap<u64, String> = self.etcd_client.servers_by_member_id(&members.unwrap_or_default());
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
-        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
+        let distribution = self.distribution;
+        let cluster_name = self.configured_cluster_name;
         Some(
             SharedWarning::AlarmRaised {
                 distribution,
@@ -383,7 +388,8 @@ impl ClusterHealthChecks<'_> {
         if expiry_by_purpose.is_empty() || !self.is_first_report_in_run("expired") {
             return None;
         }
-        let (distribution, cluster_name) = (self.distribution, self.configured_cluster_name);
+        let distribution = self.distribution;
+        let cluster_name = self.configured_cluster_name;
         Some(
             SharedWarning::CertificatesExpired {
                 distribution,
@@ -403,7 +409,8 @@ impl ClusterHealthChecks<'_> {
             Some(damage) => Some(self.data_repair_advice(server, &damage).await),
             None => None,
         };
-        let (distribution, log) = (self.distribution, found.excerpt);
+        let distribution = self.distribution;
+        let log = found.excerpt;
         SharedWarning::CrashLoop {
             distribution,
             server,

@@ -42,7 +42,8 @@ pub(crate) async fn query_local_member_list(
     if members.iter().all(|one| one.client_urls.is_empty()) {
         return without_list(MembersOwnVoterReport::NoLogEntryApplied);
     }
-    let (names, mut voter_peer_ports) = (etcd_client.servers_by_member_id(&members), BTreeMap::new());
+    let names = etcd_client.servers_by_member_id(&members);
+    let mut voter_peer_ports = BTreeMap::new();
     for one in &members {
         let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
         let name = name.cloned().unwrap_or_else(|| format!("{:x}", one.id));

@@ -33,7 +33,9 @@ async fn majority_shows_change(voters: &[MemberApi], done: &impl Fn(&[Member]) -
         api.members(QUERY_TIMEOUT).await
     });
     let mut responses: FuturesUnordered<_> = responses.collect();
-    let (mut with, mut without, mut last) = (0, 0, None);
+    let mut with = 0;
+    let mut without = 0;
+    let mut last = None;
     while let Some(response) = responses.next().await {
         match response {
             Ok(members) if done(&members) => with += 1,

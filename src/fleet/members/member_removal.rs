@@ -106,12 +106,10 @@ impl DeleteRequest {
         of_departed: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
     ) -> Diagnostics {
         let member = distribution_steps.leaving_member();
-        let (kind, cluster, name, server) = (
-            member.distribution,
-            member.cluster,
-            member.configured_cluster_name,
-            member.server,
-        );
+        let kind = member.distribution;
+        let cluster = member.cluster;
+        let name = member.configured_cluster_name;
+        let server = member.server;
         let limits = match member
             .connections
             .deadline_and_cancellation(Instant::now() + self.timeout)
@@ -241,7 +239,8 @@ impl RemoveMember for RemovalBackend<'_> {
         let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
         let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
         let close_stale = || self.close_stale_connections(Some(survey));
-        let (connections, in_cluster) = (self.member.connections, self.ownership_claim_in_etcd());
+        let connections = self.member.connections;
+        let in_cluster = self.ownership_claim_in_etcd();
         let deadline = self.deadline_and_cancellation.deadline;
         let removed = retry_member_change_until_confirmed(
             connections,
@@ -303,10 +302,8 @@ impl Backend for RemovalBackend<'_> {
         let Some(server) = self.member.cluster.servers.get(self.member.server) else {
             return Ok(());
         };
-        let (connections, time_limit) = (
-            self.member.connections,
-            self.deadline_and_cancellation.time_remaining().min(CONNECT_TIMEOUT),
-        );
+        let connections = self.member.connections;
+        let time_limit = self.deadline_and_cancellation.time_remaining().min(CONNECT_TIMEOUT);
         match connections.connect(server, time_limit, false).await {
             Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::SshConnectFailed(_)) => {
                 Err(RemovalStepError::SshConnectionFailed(error))
@@ -324,7 +321,8 @@ impl Backend for RemovalBackend<'_> {
     }
 
     async fn is_owned_by_newer_terraform_object(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
-        let (leaving_member, in_cluster) = (&self.member, self.ownership_claim_in_etcd());
+        let leaving_member = &self.member;
+        let in_cluster = self.ownership_claim_in_etcd();
         let survey = survey.filter(|_| self.host().is_none());
         let known = in_cluster.is_owned_by_other_terraform_object(
             leaving_member.connections,
@@ -394,10 +392,8 @@ impl<'a> RemovalBackend<'a> {
         api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
         let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
         voters.retain(|one| !one.is_learner);
-        let (cluster, names) = (
-            leaving_member.configured_cluster_name,
-            etcd_client.servers_by_member_id(&voters),
-        );
+        let cluster = leaving_member.configured_cluster_name;
+        let names = etcd_client.servers_by_member_id(&voters);
         unreachable_servers.retain(|server| names.values().any(|name| name == server));
         (unreachable_servers.len() >= quorum(voters.len())).then(|| {
             SharedRefusal::DestroyWouldLeaveQuorumRunning {
@@ -421,7 +417,8 @@ impl<'a> RemovalBackend<'a> {
         if !matches!(error, RemoveMemberError::Refused(refusal) if refusal.is_resolved_by_healthy_peers()) {
             return String::new();
         }
-        let (leaving_member, etcd_client) = (&self.member, self.etcd_client().await);
+        let leaving_member = &self.member;
+        let etcd_client = self.etcd_client().await;
         let standing = observe_member_states(
             etcd_client.as_deref(),
             leaving_member.connections,

@@ -347,10 +347,8 @@ async fn probe_member(
         Ok(observed) => observed,
         Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
     };
-    let (standing, service) = (
-        observed.member_observation.member_state(&[cluster.token()]),
-        &observed.service_state,
-    );
+    let standing = observed.member_observation.member_state(&[cluster.token()]);
+    let service = &observed.service_state;
     let words = match (&standing, status_error) {
         (MemberState::RunningWithLeader | MemberState::RunningWithoutLeader, None) => {
             return MemberProbeResult::ServiceRunsButNotQueried;
@@ -406,7 +404,8 @@ async fn observe_member_states_once(
 ) -> MemberStates {
     let servers = cluster.servers.iter();
     let queried = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
-    let (mut responses, mut down) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut down = Vec::new();
     for part in join_all(queried).await {
         match part {
             MemberProbeResult::Responds(name, response) => responses.push((name, response.0, response.1)),
@@ -418,7 +417,8 @@ async fn observe_member_states_once(
     down.extend(leaderless.iter().map(|(name, ..)| DownMember::leaderless(name)));
     down.sort_by(|one, other| one.server.cmp(&other.server));
     let Some((etcd_client, (_, api, _))) = etcd_client.zip(responses.first()) else {
-        let (running, responses) = (down.iter().filter(|one| one.state.is_running()), &leaderless);
+        let running = down.iter().filter(|one| one.state.is_running());
+        let responses = &leaderless;
         let queried = running.map(|one| async move {
             Some((
                 one.server.clone(),

@@ -127,7 +127,8 @@ pub(crate) async fn exclude_servers_of_other_clusters(
         return ServersWithOtherClusterToken::default();
     };
     let mut member_states = shared.member_states_at_first_delete.lock().await;
-    let (unit, model) = (&format!("etcd-{}.service", cluster.name), &*cluster);
+    let unit = &format!("etcd-{}.service", cluster.name);
+    let model = &*cluster;
     let unknown = model
         .servers
         .iter()

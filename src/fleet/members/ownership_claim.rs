@@ -235,7 +235,8 @@ impl MemberOwner {
                 .into(),
             ),
             Self::OtherCluster => {
-                let (what, servers) = (&format!("The {what} {server}"), &[server.to_owned()]);
+                let what = &format!("The {what} {server}");
+                let servers = &[server.to_owned()];
                 Some(
                     SharedWarning::DeleteSkippedOtherClustersServers {
                         resource_description: what,

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn one_member_alone_is_no_majority() {
-        let (honest, alone) = (|| voter_response(2, &[1, 2, 3]), || voter_response(2, &[2]));
+        let honest = || voter_response(2, &[1, 2, 3]);
+        let alone = || voter_response(2, &[2]);
         let reported =
             |all: Vec<VoterResponse>| -> BTreeMap<usize, VoterResponse> { all.into_iter().enumerate().collect() };
         assert_eq!(

@@ -112,7 +112,8 @@ mod tests {
 
     /// Runs a probe whose two writes and one read take these many ms. Returns its outcome and how many ms it took.
     async fn simulate_probe(writes: [u64; 2], read: u64) -> (Result<(), WriteProbeError>, u128) {
-        let (began, sent) = (Instant::now(), Cell::new(0));
+        let began = Instant::now();
+        let sent = Cell::new(0);
         let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);
         let outcome = write_and_confirm_stall_if_slow(write, |left| respond_after(read, left), PROBE_TIMEOUT).await;
         (outcome, began.elapsed().as_millis())

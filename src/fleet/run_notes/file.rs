@@ -303,10 +303,8 @@ mod tests {
     #[test]
     fn the_run_of_a_saved_plan_reads_the_notes_of_the_plan() {
         let dir = tempfile::tempdir().unwrap();
-        let (plan, token) = (
-            notes_file_in(dir.path(), 1, true),
-            RunNoteSubject::ClusterWithToken("t".to_owned()),
-        );
+        let plan = notes_file_in(dir.path(), 1, true);
+        let token = RunNoteSubject::ClusterWithToken("t".to_owned());
         plan.append(&RunNoteSubject::Refresh, RunNoteEvent::Done).unwrap();
         plan.append(&token, RunNoteEvent::Goes).unwrap();
         let apply = RunNotesFile {

@@ -33,7 +33,8 @@ pub fn dialed_pair(
     outcome: DialOutcome,
 ) -> PeerPortDialTest {
     let server = |name| topology.find_server(name).ok().map(|(_, server)| server);
-    let (mut private_ip_may_be_at_other_site, mut sources) = (false, Vec::new());
+    let mut private_ip_may_be_at_other_site = false;
+    let mut sources = Vec::new();
     if let Some((one, other)) = server(from).zip(server(to)) {
         if one.network == other.network {
             private_ip_may_be_at_other_site = one.public_address != other.public_address;

@@ -53,7 +53,8 @@ pub fn cloned_machines_error(
     wrong: &BTreeMap<String, Vec<WrongMachineError>>,
     command: &str,
 ) -> Option<Diagnostic> {
-    let (mut text, mut copies) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut copies = Vec::new();
     for (name, wrong) in wrong {
         if let Some(copy) = wrong
             .iter()

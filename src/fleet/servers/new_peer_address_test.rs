@@ -194,7 +194,8 @@ impl NewPeerAddressTester<'_> {
     ) -> BTreeSet<SourceServerAndEndpoint> {
         let start = |unit: &str, place: &Endpoint| format!("service_listen {unit} '{place}' true /dev/null || true");
         self.run_shell_line_per_listener(listeners, start).await;
-        let (mut listening, (attempts, pause)) = (BTreeSet::new(), LISTENER_CHECK_ATTEMPTS_AND_PAUSE);
+        let mut listening = BTreeSet::new();
+        let (attempts, pause) = LISTENER_CHECK_ATTEMPTS_AND_PAUSE;
         for _ in 0..attempts {
             let dialed = self.dial_all(listeners - &listening).await.into_iter();
             listening
@@ -213,7 +214,8 @@ impl NewPeerAddressTester<'_> {
         listeners: &BTreeSet<SourceServerAndEndpoint>,
         line: impl Fn(&str, &Endpoint) -> String + Sync,
     ) {
-        let (servers, line) = (self.reachable_source_servers(listeners), &line);
+        let servers = self.reachable_source_servers(listeners);
+        let line = &line;
         run_on_each_server(
             self.connections,
             &servers,

@@ -46,7 +46,9 @@ impl<'a> UnobservedServer<'a> {
                 .record_ssh_access_denial(server, SshAccessDenial::LoginOrSudoFailed(error.to_string())),
             _ => {}
         }
-        let (server, consequence, error) = (self.name, self.missing_information_sentence, error.to_string());
+        let server = self.name;
+        let consequence = self.missing_information_sentence;
+        let error = error.to_string();
         Diagnostic::from(SharedWarning::ServerStateUnreadable {
             server,
             consequence,
@@ -75,7 +77,9 @@ impl<'a> UnobservedServer<'a> {
         if let ConnectionError::ProviderNotConfigured = error {
             return Diagnostic::from(SharedWarning::ProviderConfigUnknownInPlan).into();
         }
-        let (server, consequence, error) = (self.name, self.missing_information_sentence, error.to_string());
+        let server = self.name;
+        let consequence = self.missing_information_sentence;
+        let error = error.to_string();
         Diagnostic::from(SharedWarning::ServerUnreachable {
             server,
             consequence,
@@ -215,10 +219,8 @@ pub async fn member_unreachable_diagnostics(
     {
         return blind.into();
     }
-    let (server, missing_information_sentence) = (
-        servers.get(name),
-        "Keeping the last known state of its member.".to_owned(),
-    );
+    let server = servers.get(name);
+    let missing_information_sentence = "Keeping the last known state of its member.".to_owned();
     UnobservedServer {
         connections,
         name,

@@ -12,7 +12,8 @@ impl SshLinkReconciler<'_> {
         put: &ResultsByServer<()>,
         down: &ResultsByServer<BTreeSet<SocketAddr>>,
     ) -> Vec<FailedSshLink> {
-        let (mut missing, mut without_ssh) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut without_ssh = Vec::new();
         // A server that is down has no link, which is not a failure of the link.
         let is_reached = |name: &str| !matches!(keys.get(name), Some(Err(ServerStepError::SshConnectionFailed(_))));
         for (from, links) in all {

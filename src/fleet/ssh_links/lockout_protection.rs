@@ -125,7 +125,8 @@ pub(crate) fn check_relays_used_as_bastion_stay(
         let relays: Vec<(&String, &str)> = relays
             .filter_map(|(name, relay)| Some((name, relay.known(SERVER.public_address())?)))
             .collect();
-        let (was, is) = (bastion_of(&before[outbound_only_server]), bastion_of(server));
+        let was = bastion_of(&before[outbound_only_server]);
+        let is = bastion_of(server);
         let is_bastion = |(name, address): &&(&String, &str)| {
             let follows = after
                 .get(*name)

@@ -81,7 +81,8 @@ impl SshConnectionPool {
         target: &SshTarget,
         until: Instant,
     ) -> Result<Option<(Connection, Result<Tunnel, TunnelError>)>, ConnectError> {
-        let (shared, own) = (self.get_or_create_entry(bastion), self.get_or_create_entry(target));
+        let shared = self.get_or_create_entry(bastion);
+        let own = self.get_or_create_entry(target);
         let Ok(turn) = timeout_at(until, shared.bastion_tunnel_opening_lock.lock()).await else {
             return Ok(None);
         };

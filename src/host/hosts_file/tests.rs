@@ -57,8 +57,11 @@ fn edit_with_reference_implementation(
 
 /// Returns the byte range of the cluster's block, and whether the line before it originally lacked its newline.
 fn find_block(file: &[u8], cluster: &ClusterName) -> Result<Option<(std::ops::Range<usize>, bool)>, MalformedBlock> {
-    let (begin, end) = (begin_mark(cluster), end_mark(cluster));
-    let (mut begins, mut ends, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let begin = begin_mark(cluster);
+    let end = end_mark(cluster);
+    let mut begins = Vec::new();
+    let mut ends = Vec::new();
+    let mut others = Vec::new();
     let mut offset = 0;
     for line in file.split_inclusive(|b| *b == b'\n') {
         let text = line.strip_suffix(b"\n").unwrap_or(line);
@@ -115,7 +118,8 @@ fn a_block_is_appended_replaced_and_removed() {
 #[test]
 fn broken_blocks_are_refused() {
     let main = cluster("main");
-    let (begin, end) = (begin_mark(&main), end_mark(&main));
+    let begin = begin_mark(&main);
+    let end = end_mark(&main);
     let other = begin_mark(&cluster("other"));
     for file in [
         begin.clone(),
@@ -367,7 +371,8 @@ fn a_dns_name_is_replaced_by_its_current_address() {
             ]),
         )
     };
-    let (configured, old) = (block("home.example.net"), block("203.0.113.8"));
+    let configured = block("home.example.net");
+    let old = block("203.0.113.8");
     for shell in [&["dash"][..], &["bash"], &["busybox", "sh"]] {
         let now = |answers, block: &str, known: &str| {
             let (done, said, error) = run_with_fake_getent(

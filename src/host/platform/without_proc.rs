@@ -5,7 +5,8 @@ use sysinfo::{Process, ProcessRefreshKind, ProcessesToUpdate, System, UpdateKind
 /// Loads the requested details of the parent process, and passes it to `read`. It queries only two processes, since
 /// listing all would slow each start.
 fn of_parent<T>(wanted: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
-    let (mut system, own) = (System::new(), sysinfo::get_current_pid().ok()?);
+    let mut system = System::new();
+    let own = sysinfo::get_current_pid().ok()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, ProcessRefreshKind::nothing());
     let parent = system.process(own)?.parent()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[parent]), false, wanted);

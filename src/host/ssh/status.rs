@@ -147,7 +147,8 @@ mod tests {
         assert!(other.abort_reason().is_some_and(|why| why.contains("16 MiB")));
         // As much junk as data: small packets look the same, but leave no memory filled.
         let mixed = ConnectionStatus::default();
-        let (some, before) = (MEMORY_CHECK_INTERVAL_BYTES + 1, 50 << 20);
+        let some = MEMORY_CHECK_INTERVAL_BYTES + 1;
+        let before = 50 << 20;
         assert!(!mixed.exceeds_memory_growth_limit(some - 1, || panic!("it is not looked at")));
         assert!(!mixed.exceeds_memory_growth_limit(some, || Some(before)));
         assert!(!mixed.exceeds_memory_growth_limit(some + 1, || panic!("it was just looked at")));

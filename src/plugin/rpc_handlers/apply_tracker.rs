@@ -78,7 +78,8 @@ mod tests {
     async fn a_read_is_repeated_after_an_overlapping_apply() {
         let pause = |seconds| tokio::time::sleep(std::time::Duration::from_secs(seconds));
         for (begins, lasts) in [(0, 9), (1, 1), (1, 9)] {
-            let (changes, changed) = (ApplyTracker::default(), std::cell::Cell::new(false));
+            let changes = ApplyTracker::default();
+            let changed = std::cell::Cell::new(false);
             let change = async {
                 pause(begins).await;
                 let _change = changes.begin_apply();

@@ -165,7 +165,8 @@ fn with_computed_made_optional(schema: Schema) -> Schema {
 
 impl ResourceEntry {
     fn new(index_in_provider: usize, resource: &dyn Resource) -> Self {
-        let (schema, identity_attributes) = (resource.schema(), resource.identity_attributes());
+        let schema = resource.schema();
+        let identity_attributes = resource.identity_attributes();
         Self {
             index_in_provider,
             name: resource.name(),

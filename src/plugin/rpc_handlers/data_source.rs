@@ -51,7 +51,8 @@ impl Service {
             });
         }
         // Terraform reads the data source of a `check` block while it still deletes resources.
-        let (block, changes) = (Arc::clone(&entry), Arc::clone(&self.apply_tracker));
+        let block = Arc::clone(&entry);
+        let changes = Arc::clone(&self.apply_tracker);
         let task = move |provider: Arc<dyn Provider>, context| {
             async move {
                 changes

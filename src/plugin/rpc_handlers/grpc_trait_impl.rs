@@ -108,8 +108,10 @@ impl Provider for Service {
 
     async fn read_resource(&self, request: Request<read_resource::Request>) -> RpcResult<read_resource::Response> {
         let request = request.into_inner();
-        let (state, private) = (request.current_state.clone(), request.private.clone());
-        let (identity, result) = (request.current_identity.clone(), self.read(request).await);
+        let state = request.current_state.clone();
+        let private = request.private.clone();
+        let identity = request.current_identity.clone();
+        let result = self.read(request).await;
         respond(result.unwrap_or_else(|failed| read_resource::Response {
             new_state: state,
             private,
@@ -135,8 +137,10 @@ impl Provider for Service {
         request: Request<apply_resource_change::Request>,
     ) -> RpcResult<apply_resource_change::Response> {
         let request = request.into_inner();
-        let (state, private) = (request.prior_state.clone(), request.planned_private.clone());
-        let (identity, result) = (request.planned_identity.clone(), self.apply(request).await);
+        let state = request.prior_state.clone();
+        let private = request.planned_private.clone();
+        let identity = request.planned_identity.clone();
+        let result = self.apply(request).await;
         // After any failure, Terraform must keep its prior state.
         respond(result.unwrap_or_else(|failed| apply_resource_change::Response {
             new_state: state,

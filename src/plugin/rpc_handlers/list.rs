@@ -37,7 +37,8 @@ impl Service {
     }
 
     pub(super) fn stream_list_events(&self, request: list_resource::Request) -> EventStream<list_resource::Event> {
-        let (service, shows) = (self.clone(), self.clone());
+        let service = self.clone();
+        let shows = self.clone();
         let (adds, coming) = mpsc::unbounded_channel();
         let resource = self.catalog.resource(&request.type_name).ok();
         let work = async move { service.run_list(request, ListResultSender::new(adds)).await };

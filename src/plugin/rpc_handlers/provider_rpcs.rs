@@ -150,7 +150,8 @@ impl Service {
                 None,
             ));
         };
-        let (wanted, given) = (entry.parameter_types.len(), request.arguments.len());
+        let wanted = entry.parameter_types.len();
+        let given = request.arguments.len();
         let max = wanted + usize::from(entry.optional_parameter_type.is_some());
         if !(wanted..=max).contains(&given) {
             let wanted = if max == wanted {

@@ -225,7 +225,8 @@ impl Service {
         if let Some(name) = recalled.attribute_with_lost_value {
             return entry.refresh_response_for_lost_value(state, request, name);
         }
-        let (before, block) = (recalled.state.clone(), Arc::clone(&entry));
+        let before = recalled.state.clone();
+        let block = Arc::clone(&entry);
         let task = move |provider: Arc<dyn Provider>, context| {
             let request = ReadRequest {
                 state: recalled.state,
@@ -271,7 +272,8 @@ impl Service {
         );
         let recalled =
             remembered_write_only::restore_values_from_private_state(schema, stored.clone(), &request.prior_private);
-        let (mut prior, private) = (recalled.state, recalled.block_private_state);
+        let mut prior = recalled.state;
+        let private = recalled.block_private_state;
         let block = Arc::clone(&entry);
         if proposed.is_null() {
             self.notify_provider_if_new_run_began();
@@ -331,7 +333,8 @@ impl Service {
         };
         let defers = entry.implementation(&*self.provider).reason_to_defer(&change);
         if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
-            let (mut planned, private) = (change.planned, change.private);
+            let mut planned = change.planned;
+            let private = change.private;
             self.terraform_client
                 .strip_write_only_from_plan(&entry, &mut planned, &before);
             return Ok(plan_resource_change::Response {
@@ -390,7 +393,8 @@ impl Service {
         self.terraform_client.record_write_only_support_if_true(left_out);
         let recalled =
             remembered_write_only::restore_values_from_private_state(&entry.schema, stored, &request.planned_private);
-        let (mut prior, private) = (recalled.state, recalled.block_private_state);
+        let mut prior = recalled.state;
+        let private = recalled.block_private_state;
         let config = if planned.is_null() {
             config
         } else {
@@ -403,7 +407,9 @@ impl Service {
             None => {}
         }
         remembered_write_only::copy_ignored_changes_into_prior(&entry.schema, &mut prior, &planned);
-        let (before, desired, own) = (prior.clone(), planned.clone(), private.clone());
+        let before = prior.clone();
+        let desired = planned.clone();
+        let own = private.clone();
         // The state to keep if the block panics. A create keeps the plan, since the resource may exist.
         let fallback = if prior.is_null() {
             planned.clone()
@@ -413,15 +419,13 @@ impl Service {
         let deleting = planned.is_null();
         let block = Arc::clone(&entry);
         let task = move |provider: Arc<dyn Provider>, context| {
-            let (creating, change) = (
-                prior.is_null(),
-                ApplyRequest {
-                    prior,
-                    planned,
-                    config,
-                    private,
-                },
-            );
+            let creating = prior.is_null();
+            let change = ApplyRequest {
+                prior,
+                planned,
+                config,
+                private,
+            };
             async move {
                 let resource = block.implementation(&*provider);
                 match (creating, deleting) {

@@ -105,7 +105,8 @@ impl BoundedHttpClient {
         mut rest: FullResponseRangeReader,
         range: &Range<u64>,
     ) -> Result<HttpResponse, RequestError> {
-        let (began, mut body) = (tokio::time::Instant::now(), Vec::new());
+        let began = tokio::time::Instant::now();
+        let mut body = Vec::new();
         let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_TRANSFER_BYTES_PER_SECOND as u64);
         while let Some(chunk) = timeout(
             RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
@@ -163,15 +164,14 @@ impl BoundedHttpClient {
         } else {
             RESPONSE_TIMEOUT
         };
-        let (began, sent) = (tokio::time::Instant::now(), body.content_length());
+        let began = tokio::time::Instant::now();
+        let sent = body.content_length();
         let left = |bytes: usize| {
             (time_limit + Duration::from_secs((bytes / MIN_TRANSFER_BYTES_PER_SECOND) as u64))
                 .saturating_sub(began.elapsed())
         };
-        let (url, range) = (
-            head.uri.to_string(),
-            range_request_fallback::requested_range(&head.headers).filter(|range| !range.is_empty()),
-        );
+        let url = head.uri.to_string();
+        let range = range_request_fallback::requested_range(&head.headers).filter(|range| !range.is_empty());
         let rest = self
             .partly_read_whole_object_response
             .lock()

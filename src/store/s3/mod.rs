@@ -191,7 +191,8 @@ impl ObjectHandle {
     /// # Errors
     /// If the store refuses it or loses it.
     pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
-        let (key, size) = (&self.location.key, file.metadata().await?.len());
+        let key = &self.location.key;
+        let size = file.metadata().await?.len();
         let attributes = Attributes::from_iter([(WRITE_ID_METADATA_KEY, mark.to_owned())]);
         if size <= PART_BYTES {
             let contents = read_next_part(&mut file).await?;

@@ -112,10 +112,8 @@ mod tests {
         ]
         .map(made);
         let store: &(dyn Store + 'static) = &LocalDiskStore;
-        let (successor, continuing) = (
-            ("main", Some(time::macros::datetime!(2020-01-04 0:00 UTC))),
-            ("main", None),
-        );
+        let successor = ("main", Some(time::macros::datetime!(2020-01-04 0:00 UTC)));
+        let continuing = ("main", None);
         let spared = store
             .prune(
                 &place,

@@ -68,10 +68,8 @@ impl<'a> Preflight<'a> {
     /// Extends the script that observes a server, so that it also runs the checks and starts the listener, all in
     /// parallel.
     pub(super) fn add_check_and_listener_steps(&self, script: Script, server: &str) -> Script {
-        let (fresh, moved) = (
-            self.new_servers.contains(server),
-            self.servers_with_new_peer_port.contains(server),
-        );
+        let fresh = self.new_servers.contains(server);
+        let moved = self.servers_with_new_peer_port.contains(server);
         let Some((_, place)) = self.topology.find_server(server).ok().filter(|_| fresh || moved) else {
             return script;
         };
@@ -169,7 +167,8 @@ impl<'a> Preflight<'a> {
                 ..checked.unwrap_or_default()
             };
             findings.servers.insert(name.clone(), server);
-            let (mut plain, mut probes) = (Vec::new(), Vec::new());
+            let mut plain = Vec::new();
+            let mut probes = Vec::new();
             for (target, listens) in self.plan_dials_from_server(name, (observed, fresh), &mut findings.pairs) {
                 if listens { &mut probes } else { &mut plain }.push(target);
             }

@@ -388,7 +388,8 @@ impl Backend for ClusterBackend<'_> {
             .observe_servers(&self.prior_server_models(names), None, false)
             .await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
-        let (mut new, old_data) = (self.cluster.servers.clone(), &old);
+        let mut new = self.cluster.servers.clone();
+        let old_data = &old;
         new.retain(|name, _| names.contains(name));
         let has_data = run_on_each_server(
             self.connections,
@@ -483,7 +484,8 @@ impl Backend for ClusterBackend<'_> {
         look: Option<&ServerObservations>,
         permit: Option<BootstrapPermit<'_, BootstrapSnapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
-        let (cluster, topology) = (self.cluster, self.topology);
+        let cluster = self.cluster;
+        let topology = self.topology;
         let preflight = look.map(|_| &self.preflight);
         let order = permit
             .as_ref()

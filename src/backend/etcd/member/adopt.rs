@@ -331,7 +331,8 @@ impl MemberApplyContext<'_> {
             }
         })
         .await;
-        let (mut wrong, mut age) = (Vec::new(), GO_HOSTS_FILE_CACHE_TIME);
+        let mut wrong = Vec::new();
+        let mut age = GO_HOSTS_FILE_CACHE_TIME;
         for (server, outcome) in looked {
             match outcome {
                 Ok((said, since)) => {
@@ -434,10 +435,8 @@ mod tests {
         if !etcd_lab::needs::root_privileges() || !etcd_lab::needs::program("busybox") {
             return;
         }
-        let (adopt, not_adopted) = (
-            concat!(include_str!("adopt.sh"), include_str!("hand_over.sh")),
-            "find \"$data\" ! -user daemon",
-        );
+        let adopt = concat!(include_str!("adopt.sh"), include_str!("hand_over.sh"));
+        let not_adopted = "find \"$data\" ! -user daemon";
         let script = [
             VALUE_REPORTING_SHELL_FUNCTIONS,
             DISK_SYNC_FUNCTIONS,

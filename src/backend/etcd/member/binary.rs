@@ -297,10 +297,8 @@ pub(super) async fn install_binaries(
         .as_ref()
         .is_some_and(|found| *found != version.to_string());
     let again = is_damaged || known.checksum_differs(&observed.binary_checksum);
-    let (directory, before) = (
-        install_dir(version, observed),
-        known.previously_uploaded_binaries.as_ref(),
-    );
+    let directory = install_dir(version, observed);
+    let before = known.previously_uploaded_binaries.as_ref();
     match binary {
         BinarySourceModel {
             host_path: Some(path), ..

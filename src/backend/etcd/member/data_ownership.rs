@@ -103,7 +103,8 @@ impl MemberApplyContext<'_> {
         observed: &ObservedMemberServer,
         has_quorum: bool,
     ) -> Result<Option<DataAcceptedWithoutToken>, MemberApplyError> {
-        let (layout, token) = (self.layout, self.member.cluster.token());
+        let layout = self.layout;
+        let token = self.member.cluster.token();
         let may_be_stale = observed.has_data_without_token() && !has_quorum;
         let mut script = Script::new("writing the cluster's token again")
             .with_fixed_timeout(self.time_remaining())

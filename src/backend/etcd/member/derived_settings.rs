@@ -27,10 +27,8 @@ impl MemberModel {
 
     /// Returns the refusal to upgrade to 3.6 with data of etcd's v2 API, with commands for this member's server.
     pub(crate) fn v2_data_refusal(&self, layout: &Layout) -> VersionRefusal {
-        let (pki, port) = (
-            layout.pki_dir(),
-            self.server_model().map_or(0, |server| server.client_port),
-        );
+        let pki = layout.pki_dir();
+        let port = self.server_model().map_or(0, |server| server.client_port);
         let (curl_command, scheme) = match self.cluster.tls_enabled() {
             true => (
                 format!("curl --cacert {pki}/client-ca.crt --cert {pki}/operator.crt --key {pki}/operator.key"),

@@ -132,7 +132,8 @@ impl MemberApplyContext<'_> {
         binary::check_binary_is_safe_to_run(self.member, self.version, observed)?;
         let rendered_etcd_config = configuration::render_configs(self.decoded_member)?.for_normal_start;
         let certificates = certificates::issue_certificates(self.decoded_member, self.ca_keys, observed, hosts)?;
-        let (mut files, mut parts_needing_steps) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut parts_needing_steps = Vec::new();
         let mut restart_reasons = BTreeSet::from_iter(
             observed
                 .restart_pending
@@ -236,7 +237,8 @@ impl MemberApplyContext<'_> {
         if self.member.binary.as_ref().is_none_or(|binary| binary.upload.is_none()) {
             return Ok(Duration::ZERO);
         }
-        let (began, observed) = (Instant::now(), self.observe(host).await?);
+        let began = Instant::now();
+        let observed = self.observe(host).await?;
         if observed.cluster_token.as_deref() == Some(self.member.cluster.token())
             && self.expected_binary.needs_install(self.version, &observed)
         {

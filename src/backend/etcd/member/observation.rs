@@ -288,10 +288,8 @@ fn is_crash_looping(output: &ScriptOutput) -> bool {
 /// Parses the output of the observing script.
 pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
     let text = |key: &str| output.value(key).map(str::to_owned);
-    let (own, former) = (
-        UnitProperties::for_main_unit(output),
-        UnitProperties::for_pre_adoption_service(output),
-    );
+    let own = UnitProperties::for_main_unit(output);
+    let former = UnitProperties::for_pre_adoption_service(output);
     let service_state = if own.is_running() {
         MemberServiceState::Running
     } else if own.has_failed() {

@@ -47,10 +47,8 @@ impl MemberApplyContext<'_> {
     /// the member list, since the planned one may need a restart first. `None` within one network, for an
     /// `outbound_only` peer, or if the member has two peer URLs.
     fn cross_network_dial_target(&self, survey: &Survey, from: &str, server_name: String) -> Option<DialTarget> {
-        let (own, peer) = (
-            self.topology.find_server(from).ok()?.1,
-            self.topology.find_server(&server_name).ok()?.1,
-        );
+        let own = self.topology.find_server(from).ok()?.1;
+        let peer = self.topology.find_server(&server_name).ok()?.1;
         let id = survey.member_list.member_id_on_server(&server_name)?;
         let [url] = survey
             .members
@@ -61,10 +59,8 @@ impl MemberApplyContext<'_> {
         else {
             return None;
         };
-        let (address, port) = (
-            peer.address_dialed_from_network(&own.network)?,
-            url.rsplit_once(':')?.1.parse().ok()?,
-        );
+        let address = peer.address_dialed_from_network(&own.network)?;
+        let port = url.rsplit_once(':')?.1.parse().ok()?;
         (own.network != peer.network && !peer.outbound_only).then_some(DialTarget {
             server_name,
             address,

@@ -93,10 +93,8 @@ impl MemberApplyContext<'_> {
             server: self.member.server.clone(),
             member: self.desired_member(),
         };
-        let (session, limits) = (
-            self.cluster_session(),
-            self.connections.deadline_and_cancellation(self.deadline)?,
-        );
+        let session = self.cluster_session();
+        let limits = self.connections.deadline_and_cancellation(self.deadline)?;
         let outcome = {
             // Boxed: with all that it awaits, this future is too large to be part of the caller's.
             let mut run = Box::pin(member::etcd::reconcile_member(&backend, &session, &desired, &limits));
@@ -155,7 +153,8 @@ impl MemberApplyContext<'_> {
             ..ObserveOptions::default()
         };
         let observed = observe::observe(host, self.member, self.layout, look).await?;
-        let (connections, cluster) = (self.connections, &self.member.cluster);
+        let connections = self.connections;
+        let cluster = &self.member.cluster;
         if let Some(etcd_client) = EtcdClient::with_borrowed_certificate(
             connections,
             cluster,
@@ -220,7 +219,8 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
 
     async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, MemberApplyError> {
         let etcd_client = self.apply_context.etcd_client()?;
-        let (own, id) = (own.unwrap_or_default(), self.apply_context.member.adopted_member_id());
+        let own = own.unwrap_or_default();
+        let id = self.apply_context.member.adopted_member_id();
         let survey = survey_cluster_for_member(etcd_client, own, id, self.apply_context.topology).await;
         match survey.is_none() && etcd_client.member_list_lacks_majority() {
             true => Err(MemberApplyError::MemberListUnconfirmedByMajority {
@@ -441,7 +441,8 @@ impl Backend for MemberBackend<'_, '_> {
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservationWithInstallPlan, MemberApplyError> {
-        let (host, ObservationWithInstallPlan { observed, install_plan }) = (self.host, observation);
+        let host = self.host;
+        let ObservationWithInstallPlan { observed, install_plan } = observation;
         if start == StartMode::Bootstrap {
             self.apply_context.bootstrap_start_notifier.notify_one();
         }

@@ -38,7 +38,8 @@ impl MemberApplyContext<'_> {
         let list = |all: &mut dyn Iterator<Item = String>| all.collect::<Vec<_>>().join(" ");
         let previous = &self.address_changes.previous_ports_by_peer;
         let at_previous = |name: &String, place: &Endpoint| {
-            let (address, port) = (place.address.clone(), *previous.get(name)?);
+            let address = place.address.clone();
+            let port = *previous.get(name)?;
             Some(Endpoint { address, port })
         };
         let both = |all: &BTreeMap<String, Endpoint>| {

@@ -38,7 +38,8 @@ pub(crate) struct MemberRemoval<'a> {
 #[async_trait]
 impl DistributionRemovalSteps for MemberRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
-        let (cluster, server) = (&self.member.cluster, &self.member.server);
+        let cluster = &self.member.cluster;
+        let server = &self.member.server;
         LeavingMember {
             distribution: Distribution::Etcd,
             connections: self.connections,

@@ -26,10 +26,8 @@ impl MemberApplyContext<'_> {
         host: &Host,
         observed: &ObservedMemberServer,
     ) -> Result<MemberApplyError, MemberApplyError> {
-        let (server, log_tail) = (
-            self.member.server.clone(),
-            self.service_log_with_repair_advice(host).await,
-        );
+        let server = self.member.server.clone();
+        let log_tail = self.service_log_with_repair_advice(host).await;
         if !observed.unfinished_adoption.can_revert_to_old_service && !observed.unfinished_adoption.is_reverting {
             return Err(MemberApplyError::ServiceFailed { server, log_tail });
         }

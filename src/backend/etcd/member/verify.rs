@@ -242,10 +242,8 @@ impl MemberApplyContext<'_> {
         let moving = self.servers_listed_at_old_port(&members, &names);
         lacking.retain(|(from, to)| !moving.contains(to) || !reached.contains_key(from));
         if lacking.is_empty() && self.exists_in_terraform_state {
-            let (own, others) = (
-                &self.member.server,
-                &asked.iter().cloned().collect::<BTreeSet<_>>() - &moving,
-            );
+            let own = &self.member.server;
+            let others = &asked.iter().cloned().collect::<BTreeSet<_>>() - &moving;
             let closed = closed_peer_ports::find_closed_ports_of_member(etcd_client, own, &others)
                 .await
                 .into_iter();

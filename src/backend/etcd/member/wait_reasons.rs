@@ -98,7 +98,8 @@ impl MemberApplyContext<'_> {
     /// `repairable` servers may still start, and are not counted.
     pub(super) async fn members_blocking_quorum(&self, repairable: &BTreeSet<String>) -> Vec<DownMember> {
         let all = self.observe_member_states().await;
-        let (voters, has_none) = (all.total_and_healthy_voter_counts().0, all.has_quorum() == Some(false));
+        let voters = all.total_and_healthy_voter_counts().0;
+        let has_none = all.has_quorum() == Some(false);
         let mut stuck = all.down_members;
         stuck.retain(|one| {
             matches!(one.state, MemberState::CannotStart(_))

@@ -39,7 +39,8 @@ impl ScheduledSnapshotsStatus {
                 revision: name.revision,
             })
         };
-        let (mut snapshot_count, mut newest) = (0, None::<NewestSnapshot>);
+        let mut snapshot_count = 0;
+        let mut newest = None::<NewestSnapshot>;
         for file in output.values("snapshot").filter_map(file) {
             snapshot_count += 1;
             if newest.as_ref().is_none_or(|newest| newest.path < file.path) {

@@ -20,10 +20,8 @@ impl K3sClusterBackend<'_> {
         // A server that is new in the map had no member.
         let mut previous = before.decoded_cluster.cluster.servers.clone();
         previous.retain(|name, _| own.contains(name.as_str()));
-        let (connections, within) = (
-            self.prior_cluster_cleanup.connections,
-            self.prior_cluster_cleanup.connect_timeout,
-        );
+        let connections = self.prior_cluster_cleanup.connections;
+        let within = self.prior_cluster_cleanup.connect_timeout;
         let observed = run_on_each_server(connections, &previous, within, false, |_, host| async move {
             observe::observe(&host, cluster).await
         });

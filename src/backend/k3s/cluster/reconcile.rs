@@ -207,10 +207,8 @@ impl K3sClusterBackend<'_> {
     /// Runs the final checks before any write, and returns the first that fails. The SSH links come last, since
     /// checking them creates them.
     async fn check_before_writes_and_open_links(&self) -> Option<FailedPreWriteCheck> {
-        let (previous, within) = (
-            self.prior_cluster.map(|before| &before.decoded_cluster),
-            self.prior_cluster_cleanup.connect_timeout,
-        );
+        let previous = self.prior_cluster.map(|before| &before.decoded_cluster);
+        let within = self.prior_cluster_cleanup.connect_timeout;
         if let Some(service) =
             find_service_using_translation(self.connections(), &self.cluster_of_removed_servers(), within).await
         {
@@ -400,10 +398,8 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn remove_replaced_machines_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
-        let (connections, deadline) = (
-            self.connections(),
-            Instant::now() + self.prior_cluster_cleanup.connect_timeout,
-        );
+        let connections = self.connections();
+        let deadline = Instant::now() + self.prior_cluster_cleanup.connect_timeout;
         let stored = self
             .prior_cluster
             .and_then(|before| before.decoded_cluster.member_address_translation.as_ref());

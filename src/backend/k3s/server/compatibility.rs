@@ -29,10 +29,8 @@ impl K3sServerApplyContext<'_> {
         // With an external datastore, the token file is the sign that k3s has run.
         let has_data = observed.has_etcd_wal || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
         let is_as_wanted = observed.service_state().is_active() && before == Some(self.rendered_k3s_config);
-        let (desired, before) = (
-            parse_cluster_wide_options(self.rendered_k3s_config),
-            before.map(parse_cluster_wide_options),
-        );
+        let desired = parse_cluster_wide_options(self.rendered_k3s_config);
+        let before = before.map(parse_cluster_wide_options);
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
         for requirement in requirements_to_check(
             &desired,
@@ -83,7 +81,8 @@ impl K3sServerApplyContext<'_> {
         let script = &Script::new("trying WireGuard").line(format!(
             "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TEST_WIREGUARD_SCRIPT}; }}; then tell lacks yes; fi"
         ));
-        let (servers, within) = (&self.server.cluster.servers, std::time::Duration::from_secs(30));
+        let servers = &self.server.cluster.servers;
+        let within = std::time::Duration::from_secs(30);
         let reported = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
             host.run_checked(script).await
         });
@@ -103,7 +102,8 @@ impl K3sServerApplyContext<'_> {
     /// Writes a rotated token to the server. This happens before the server's turn, since any restart needs the new
     /// token.
     pub(super) async fn write_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
-        let (cluster, token) = (&self.server.cluster, self.server_token.map(Secret::expose));
+        let cluster = &self.server.cluster;
+        let token = self.server_token.map(Secret::expose);
         if let (true, Some(token)) = (
             tokens::needs_token_update(
                 token,
@@ -159,7 +159,8 @@ impl K3sServerApplyContext<'_> {
         }
         if is_new_node {
             // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
-            let (on, node) = (Vec::from_iter(running.keys()), self.server.node_name());
+            let on = Vec::from_iter(running.keys());
+            let node = self.server.node_name();
             delete_node_object(
                 self.connections,
                 cluster,
@@ -191,7 +192,8 @@ impl K3sServerApplyContext<'_> {
     /// the Node has that machine's address. And once k3s finalizes a deleted Node, it removes the member that the Node
     /// names by then.
     pub(super) async fn delete_stale_kubernetes_node(&self, survey: &Survey) -> Result<(), K3sApplyError> {
-        let (node, responding) = (self.server.node_name(), survey.member_list.healthy_servers());
+        let node = self.server.node_name();
+        let responding = survey.member_list.healthy_servers();
         let has_member = survey
             .members
             .iter()

@@ -192,10 +192,8 @@ pub(crate) fn render_config(
         }
     }
     if place.outbound_only {
-        let (taints, own) = (
-            options.entry("node-taint".to_owned()).or_default(),
-            "node-role.kubernetes.io/etcd=true:NoExecute".to_owned(),
-        );
+        let taints = options.entry("node-taint".to_owned()).or_default();
+        let own = "node-role.kubernetes.io/etcd=true:NoExecute".to_owned();
         if !taints.contains(&own) {
             taints.push(own);
         }

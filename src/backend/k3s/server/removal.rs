@@ -36,7 +36,8 @@ pub(crate) struct K3sServerRemoval<'a> {
 #[async_trait]
 impl DistributionRemovalSteps for K3sServerRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
-        let (cluster, server) = (&self.server.cluster, &self.server.server);
+        let cluster = &self.server.cluster;
+        let server = &self.server.server;
         LeavingMember {
             distribution: Distribution::K3s,
             connections: self.connections,

@@ -2,7 +2,9 @@
 
 pub(in crate::blocks::action) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let (mut integer, mut unit, mut rest) = (bytes, "B", 0);
+    let mut integer = bytes;
+    let mut unit = "B";
+    let mut rest = 0;
     for next in UNITS {
         if integer < 1024 {
             break;

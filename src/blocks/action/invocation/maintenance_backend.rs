@@ -79,11 +79,10 @@ impl MaintenanceBackend<'_> {
         observed: &Survey,
         id: u64,
     ) -> Result<(), Diagnostic> {
-        let (invocation, etcd_client) = (self.invocation, &self.etcd_client);
-        let (from, name) = (
-            server_name_or_id(observed, observed.leader_id),
-            server_name_or_id(observed, id),
-        );
+        let invocation = self.invocation;
+        let etcd_client = &self.etcd_client;
+        let from = server_name_or_id(observed, observed.leader_id);
+        let name = server_name_or_id(observed, id);
         let failed = |why: String| {
             invocation.error_at_cluster_attribute(
                 "did not get a new leader",

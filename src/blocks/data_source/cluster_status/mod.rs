@@ -75,7 +75,8 @@ impl DataSource for ClusterStatusDataSource {
             (None, ..) => return error_response(config, diagnostics),
         };
         let looked = topology.servers().keys().map(|name| {
-            let (cluster, topology) = (&cluster, &topology);
+            let cluster = &cluster;
+            let topology = &topology;
             async move {
                 (
                     name.clone(),

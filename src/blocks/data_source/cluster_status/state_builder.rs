@@ -341,7 +341,8 @@ impl<'a> ObservedCluster<'a> {
             from: from.to_string(),
             to: to.to_string(),
             hosts_file_address: here.and_then(|probe| {
-                let (server, to) = (&probe.server_status, to.as_str());
+                let server = &probe.server_status;
+                let to = to.as_str();
                 server
                     .peer_dns_names
                     .get(to)
@@ -387,11 +388,10 @@ impl<'a> ObservedCluster<'a> {
     /// determined.
     fn source_address_at_receiver(&self, from: &ServerName, to: &ServerName) -> Option<IpAddr> {
         let servers = self.topology.servers();
-        let (viewer, peer) = (servers.get(from)?, servers.get(to)?);
-        let (here, there) = (
-            &self.observations.get(from)?.server_status,
-            &self.observations.get(to)?.server_status,
-        );
+        let viewer = servers.get(from)?;
+        let peer = servers.get(to)?;
+        let here = &self.observations.get(from)?.server_status;
+        let there = &self.observations.get(to)?.server_status;
         let dialed: IpAddr = here.peer_addresses_in_hosts_file.get(to.as_str())?.parse().ok()?;
         let dialed = SocketAddr::new(dialed.to_canonical(), peer.peer_port);
         let outgoing: Vec<_> = here
@@ -418,7 +418,8 @@ impl<'a> ObservedCluster<'a> {
         member_health: &health::ObservedMemberHealth,
         has_disconnected_peer: bool,
     ) -> Value {
-        let (status, metrics) = (probe.etcd_status.as_ref(), probe.metrics.as_ref());
+        let status = probe.etcd_status.as_ref();
+        let metrics = probe.metrics.as_ref();
         let number = |of: &dyn Fn(&Status) -> Option<u64>| Value::from(status.and_then(of).map(i64_or_null));
         let counter = |of: &dyn Fn(&Status) -> Option<u64>| {
             if self.shows_changing_counters {

@@ -158,11 +158,14 @@ mod tests {
     async fn connections_beyond_the_limit_wait() {
         let listener = Listener::bind_loopback_port().await.expect("a port");
         let address = listener.address().expect("a port");
-        let (now, max) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let now = Arc::new(AtomicUsize::new(0));
+        let max = Arc::new(AtomicUsize::new(0));
         let ended = CancellationToken::new();
-        let (counted, highest) = (Arc::clone(&now), Arc::clone(&max));
+        let counted = Arc::clone(&now);
+        let highest = Arc::clone(&max);
         let pass = move |stream| {
-            let (now, max) = (Arc::clone(&counted), Arc::clone(&highest));
+            let now = Arc::clone(&counted);
+            let max = Arc::clone(&highest);
             async move {
                 max.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 echo(stream).await;

@@ -80,7 +80,8 @@ fn unhealthy_and_unlisted_members_are_named() {
 #[test]
 fn a_missing_user_is_distinguished_from_a_missing_quorum() {
     use crate::etcd::api::ApiError;
-    let (member, call) = (|| "a1".to_owned(), || "status".to_owned());
+    let member = || "a1".to_owned();
+    let call = || "status".to_owned();
     let not_root = ApiError::PermissionDenied {
         member: member(),
         call: call(),

@@ -143,7 +143,8 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let (prior, mut planned) = (&request.prior, request.planned);
+        let prior = &request.prior;
+        let mut planned = request.planned;
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || settings::renew_before(&planned).ok() > settings::renew_before(prior).ok();
         if needs_different_certificate(prior, &planned)

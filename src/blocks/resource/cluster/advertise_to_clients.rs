@@ -28,7 +28,8 @@ pub(super) fn plan_advertise_to_clients(
             },
         );
     }
-    let (kind, topology): (AdvertisedClientUrlKind, _) = (from_value(planned.get(field)).ok()?, topology?);
+    let kind: AdvertisedClientUrlKind = from_value(planned.get(field)).ok()?;
+    let topology = topology?;
     if kind == AdvertisedClientUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {
         let setting_came_from_import = config.get(field).is_null();
         return Some(

@@ -30,10 +30,8 @@ pub(super) fn refuse_if_state_is_outdated(
 ) -> Option<Diagnostic> {
     let session = connections.cluster_session(prior.known(CLUSTER.token())?);
     // For a server that moves, the refresh observed the previous address.
-    let (mut shown, moved) = (
-        session.cluster_observations.tokens_and_cas_by_server(),
-        servers_needing_preflight(prior, planned).unwrap_or_default(),
-    );
+    let mut shown = session.cluster_observations.tokens_and_cas_by_server();
+    let moved = servers_needing_preflight(prior, planned).unwrap_or_default();
     shown.retain(|name, _| !moved.contains(name));
     let known = TokensAndCasInStateOrConfig {
         tokens: [prior, planned]

@@ -70,7 +70,8 @@ struct PlanToCheck<'a> {
 
 impl ClusterResource {
     pub(super) async fn make_plan(&self, request: PlanRequest) -> PlanResponse {
-        let (prior_state, config) = (&request.prior, &request.config);
+        let prior_state = &request.prior;
+        let config = &request.config;
         let bootstrapped = self.is_bootstrapped_for_plan(prior_state, &request.planned).await;
         let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior_state, bootstrapped);
         let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);

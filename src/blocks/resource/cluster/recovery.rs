@@ -49,7 +49,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     }
     let model = decode_recovery_block(config)?;
     let cluster = config.known(CLUSTER.name())?;
-    let (survivor, lost) = (model.survivor.as_deref(), model.lost.unwrap_or_default());
+    let survivor = model.survivor.as_deref();
+    let lost = model.lost.unwrap_or_default();
     if survivor.is_some() == model.snapshot_file.is_some() {
         return Some(ClusterRefusal::RecoveryNeedsSurvivorOrSnapshot.into());
     }
@@ -134,7 +135,8 @@ pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, i
 /// The recovery or rollback that is still to be done, if any. A recovery from a survivor is done once the state has the
 /// same `recovery`. A rollback is done once the state's token differs from the one in `accept_data_loss`.
 pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<PlannedRecovery> {
-    let (model, before) = (decode_recovery_block(planned)?, prior.known(CLUSTER.token())?);
+    let model = decode_recovery_block(planned)?;
+    let before = prior.known(CLUSTER.token())?;
     let servers_declared_lost = model.lost.unwrap_or_default();
     let source = match (model.survivor, model.snapshot_file) {
         (Some(survivor), _) => {

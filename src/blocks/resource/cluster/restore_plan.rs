@@ -193,7 +193,8 @@ mod tests {
             Value::object([("founding", bootstrap_phase.into()), ("restore", restore)])
         };
         let reported = |bootstrap_phase, before, after| {
-            let (prior, mut reported) = (block(bootstrap_phase, before), Diagnostics::new());
+            let prior = block(bootstrap_phase, before);
+            let mut reported = Diagnostics::new();
             plan_for_existing_cluster(
                 &Connections::default(),
                 RunIntent::UpdateExisting,

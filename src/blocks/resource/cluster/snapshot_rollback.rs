@@ -38,7 +38,8 @@ pub(super) async fn plan_rollback(
     prior: &Value,
     planned: &mut Value,
 ) -> Result<Option<(PlannedRestore, Diagnostics)>, Diagnostic> {
-    let (recovery, snapshot_file) = (CLUSTER.recovery(), CLUSTER.recovery().snapshot_file());
+    let recovery = CLUSTER.recovery();
+    let snapshot_file = CLUSTER.recovery().snapshot_file();
     let (Some(cluster), Some(current_token)) = (prior.known(CLUSTER.name()), prior.known(CLUSTER.token())) else {
         return Ok(None);
     };

@@ -67,10 +67,8 @@ fn two_unrelated_cas_are_accepted() {
         (vec![], false)
     );
     // Two intermediate CAs of one root, without the root: each is trusted only by itself.
-    let (peers, clients) = (
-        generate_certificate("peers", Some(&one), true, 900),
-        generate_certificate("clients", Some(&one), true, 900),
-    );
+    let peers = generate_certificate("peers", Some(&one), true, 900);
+    let clients = generate_certificate("clients", Some(&one), true, 900);
     assert_eq!(
         ca_check_messages(&Value::Null, &cluster_with_own_cas(&peers.pem, &clients.pem)),
         (vec![], false)
@@ -80,10 +78,8 @@ fn two_unrelated_cas_are_accepted() {
 #[test]
 fn peer_and_client_cas_with_a_common_issuer_are_refused() {
     let one = generate_root_ca("one");
-    let (peers, clients) = (
-        generate_certificate("peers", Some(&one), true, 900),
-        generate_certificate("clients", Some(&one), true, 900),
-    );
+    let peers = generate_certificate("peers", Some(&one), true, 900);
+    let clients = generate_certificate("clients", Some(&one), true, 900);
     let chain = |first: &TestCertificate| format!("{}{}", first.pem, one.pem);
     for (peer, client, word) in [
         (one.pem.clone(), one.pem.clone(), "CN=one is in both"),
@@ -195,11 +191,9 @@ fn an_invalid_or_expiring_ca_is_reported() {
 
 #[test]
 fn an_expired_ca_is_replaced_in_one_step() {
-    let (old, good, next) = (
-        generate_certificate("old", None, true, -1),
-        generate_root_ca("good"),
-        generate_root_ca("next"),
-    );
+    let old = generate_certificate("old", None, true, -1);
+    let good = generate_root_ca("good");
+    let next = generate_root_ca("next");
     let kind = |now: &TestCertificate, next: Value| {
         let pem = || now.pem.as_str().into();
         Value::object([("certificate", pem()), ("trusted", pem()), ("next_certificate", next)])
@@ -210,7 +204,8 @@ fn an_expired_ca_is_replaced_in_one_step() {
         Value::object([("tls", tls), ("certificate_authorities", cas), ("rotation", rotation)])
     };
     let plan = |prior: &Value, tls: Value| {
-        let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
+        let mut planned = prior.clone();
+        let mut reported = Diagnostics::new();
         planned.set("tls", tls);
         plan_cas(prior, &mut planned, &mut reported);
         assert!(!reported.has_errors());
@@ -257,7 +252,8 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
         Value::object([("name", "main".into()), ("certificate_authorities", cas)])
     };
     let steady = cluster(Value::Null);
-    let (right, wrong) = (one.key.serialize_pem(), other.key.serialize_pem());
+    let right = one.key.serialize_pem();
+    let wrong = other.key.serialize_pem();
     let refused = |planned: &Value, keys: &str| {
         check_ca_private_key(planned, CLUSTER_CAS.peer(), Some(keys), None).map(|one| one.detail)
     };
@@ -290,11 +286,9 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
 
 #[test]
 fn the_client_ca_is_refused_as_the_new_peer_ca() {
-    let (peers, clients, new) = (
-        generate_root_ca("peers"),
-        generate_root_ca("clients"),
-        generate_root_ca("new"),
-    );
+    let peers = generate_root_ca("peers");
+    let clients = generate_root_ca("clients");
+    let new = generate_root_ca("new");
     let mut prior = cluster_with_own_cas(&peers.pem, &clients.pem);
     let ca = |made: &TestCertificate| Value::object([("certificate", made.pem.as_str().into())]);
     prior.set(
@@ -324,9 +318,11 @@ fn sanitized_state(planned: &Value) -> Value {
 
 #[test]
 fn differently_saved_ca_files_give_the_same_state() {
-    let (peers, clients) = (generate_root_ca("peers"), generate_root_ca("clients"));
+    let peers = generate_root_ca("peers");
+    let clients = generate_root_ca("clients");
     let plan = |prior: &Value, peer: &str| {
-        let (mut planned, mut reported) = (cluster_with_own_cas(peer, &clients.pem), Diagnostics::new());
+        let mut planned = cluster_with_own_cas(peer, &clients.pem);
+        let mut reported = Diagnostics::new();
         plan_cas(prior, &mut planned, &mut reported);
         assert!(reported.is_empty(), "{reported:?}");
         sanitized_state(&planned)

@@ -20,10 +20,8 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
 /// Plans a new `agent_token_id` if the agent token changes, and returns a warning about what the change means for
 /// agents.
 pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
-    let (before, after) = (
-        prior.get(K3S_CLUSTER.agent_token()),
-        planned.get(K3S_CLUSTER.agent_token()),
-    );
+    let before = prior.get(K3S_CLUSTER.agent_token());
+    let after = planned.get(K3S_CLUSTER.agent_token());
     let (id, warning) = match (before == after, after.is_null()) {
         (true, _) => (prior.get(K3S_CLUSTER.agent_token_id()).clone(), None),
         (false, true) => (Value::Null, Some(Warning::AgentTokenRemoved)),

@@ -54,7 +54,8 @@ pub(super) fn plan_member_addresses(
 ) -> Option<Diagnostic> {
     let moved = servers_with_new_private_address(before, now);
     if !moved.is_empty() {
-        let (stored, mut addresses) = (member_addresses(before), addresses_attribute_value(now));
+        let stored = member_addresses(before);
+        let mut addresses = addresses_attribute_value(now);
         // A new server may get an address that becomes free.
         for name in now.cluster.servers.keys() {
             if moved.contains(name) || !stored.contains_key(name) {
@@ -79,10 +80,8 @@ pub(super) async fn resolve_final_member_addresses(
     if moved.is_empty() {
         return Ok((kept, moved));
     }
-    let (stored, reached) = (
-        member_addresses(before),
-        kept.observe_member_presence(connections, timeout).await,
-    );
+    let stored = member_addresses(before);
+    let reached = kept.observe_member_presence(connections, timeout).await;
     let staying = retained_member_addresses(&stored, &moved, &reached);
     let mut diagnostics = Diagnostics::new();
     let now = decode_cluster(planned, &addresses_to_value(&staying), &mut diagnostics).ok_or(diagnostics)?;
@@ -114,7 +113,8 @@ fn private_address_clash_error(
         .servers_using_a_neighbors_private_ip()
         .into_iter();
     let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
-    let (holder, name) = (holder.as_str(), name.as_str());
+    let holder = holder.as_str();
+    let name = name.as_str();
     Some(
         K3sClusterRefusal::PrivateAddressIsMemberAddress {
             server: name,

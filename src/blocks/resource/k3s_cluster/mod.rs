@@ -192,10 +192,8 @@ impl K3sClusterResource {
                 .remove_ssh_links(&self.connections, connect_timeout, is_cleared)
                 .await;
         }
-        let (failed, remaining) = (
-            done.write_failures_by_server.into_keys().collect(),
-            servers_still_in_cluster(&done.removed_server_cleanup_outcomes),
-        );
+        let failed = done.write_failures_by_server.into_keys().collect();
+        let remaining = servers_still_in_cluster(&done.removed_server_cleanup_outcomes);
         if !prior.is_null() {
             failed_update_state::restore_entries_of_failed_servers(
                 &mut planned,
@@ -407,10 +405,8 @@ impl Resource for K3sClusterResource {
         {
             diagnostics.push(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster));
         }
-        let (before, after) = (
-            unreachable::servers_attribute_by_name(&prior),
-            unreachable::servers_attribute_by_name(&planned),
-        );
+        let before = unreachable::servers_attribute_by_name(&prior);
+        let after = unreachable::servers_attribute_by_name(&planned);
         diagnostics.append(unreachable::access_denied_errors(&self.connections, &before, &after));
         diagnostics.append(rebootstrap_protection::record_and_check_create_or_keep(
             &self.connections,

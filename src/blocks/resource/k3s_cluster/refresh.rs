@@ -26,7 +26,8 @@ impl K3sClusterResource {
         let Some(decoded) = decode_cluster(&state, &assigned, &mut diagnostics) else {
             return (state, diagnostics);
         };
-        let (cluster, decoded) = (&decoded.cluster, &decoded);
+        let cluster = &decoded.cluster;
+        let decoded = &decoded;
         let observed = run_on_each_server(
             &self.connections,
             &cluster.servers,
@@ -51,7 +52,8 @@ impl K3sClusterResource {
                         &observed.stopped_ssh_link_units,
                         observed.ssh_link_keys_need_rotation,
                     );
-                    let (service, server) = (decoded.desired_reconnect_service(), name.as_str());
+                    let service = decoded.desired_reconnect_service();
+                    let server = name.as_str();
                     let unit = reconnect::unit_name(&service.unit_instance_name);
                     if service.drift(&observed.reconnect_service_state).is_some() {
                         drift.push(Warning::ReconnectServiceDrift { server: name, unit }.into());

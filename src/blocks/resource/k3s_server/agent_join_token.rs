@@ -36,10 +36,8 @@ pub(super) fn agent_token_differs(prior: &Value, config: &Value) -> bool {
 /// has passed through a module variable with a type.
 pub(super) fn plan_agent_join_token(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
     let cluster = config.get(K3S_SERVER.cluster());
-    let (token, id) = (
-        cluster.get(K3S_CLUSTER.agent_token()),
-        cluster.get(K3S_CLUSTER.agent_token_id()),
-    );
+    let token = cluster.get(K3S_CLUSTER.agent_token());
+    let id = cluster.get(K3S_CLUSTER.agent_token_id());
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
     let value = if token.is_null() {
         Value::Null

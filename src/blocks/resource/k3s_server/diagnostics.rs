@@ -40,7 +40,8 @@ pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyEr
 }
 
 pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcome) -> Option<Diagnostic> {
-    let (server, cluster) = (&model.server, &model.cluster);
+    let server = &model.server;
+    let cluster = &model.cluster;
     match departed {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::LastMemberStoppedWithDataKept => None,
         RemovalOutcome::ServerUnreachable { error, .. } => {

@@ -142,7 +142,8 @@ pub(super) fn flannel_restart_need_and_warning(
     decoded: &DecodedK3sServer,
     observed: &ObservedK3sInstallation,
 ) -> (bool, Option<Diagnostic>) {
-    let (server, interfaces) = (&decoded.server.server, &observed.network_interfaces);
+    let server = &decoded.server.server;
+    let interfaces = &observed.network_interfaces;
     let configuration = observed
         .config_file_contents
         .as_deref()
@@ -170,12 +171,10 @@ pub(super) fn certificate_expiry_warning(
     let expiring = observed
         .expiring_certificates
         .filter(|_| observed.is_running() && observed.expired_certificates.is_empty())?;
-    let (server, expiry_date) = (
-        &decoded.server.server,
-        OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
-            .ok()?
-            .date(),
-    );
+    let server = &decoded.server.server;
+    let expiry_date = OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
+        .ok()?
+        .date();
     Some(match expiring.restart_did_not_renew && !observed.restart_pending {
         true => Warning::CertificatesNotRenewed { server, expiry_date }.into(),
         false => Warning::CertificatesExpireSoon { server, expiry_date }.into(),
@@ -191,7 +190,8 @@ fn writable_binary_warning(decoded: &DecodedK3sServer, observed: &ObservedK3sIns
 
 /// The warning that the k3s binary on the server was replaced outside of Terraform.
 pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
-    let (name, binary) = (&server.server, server.binary.as_deref().unwrap_or("k3s"));
+    let name = &server.server;
+    let binary = server.binary.as_deref().unwrap_or("k3s");
     let is_preinstalled = server
         .install
         .as_ref()

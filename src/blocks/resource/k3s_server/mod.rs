@@ -91,7 +91,9 @@ impl K3sServerResource {
             Ok(request) => request,
             Err(refused) => return *refused,
         };
-        let (prior, planned, config) = (&request.prior_state, &request.planned_state, &request.config);
+        let prior = &request.prior_state;
+        let planned = &request.planned_state;
+        let config = &request.config;
         let mut diagnostics = Diagnostics::new();
         let Some(mut decoded) = decode_server(planned, &mut diagnostics) else {
             diagnostics.push(Diagnostic::error(
@@ -153,10 +155,8 @@ impl K3sServerResource {
             Err(error) => {
                 let may_wait = error.own_server_is_unreachable() && !self.connections.is_stop_requested();
                 let Some(state) = state::state_if_update_can_be_postponed(prior, planned).filter(|_| may_wait) else {
-                    let (cluster, error) = (
-                        &decoded.server.cluster,
-                        diagnostics::apply_error_diagnostic(&decoded.server, &error),
-                    );
+                    let cluster = &decoded.server.cluster;
+                    let error = diagnostics::apply_error_diagnostic(&decoded.server, &error);
                     let session = self.connections.cluster_session(cluster.id());
                     return request.failure_response(cluster_shrink_warnings::add_voter_count_to_errors(
                         error.into(),
@@ -164,7 +164,8 @@ impl K3sServerResource {
                         cluster.servers.len(),
                     ));
                 };
-                let (server, error) = (&decoded.server.server, error.to_string());
+                let server = &decoded.server.server;
+                let error = error.to_string();
                 let warning = Warning::UpdatePostponed { server, error }.into();
                 (
                     state,
@@ -366,7 +367,8 @@ impl Resource for K3sServerResource {
                 .shared_plan_info
                 .record_plan_keeps_cluster();
         }
-        let (config, cluster) = (&request.config, request.config.get(K3S_SERVER.cluster()));
+        let config = &request.config;
+        let cluster = request.config.get(K3S_SERVER.cluster());
         let token_not_stored = cluster.as_map().is_some() && cluster.get(K3S_CLUSTER.token()).is_null();
         if token_not_stored || !config.get(K3S_SERVER.token_wo()).is_null() {
             planned.set(K3S_SERVER.join_token(), Value::Null);
@@ -426,10 +428,8 @@ impl Resource for K3sServerResource {
                     != config_files::parse_cluster_wide_options(&now.config_file_text)
             };
             if now.server.has_embedded_etcd() && before.as_ref().is_some_and(changes_shared) {
-                let (session, change) = (
-                    self.connections.cluster_session(now.server.cluster.id()),
-                    "the options that all servers share",
-                );
+                let session = self.connections.cluster_session(now.server.cluster.id());
+                let change = "the options that all servers share";
                 diagnostics.extend(change_order_refusals::refuse_server_swap_with_restart(
                     &session,
                     &request.prior,
@@ -498,10 +498,8 @@ impl Resource for K3sServerResource {
             timeouts::valid_timeout_or_default(&request.prior, K3S_SERVER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (planned_cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let mut diagnostics = Diagnostics::new();
-        let (cluster, allowed) = (
-            request.prior.get(K3S_SERVER.cluster()),
-            private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable),
-        );
+        let cluster = request.prior.get(K3S_SERVER.cluster());
+        let allowed = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
         if let Some(refusal) = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await {
             diagnostics.push(refusal);
         } else if let Some(mut decoded) = decode_server(&request.prior, &mut diagnostics) {

@@ -18,7 +18,8 @@ pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
 
 impl DecodedK3sServer {
     fn ownership_claim_on_server<'a>(&'a self, config_dir: &'a str) -> Option<OwnershipClaimOnServer<'a>> {
-        let (name, cluster) = (&self.server.server, &self.server.cluster);
+        let name = &self.server.server;
+        let cluster = &self.server.cluster;
         Some(OwnershipClaimOnServer {
             key_in_process: k3s_server_key_in_process(cluster.id(), name),
             server: cluster.servers.get(name)?,

@@ -57,7 +57,8 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
     planned.set(K3S_SERVER.member_address(), planned_member_address(prior, &planned));
     match decoded {
         Some(decoded) => {
-            let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
+            let server = &decoded.server.server;
+            let cluster = &decoded.server.cluster.name;
             // The ID is unknown until k3s runs, so its users wait for k3s.
             match prior.is_null() {
                 true => planned.set(K3S_SERVER.id(), Value::Unknown),

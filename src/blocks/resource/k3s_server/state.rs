@@ -63,7 +63,8 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
             state.set(name, before);
         }
     }
-    let (server, cluster) = (&decoded.server.server, &decoded.server.cluster.name);
+    let server = &decoded.server.server;
+    let cluster = &decoded.server.cluster.name;
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
     ServiceState::Running.set_as_service_attribute_of(&mut state);
     state.set(K3S_SERVER.binary(), up.binary.path.as_str());

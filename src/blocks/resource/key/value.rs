@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_refresh_gives_text_or_base64_and_no_secret() {
-        let (plain, none) = (|text: &str| [Some(text.to_owned()), None], PrivateState::default());
+        let plain = |text: &str| [Some(text.to_owned()), None];
+        let none = PrivateState::default();
         let encoded = |text: &str| [None, Some(text.to_owned())];
         let old = [("value", "old".into())];
         assert_eq!(refreshed_text_and_base64(&old, b"a\r\n", &none), plain("a\r\n"));

@@ -27,15 +27,14 @@ pub(super) async fn write_key_and_owner_record(
     request: &ApplyRequest,
     claim: &mut EntityOwnershipClaim<'_>,
 ) -> Result<WriteOutcome, AccessError> {
-    let (key, trigger) = (key_name(&request.planned), key_write_reason(request));
+    let key = key_name(&request.planned);
+    let trigger = key_write_reason(request);
     let secret = value::write_only_value(&request.config);
     let is_secret = secret.is_some();
     let desired = secret
         .or_else(|| value::non_secret_value(&request.planned).filter(|_| value::planned_value_is_byte_exact(request)));
-    let (note_key, object) = (
-        claim.entity().owner_record_etcd_key().to_owned(),
-        claim.terraform_object_id().to_string(),
-    );
+    let note_key = claim.entity().owner_record_etcd_key().to_owned();
+    let object = claim.terraform_object_id().to_string();
     for attempt in 0..MAX_WRITE_ATTEMPTS {
         let (there, note, prefix) = tokio::try_join!(
             api.get_key_entry(key, REFRESH_TIMEOUT).err_into(),
@@ -46,10 +45,8 @@ pub(super) async fn write_key_and_owner_record(
             .as_ref()
             .map(|record| prefix_records::without_key(&request.planned, record, key))
             .transpose()?;
-        let (revision, noted) = (
-            there.as_ref().map(|there| there.mod_revision),
-            note.as_ref().map(|note| note.written_at_revision),
-        );
+        let revision = there.as_ref().map(|there| there.mod_revision);
+        let noted = note.as_ref().map(|note| note.written_at_revision);
         // An ephemeral secret may differ in each run.
         let is_untouched =
             is_secret && trigger != KeyWriteReason::ValueChanged && request.prior.known(KEY.revision()) == revision;
@@ -126,7 +123,8 @@ pub(super) async fn write_key_and_owner_record(
 /// Why the apply writes the key: a create, a new value, replaced cluster data, or only to renew its claim. A value that
 /// only changes its form, such as from base64 to text, does not count as new.
 fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
-    let (prior, planned) = (&request.prior, &request.planned);
+    let prior = &request.prior;
+    let planned = &request.planned;
     let is_new = value::non_secret_value(prior) != value::non_secret_value(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
     match ApplyReason::from_plan(prior, planned, &request.private) {
@@ -140,7 +138,8 @@ fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
 /// The refusal to overwrite a key that Terraform does not manage. It advises an import, except for a secret, which an
 /// import would show in the plan.
 fn key_exists_refusal(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
-    let (key, cluster) = (key_name(&request.planned), request.planned.known(KEY.cluster().name()));
+    let key = key_name(&request.planned);
+    let cluster = request.planned.known(KEY.cluster().name());
     let advice = match is_secret {
         true => format!(
             "Choose a different key. Or, to replace the existing value with your secret, run `{}` on a server of the cluster, and apply again",

@@ -42,7 +42,8 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
         host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
     });
     let previous_ports = before.iter().filter_map(|(name, url)| {
-        let (server, port) = (member.cluster.servers.get(*name)?, host_and_port(url)?.1);
+        let server = member.cluster.servers.get(*name)?;
+        let port = host_and_port(url)?.1;
         (server.peer_port != port).then(|| ((*name).to_owned(), port))
     });
     let previous_ports: BTreeMap<String, u16> = previous_ports.collect();

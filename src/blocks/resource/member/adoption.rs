@@ -29,7 +29,8 @@ impl MemberResource {
     /// lose and which ports it would open. If the server is unknown or unreachable, Terraform's second plan does that.
     /// If the old service can't be adopted, the apply reports why.
     pub(super) async fn plan_adoption(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
-        let (cluster, desired) = (planned.get(MEMBER.cluster()).clone(), config.get(MEMBER.data_dir()));
+        let cluster = planned.get(MEMBER.cluster()).clone();
+        let desired = config.get(MEMBER.data_dir());
         let is_new = prior.is_null() && desired.is_null();
         let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
             return Diagnostics::new();
@@ -120,10 +121,8 @@ fn plan_takeover_from_old_service(
         .resolved_path_if_has_data
         .as_deref()
         .zip(planned.known(MEMBER.data_dir()));
-    let (old_and_new_data_dir, dropped_unit_settings) = (
-        paths.filter(|(from, to)| from != to),
-        &observation.unit_settings_with_side_effects,
-    );
+    let old_and_new_data_dir = paths.filter(|(from, to)| from != to);
+    let dropped_unit_settings = &observation.unit_settings_with_side_effects;
     findings.push(
         Warning::AdoptionNeedsPreparation {
             server,
@@ -195,7 +194,8 @@ fn check_new_plaintext_listeners(old: &AdoptableMember, topology: &Topology, ser
             .filter_map(ListenUrl::ip_address)
             .any(|old| old.is_unspecified() || Some(old) == at)
     };
-    let (peers, name) = (server.peer_listen_address(), server.name.as_str());
+    let peers = server.peer_listen_address();
+    let name = server.name.as_str();
     let everywhere = peers.ip().is_unspecified();
     let peers_open = !listened(
         &old.listen_peer_urls,

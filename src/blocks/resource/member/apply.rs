@@ -55,11 +55,10 @@ impl MemberResource {
             ) => change.interrupted_response(&error),
             Err(error) if change.can_be_postponed(&error) => change.postponed_response(&error),
             Err(error) => {
-                let (member, prior) = (change.member(), &change.request.prior_state);
-                let (session, servers) = (
-                    self.connections.cluster_session(member.cluster.token()),
-                    member.cluster.servers.len(),
-                );
+                let member = change.member();
+                let prior = &change.request.prior_state;
+                let session = self.connections.cluster_session(member.cluster.token());
+                let servers = member.cluster.servers.len();
                 let errors = cluster_shrink_warnings::add_voter_count_to_errors(
                     apply_error_diagnostic(member, prior, &error).into(),
                     &session,
@@ -108,7 +107,8 @@ impl<'a> DecodedApplyRequest<'a> {
         let mut request = MemberApplyRequest::new(connections, request)?;
         snapshots::plan_default_directory(&request.config, &mut request.planned_state);
         plan::set_default_data_dir(&mut request.planned_state);
-        let (planned, config) = (&request.planned_state, &request.config);
+        let planned = &request.planned_state;
+        let config = &request.config;
         let mut decoded_member =
             decode_member(planned).map_err(|diagnostics| Box::new(request.failure_response(diagnostics)))?;
         if !planned.get(MEMBER.certificate_serials()).is_unknown() {
@@ -137,11 +137,9 @@ impl<'a> DecodedApplyRequest<'a> {
     }
 
     fn build_apply_context<'b>(&'b self, ca_keys: &'b CaKeys) -> MemberApplyContext<'b> {
-        let (prior, planned, decoded_member) = (
-            &self.request.prior_state,
-            &self.request.planned_state,
-            &self.decoded_member,
-        );
+        let prior = &self.request.prior_state;
+        let planned = &self.request.planned_state;
+        let decoded_member = &self.decoded_member;
         MemberApplyContext {
             connections: self.request.connections,
             decoded_member,
@@ -271,7 +269,8 @@ impl<'a> DecodedApplyRequest<'a> {
         let mut state = self.request.planned_state.unknown_as_null();
         let issued = self.request.prior_state.get(MEMBER.certificates_issued()).clone();
         state.set(MEMBER.certificates_issued(), issued);
-        let (server, error) = (&self.member().server, error.to_string());
+        let server = &self.member().server;
+        let error = error.to_string();
         ApplyResponse {
             state,
             private: self
@@ -299,7 +298,8 @@ impl<'a> DecodedApplyRequest<'a> {
         ] {
             state.set(name, self.request.prior_state.get(name).clone());
         }
-        let (server, error) = (&self.member().server, error.to_string());
+        let server = &self.member().server;
+        let error = error.to_string();
         let warning = Warning::UpdatePostponed { server, error }.into();
         let diagnostics = self
             .request

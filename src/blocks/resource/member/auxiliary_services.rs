@@ -22,7 +22,8 @@ pub(super) fn auxiliary_service_warnings(
     lacks_etcdctl: bool,
     unmounted: Option<&str>,
 ) -> Diagnostics {
-    let (member, server) = (&decoded.member, decoded.member.server.as_str());
+    let member = &decoded.member;
+    let server = decoded.member.server.as_str();
     let service = reconnect_service::desired_reconnect_service(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
     let fault = service

@@ -41,7 +41,8 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
     if prior.known(MEMBER.cluster().token()) != Some(token) {
         return None;
     }
-    let (session, server) = (connections.cluster_session(token), planned.known(MEMBER.server())?);
+    let session = connections.cluster_session(token);
+    let server = planned.known(MEMBER.server())?;
     let is_linked = |block: &Value| {
         block
             .get(MEMBER.cluster().servers())
@@ -102,7 +103,8 @@ async fn query_versions_of_staying_members(
 /// A warning if a new member of a restored cluster has no compaction option. Only a cluster that was bootstrapped empty
 /// compacts by default, since the history in a snapshot may be needed.
 fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let (cluster, options) = (planned.get(MEMBER.cluster()), planned.get(MEMBER.config()));
+    let cluster = planned.get(MEMBER.cluster());
+    let options = planned.get(MEMBER.config());
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
         && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
     let is_set = options.is_unknown()

@@ -110,7 +110,8 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
 /// The sentences that follow a refusal's message: the paths on the server that it concerns, a command to run, or a step
 /// for Terraform's state. Empty if there is nothing to add.
 fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
-    let (cluster, data) = (&member.cluster.name, member.data_dir());
+    let cluster = &member.cluster.name;
+    let data = member.data_dir();
     match refusal {
         MemberRefusal::ForeignFilesInDataDir => format!(" The data directory is {data}."),
         MemberRefusal::TokenAndIdsUnreadable | MemberRefusal::DataIdsDifferAndNoQuorum => {

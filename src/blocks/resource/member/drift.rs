@@ -135,10 +135,8 @@ pub(super) fn needs_new_certificates(state: &Value) -> bool {
 /// Whether the repair of all drift in `state` can wait while the server is down. That holds if the only entries are an
 /// unreachable server and the service that closes silent connections.
 pub(super) fn repair_can_wait_for_server(state: &Value) -> bool {
-    let (service, mut drift) = (
-        reconnect_service_drift_key(state),
-        state.known(MEMBER.drift()).into_iter().flatten(),
-    );
+    let service = reconnect_service_drift_key(state);
+    let mut drift = state.known(MEMBER.drift()).into_iter().flatten();
     drift.all(|(part, value)| {
         *part == service || value.as_str().and_then(DriftKind::from_drift_value) == Some(DriftKind::ServerUnreachable)
     })

@@ -75,8 +75,10 @@ impl MemberResource {
 }
 
 fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
-    let (member, data_dir) = (leave.member, leave.layout.data_dir().to_string());
-    let (server, cluster) = (&member.server, &member.cluster.name);
+    let member = leave.member;
+    let data_dir = leave.layout.data_dir().to_string();
+    let server = &member.server;
+    let cluster = &member.cluster.name;
     match departed {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
         RemovalOutcome::ServerUnreachable {

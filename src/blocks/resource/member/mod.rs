@@ -288,10 +288,8 @@ impl Resource for MemberResource {
             timeouts::valid_timeout_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let replaced = private.has_flag(PrivateFlag::PlanCreatesResource);
-        let (cluster, allowed) = (
-            request.prior.get(MEMBER.cluster()),
-            private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable),
-        );
+        let cluster = request.prior.get(MEMBER.cluster());
+        let allowed = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
         let unreachable = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
         let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
         {

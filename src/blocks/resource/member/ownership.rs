@@ -20,7 +20,8 @@ pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
 
 impl DecodedMember {
     fn ownership_claim_on_server(&self) -> Option<OwnershipClaimOnServer<'_>> {
-        let (member, token) = (&self.member, self.member.cluster.token());
+        let member = &self.member;
+        let token = self.member.cluster.token();
         Some(OwnershipClaimOnServer {
             key_in_process: member_key_in_process(token, &member.server),
             server: member.server_model()?,

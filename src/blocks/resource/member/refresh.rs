@@ -327,7 +327,8 @@ impl MemberResource {
         looked: &MemberHealthChecks<'_>,
         response: FirstRefreshResponses,
     ) -> Diagnostics {
-        let (api, status) = (&response.api, response.status);
+        let api = &response.api;
+        let status = response.status;
         let mut diagnostics = looked.warnings_from_member_status(api, &status).await;
         let cluster = &decoded.member.cluster;
         let quota_bytes = decoded.member.quota_bytes();
@@ -340,7 +341,8 @@ impl MemberResource {
                 .once_per_run
                 .mark_reported_if_first_in_run("nearly full")
         {
-            let (server, in_use_bytes) = (&decoded.member.server, status.db_size_in_use.unwrap_or(size));
+            let server = &decoded.member.server;
+            let in_use_bytes = status.db_size_in_use.unwrap_or(size);
             diagnostics.push(
                 Warning::DatabaseNearlyFull {
                     cluster: &cluster.name,

@@ -585,7 +585,8 @@ impl From<Warning<'_>> for Diagnostic {
 }
 
 pub(super) fn version_warning_to_diagnostic(warning: &VersionWarning) -> Diagnostic {
-    let (code, detail) = (warning.into(), warning.to_string());
+    let code = warning.into();
+    let detail = warning.to_string();
     let diagnostic = match warning {
         VersionWarning::NewerThanKnown { .. } => {
             Diagnostic::warning(code, "This version of etcd is newer than the provider", detail)

@@ -42,12 +42,14 @@ impl RoleResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, entity) = (role_name(state), KeyOrAuthEntity::from_block(ENTITY_KIND, state));
+        let name = role_name(state);
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (observed, private) = tokio::join!(
             observe_permissions(&api, &name),
             entity.refreshed_private_state(&api, &request.private)
         );
-        let (observed, private) = (observed?, private?);
+        let observed = observed?;
+        let private = private?;
         Ok(observed.map(|observed| {
             let mut now = state.clone();
             now.set(
@@ -63,7 +65,8 @@ impl RoleResource {
         request: &ApplyRequest,
         claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
-        let (prior, planned) = (&request.prior, &request.planned);
+        let prior = &request.prior;
+        let planned = &request.planned;
         let owner = claim.find_owner(api).await?;
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(claim.take_ownership(api).await?);

@@ -19,7 +19,8 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
     let name = &server.name;
     let private: Option<IpAddr> = server.private_address.parse().ok();
     if private.is_some_and(|address| !facts.addresses.contains(&address)) {
-        let (address, actual_addresses) = (&server.private_address, &facts.addresses);
+        let address = &server.private_address;
+        let actual_addresses = &facts.addresses;
         diagnostics.push(
             ServerRefusal::PrivateAddressNotOnMachine {
                 server: name,

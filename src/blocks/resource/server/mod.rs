@@ -346,7 +346,8 @@ fn is_not_loopback_or_link_local(address: &IpAddr) -> bool {
 }
 
 fn connection_error_diagnostic(server: &ServerModel, error: &ConnectionError) -> Diagnostic {
-    let (ssh, key) = (SERVER.ssh().to_path(), SERVER.ssh().host_key().to_path());
+    let ssh = SERVER.ssh().to_path();
+    let key = SERVER.ssh().host_key().to_path();
     let (path, code) = match error {
         ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. }) => {
             (key, Some(RefusalCode::HostKeyChanged))
@@ -450,7 +451,8 @@ impl Resource for ServerResource {
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         self.record_refreshed(&request.state);
-        let (mut diagnostics, mut private) = (Diagnostics::new(), request.private);
+        let mut diagnostics = Diagnostics::new();
+        let mut private = request.private;
         let state = match from_value::<ServerModel>(&request.state) {
             Ok(server) => match self.observe_for_refresh(&server).await {
                 Ok(observed) => {

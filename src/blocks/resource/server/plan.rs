@@ -19,7 +19,8 @@ const SSH_PORT_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_se
 
 impl ServerResource {
     pub(super) async fn plan_computed_attributes(&self, request: &PlanRequest, diagnostics: &mut Diagnostics) -> Value {
-        let (prior, mut planned) = (&request.prior, request.planned.clone());
+        let prior = &request.prior;
+        let mut planned = request.planned.clone();
         if prior.is_null() {
             diagnostics.extend(self.closed_ssh_port_warning(&request.config).await);
             return planned;

@@ -49,10 +49,8 @@ impl SnapshotResource {
     /// Deletes the snapshot's `file`, unless a newer snapshot has overwritten it. In that case it returns a warning,
     /// except if this run took the newer snapshot.
     async fn delete_file_unless_overwritten(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
-        let (store, own) = (
-            self.connections.snapshot_stores().store_for_path(file),
-            PrivateState::decode(&request.private).terraform_object_id,
-        );
+        let store = self.connections.snapshot_stores().store_for_path(file);
+        let own = PrivateState::decode(&request.private).terraform_object_id;
         let newest = self.connections.newest_terraform_objects();
         if newest.and_then(|newest| newest.has_newer_owner(file, own.as_ref())) == Some(true) {
             tracing::info!("{file} is a newer snapshot: it stays");

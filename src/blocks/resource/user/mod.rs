@@ -43,7 +43,8 @@ impl UserResource {
         let api = TargetCluster::from_block(&self.connections, state)?
             .connect_for_refresh()
             .await?;
-        let (name, entity) = (user_name(state), KeyOrAuthEntity::from_block(ENTITY_KIND, state));
+        let name = user_name(state);
+        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (observed, private) = tokio::try_join!(
             api.user_roles(&name, REFRESH_TIMEOUT),
             entity.refreshed_private_state(&api, &request.private)
@@ -136,7 +137,8 @@ impl Resource for UserResource {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
-        let (password, version) = (config.get(USER.password_wo()), config.get(USER.password_wo_version()));
+        let password = config.get(USER.password_wo());
+        let version = config.get(USER.password_wo_version());
         if password.is_null() != version.is_null() && !password.is_unknown() && !version.is_unknown() {
             let detail = "Terraform does not store the password, so only password_wo_version shows that a password is set or has changed. Set both \
                 attributes, or neither.";

@@ -74,7 +74,8 @@ fn a_create_takes_another_states_prefix_only_if_it_is_equal() {
 
 #[test]
 fn a_foreign_key_is_neither_read_nor_written_without_an_import() {
-    let (after, records) = (values(&[("/a", "1")]), Records::default());
+    let after = values(&[("/a", "1")]);
+    let records = Records::default();
     for (operation, is_taken) in [
         (Operation::Create, false),
         (Operation::Update, false),

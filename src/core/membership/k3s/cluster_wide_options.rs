@@ -225,10 +225,8 @@ mod tests {
 
     #[test]
     fn a_join_waits_for_restarts_that_make_the_others_agree() {
-        let (old, new) = (
-            cluster_wide_options(&[]),
-            cluster_wide_options(&[("disable-network-policy", "true")]),
-        );
+        let old = cluster_wide_options(&[]);
+        let new = cluster_wide_options(&[("disable-network-policy", "true")]);
         let others = |all: &[(&str, &ClusterWideOptions)]| {
             all.iter()
                 .map(|(name, one)| ((*name).to_owned(), (*one).clone()))

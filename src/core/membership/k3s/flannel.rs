@@ -81,7 +81,8 @@ mod tests {
                 user_sets_flannel_iface: false,
             }
         };
-        let (plain, two) = (single_option("debug", "true"), observation("eth0", "eth1", ""));
+        let plain = single_option("debug", "true");
+        let two = observation("eth0", "eth1", "");
         for (observation, desired) in [
             (two.clone(), Some("eth0")),
             (observation("eth0", "", ""), Some("eth0")),

@@ -85,10 +85,8 @@ pub(crate) fn old_member_ids_to_remove(
         return Err(OldMemberRemovalError::MemberStillResponds(name));
     }
     let voters = || list.entries.iter().filter(|one| one.is_voter);
-    let (other_voters, healthy_other_voters) = (
-        voters().count().saturating_sub(1),
-        voters().filter(|one| one.is_healthy).count(),
-    );
+    let other_voters = voters().count().saturating_sub(1);
+    let healthy_other_voters = voters().filter(|one| one.is_healthy).count();
     // The first removal needs the most.
     if previous().any(|one| one.is_voter) && healthy_other_voters < quorum(other_voters) {
         return Err(OldMemberRemovalError::TooFewHealthyVoters {

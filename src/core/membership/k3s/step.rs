@@ -350,10 +350,8 @@ mod tests {
             member_list_was_read_under_lock: true,
             ..K3sServerFacts::default()
         };
-        let (renews, weak) = (
-            install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum),
-            cluster_with_leader(MemberListStatus::Voter, 1),
-        );
+        let renews = install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
+        let weak = cluster_with_leader(MemberListStatus::Voter, 1);
         assert_eq!(
             next_step_when_restart_needed(ObservedCluster::NoQuorum, true, K3sServerFacts::default()),
             renews

@@ -46,10 +46,8 @@ pub(super) fn step_for_missing_cluster_token(
     let Some(ids) = observed.ids_in_data_dir else {
         return Some(Step::Refuse(MemberRefusal::TokenAndIdsUnreadable));
     };
-    let (expected, runs) = (
-        desired.expected_cluster_and_member_id == Some(ids),
-        observed.service_state == MemberServiceState::Running,
-    );
+    let expected = desired.expected_cluster_and_member_id == Some(ids);
+    let runs = observed.service_state == MemberServiceState::Running;
     if expected && runs {
         return Some(write_token);
     }
@@ -189,10 +187,8 @@ mod tests {
             let alone = next_step_expecting_own_ids(other, &memory_with_evidence(ObservedCluster::NoQuorum, false));
             assert_eq!(alone, Step::Refuse(MemberRefusal::DataIdsDifferAndNoQuorum));
         }
-        let (listed, removed) = (
-            memory_with_evidence(cluster_with_leader(MemberListStatus::Voter, 2), false),
-            memory_with_evidence(cluster_with_leader(MemberListStatus::NotListed, 2), false),
-        );
+        let listed = memory_with_evidence(cluster_with_leader(MemberListStatus::Voter, 2), false);
+        let removed = memory_with_evidence(cluster_with_leader(MemberListStatus::NotListed, 2), false);
         assert_eq!(next_step_expecting_own_ids(&other_member, &listed), WRITE_TOKEN_STEP);
         assert_eq!(
             next_step_expecting_own_ids(&other_member, &removed),

@@ -61,7 +61,8 @@ fn parse_disk_measurements(output: &dyn ProbeOutput) -> Option<DiskMeasurements>
 
 fn check_disk(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
     let Some(disk) = &server.disk else { return };
-    let (place, mut writes) = (&disk.directory, disk.fsync_durations_ms.clone());
+    let place = &disk.directory;
+    let mut writes = disk.fsync_durations_ms.clone();
     writes.sort_by(f64::total_cmp);
     if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > FSYNC_ERROR_MS) {
         report.add_issue(Finding::TooSlowError(name, place, *ms));

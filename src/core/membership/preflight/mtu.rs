@@ -46,7 +46,8 @@ impl From<Finding<'_>> for PreflightIssue {
                 Self::error_as_table_row(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, what, remedy))
             }
             Finding::PartlyArrived(from, to, bulk) => {
-                let (arrived, sent) = (bulk.arrived_bytes / 1024, bulk.sent_bytes / 1024);
+                let arrived = bulk.arrived_bytes / 1024;
+                let sent = bulk.sent_bytes / 1024;
                 let text = format!(
                     "From {from} to {to} only {arrived} of {sent} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
                      but a member that joins may take a long time to receive the database. Check the bandwidth between these servers"

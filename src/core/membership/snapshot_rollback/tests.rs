@@ -143,7 +143,8 @@ fn a_server_without_a_member_bootstraps_with_a_permit() {
 #[test]
 fn what_would_fail_later_is_refused_before_a_member_stops() {
     let refused = |change: fn(&mut RollbackRequest, &mut ObservedServers)| {
-        let (mut rollback, mut observed) = (rollback_request(&[]), healthy_servers());
+        let mut rollback = rollback_request(&[]);
+        let mut observed = healthy_servers();
         change(&mut rollback, &mut observed);
         let (name, refusal) = first_refusal(&rollback, &observed);
         format!("{name} {}", <&str>::from(refusal))
@@ -197,7 +198,8 @@ fn only_the_recorded_snapshot_continues_a_cluster_that_has_data() {
 
 #[test]
 fn the_cluster_begins_near_its_leader_unless_an_attempt_has_begun_elsewhere() {
-    let (mut request, mut observed) = (rollback_request(&[]), healthy_servers());
+    let mut request = rollback_request(&[]);
+    let mut observed = healthy_servers();
     let first = |request: &_, observed: &_| decide_rollback(request, observed).unwrap().record.restoring_server;
     request.outbound_servers.insert("a".into());
     assert_eq!(first(&request, &observed), "b");

@@ -75,10 +75,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 .record_quorum_before_peer_address_change();
         }
         let paths = self.backend.test_new_peer_addresses(observations, empty).await;
-        let (verdict, late) = (
-            report_unreachable_new_addresses(&paths),
-            servers_that_must_listen_first(&paths),
-        );
+        let verdict = report_unreachable_new_addresses(&paths);
+        let late = servers_that_must_listen_first(&paths);
         if verdict.has_errors() {
             return Err(ReconcileClusterError::NewPeerAddressUnreachable(verdict));
         }

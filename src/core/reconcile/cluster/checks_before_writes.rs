@@ -130,10 +130,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             (ChangeKind::RetryBootstrap, Some(before)) => {
                 let mut removed = to_bootstrap_decision_input(&fleet.removed_servers);
                 removed.retain(|name, _| before.initial_members.contains(name));
-                let (initial_members, moved) = (
-                    &before.initial_members,
-                    !self.change.servers_with_new_peer_port.is_empty(),
-                );
+                let initial_members = &before.initial_members;
+                let moved = !self.change.servers_with_new_peer_port.is_empty();
                 let token = &self.change.token;
                 let had_quorum = !before.needs_new_bootstrap_permits
                     && may_have_had_quorum(token, initial_members, servers.iter().chain(&removed));
@@ -166,7 +164,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         fleet: &ObservedClusterServers,
         done: &mut ReconcileClusterOutcome<B::Snapshot>,
     ) -> Result<bool, ReconcileClusterError> {
-        let (id, has_etcd) = (&self.change.token, self.change.kind != ClusterKind::K3sWithoutEtcd);
+        let id = &self.change.token;
+        let has_etcd = self.change.kind != ClusterKind::K3sWithoutEtcd;
         done.is_bootstrapped |= !has_etcd || k3s::any_server_has_data(&fleet.k3s_servers);
         let founder = match k3s::refusals_by_server(id, &fleet.k3s_servers, desired == ChangeKind::Bootstrap) {
             _ if has_etcd && desired != ChangeKind::UpdatePeerAddresses => {

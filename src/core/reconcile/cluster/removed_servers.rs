@@ -73,7 +73,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         servers: &BTreeSet<String>,
     ) -> Result<(ClusterChangeTurn<B::Lock>, BTreeSet<String>), CleanupSkipReason> {
         // Only the deadline ends the wait for a lock.
-        let (deadline, stop_token) = (Instant::now() + self.lock_timeout, CancellationToken::new());
+        let deadline = Instant::now() + self.lock_timeout;
+        let stop_token = CancellationToken::new();
         let mut turn = ClusterChangeTurn::wait_and_take(self.session, deadline)
             .await
             .map_err(CleanupSkipReason::TimedOutWaitingForTurn)?;

@@ -22,7 +22,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         if self.change.k3s_servers_with_new_member_address.is_empty() {
             return Ok(());
         }
-        let (began, stop_token) = (Instant::now(), CancellationToken::new());
+        let began = Instant::now();
+        let stop_token = CancellationToken::new();
         let deadline = began + self.lock_timeout;
         let limits = DeadlineAndCancellation { deadline, stop_token };
         loop {

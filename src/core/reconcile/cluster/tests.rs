@@ -353,7 +353,8 @@ async fn a_refused_change_writes_nothing_to_the_servers() {
     assert!(matches!(error, ReconcileClusterError::BootstrapRefused(reasons) if reasons.keys().eq(["b1"])));
 
     let mut swapped = running_servers(&ALL_SERVERS);
-    let (a1, b1) = (swapped["a1"].clone(), swapped["b1"].clone());
+    let a1 = swapped["a1"].clone();
+    let b1 = swapped["b1"].clone();
     swapped.extend([("a1".to_owned(), b1), ("b1".to_owned(), a1)]);
     let mut moved = cluster_change(&ALL_SERVERS, Some(&ALL_SERVERS));
     moved.new_or_moved_servers = name_set(&["a1", "b1"]);

@@ -8,7 +8,8 @@ use crate::membership::leaving::PlannedClusterOutcome;
 
 #[test]
 fn all_members_count_as_leaving_once_the_last_removal_is_announced() {
-    let (session, other) = (ClusterSession::default(), ClusterSession::default());
+    let session = ClusterSession::default();
+    let other = ClusterSession::default();
     let members = BTreeSet::from(["a1".to_owned(), "b1".to_owned()]);
     session.member_changes.announce_permanent_removal("a1");
     other.member_changes.announce_permanent_removal("b1");

@@ -47,7 +47,9 @@ pub async fn defragment<B: Backend>(
     servers: &BTreeSet<String>,
     limits: &DeadlineAndCancellation,
 ) -> Result<Vec<u64>, MaintenanceError<B::Error>> {
-    let (mut done, mut moved, mut freed) = (BTreeSet::new(), false, Vec::new());
+    let mut done = BTreeSet::new();
+    let mut moved = false;
+    let mut freed = Vec::new();
     loop {
         let (turn, survey) = lock_cluster_and_survey_members(backend, session, None, limits).await?;
         let (mut members, leader) = backend.members_and_leader_id(&survey);

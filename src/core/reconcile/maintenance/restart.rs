@@ -175,7 +175,8 @@ async fn restart_and_wait_until_healthy<B: Backend>(
     survey: &B::MemberSurvey,
     limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
-    let (began, mut waited) = (Instant::now(), StaleConnectionCloseTimer::start());
+    let began = Instant::now();
+    let mut waited = StaleConnectionCloseTimer::start();
     backend
         .restart(server, survey)
         .await

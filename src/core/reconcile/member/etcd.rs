@@ -250,10 +250,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         if observed.adoption_stage.is_some() {
             self.run_memory.log_is_unreadable_by_desired_version = Some(false);
         } else if self.run_memory.log_is_unreadable_by_desired_version.is_none() {
-            let (desired, present) = (
-                self.desired.member.minor_version,
-                self.backend.current_minor_version(&self.server_observation).await?,
-            );
+            let desired = self.desired.member.minor_version;
+            let present = self.backend.current_minor_version(&self.server_observation).await?;
             // A member that has just been started may have no process yet.
             let present = present.or(self.run_memory.minor_version_before_change);
             self.run_memory.minor_version_before_change = present.filter(|present| present.abs_diff(desired) == 1);
@@ -303,7 +301,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// not regain it. Closing the old connections breaks the quorum if the new paths don't work, which can happen when
     /// the preflight is switched off.
     async fn redial_peers_and_check_quorum(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, observation) = (self.backend, &self.session.cluster_observations);
+        let backend = self.backend;
+        let observation = &self.session.cluster_observations;
         if !observation.had_quorum_before_peer_address_change() && backend.survey_members(None).await?.is_some() {
             observation.record_quorum_before_peer_address_change();
         }
@@ -326,10 +325,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
     }
 
     async fn write_cluster_token(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, has_quorum) = (
-            self.backend,
-            matches!(self.run_memory.observed_cluster, Some(ObservedCluster::HasLeader(_))),
-        );
+        let backend = self.backend;
+        let has_quorum = matches!(self.run_memory.observed_cluster, Some(ObservedCluster::HasLeader(_)));
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.release_turn_and_cluster_lock().await;
         let before = backend.to_observed_member(&self.server_observation);

@@ -123,7 +123,8 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
         &mut self,
         run: &mut MemberReconciler<'_, B>,
     ) -> Result<Step, ReconcileMemberError<B::Error>> {
-        let (backend, facts) = (run.backend, &mut self.next_step_inputs);
+        let backend = run.backend;
+        let facts = &mut self.next_step_inputs;
         if !std::mem::replace(&mut self.has_fetched_binary, true) {
             run.server_observation = backend
                 .install_binary_and_token_then_observe(&run.server_observation)
@@ -160,7 +161,8 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
         run: &mut MemberReconciler<'_, B>,
         operation: Operation,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, facts) = (run.backend, &mut self.next_step_inputs);
+        let backend = run.backend;
+        let facts = &mut self.next_step_inputs;
         match operation {
             Operation::TakeTurnAndSurveyMembers => {
                 run.wait_for_turn_to_change_cluster().await?;

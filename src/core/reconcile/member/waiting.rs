@@ -27,10 +27,12 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// Takes the turn and the cluster's lock, surveys the members, and records the result. No other call changes the
     /// cluster until the turn ends.
     pub(super) async fn lock_cluster_and_survey_members(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, limits) = (self.backend, self.limits);
+        let backend = self.backend;
+        let limits = self.limits;
         self.wait_for_turn_to_change_cluster().await?;
         let turn = self.cluster_change_turn.as_mut().expect("the turn was just taken");
-        let (own, observation) = (Some(self.desired.server.as_str()), &mut self.server_observation);
+        let own = Some(self.desired.server.as_str());
+        let observation = &mut self.server_observation;
         let observe_again = async move { backend.observe_server().await.map(|now| *observation = now) };
         let survey = survey_members_under_cluster_lock(backend, turn, own, limits, observe_again).await?;
         self.record_member_survey(survey.as_ref());
@@ -221,7 +223,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// Waits until the member responds as part of a cluster that has a leader. After a restart, a voter must also have
     /// caught up, because only then may the next member be restarted.
     pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let (backend, began) = (self.backend, Instant::now());
+        let backend = self.backend;
+        let began = Instant::now();
         let mut waited = StaleConnectionCloseTimer::start();
         loop {
             let last = match backend
@@ -261,10 +264,12 @@ impl<B: Backend> MemberReconciler<'_, B> {
         &mut self,
         yields: bool,
     ) -> Result<B::PeerConnectionVerification, ReconcileMemberError<B::Error>> {
-        let (backend, began) = (self.backend, Instant::now());
+        let backend = self.backend;
+        let began = Instant::now();
         let mut until = self.limits.deadline.min(began + VERIFY_CONNECTIONS_TIMEOUT);
         let (mut pause, longest) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
-        let (mut waited, mut last) = (StaleConnectionCloseTimer::start(), None);
+        let mut waited = StaleConnectionCloseTimer::start();
+        let mut last = None;
         loop {
             let missing = match backend
                 .check_peer_connections(self.servers_to_verify_connections_with.as_ref(), last.take())

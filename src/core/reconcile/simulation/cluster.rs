@@ -144,7 +144,8 @@ pub(super) fn bootstrap_phase_after_refresh(
     initial_members: &ServerSet,
     ports: &PeerPorts,
 ) -> BootstrapPhase {
-    let (token, servers) = (token.to_string(), &ports.keys().copied().collect());
+    let token = token.to_string();
+    let servers = &ports.keys().copied().collect();
     match simulation.is_k3s {
         true => {
             phase

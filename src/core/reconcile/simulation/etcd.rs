@@ -286,7 +286,8 @@ impl Simulation {
             return false;
         };
         let of = &self.cluster_histories[history];
-        let (leader, needed) = (of.leader, of.quorum_size());
+        let leader = of.leader;
+        let needed = of.quorum_size();
         let have: Vec<(ServerId, MemberId, bool)> = self
             .dialable_members(history)
             .filter(|(server, ..)| self.are_connected(leads, *server))
@@ -485,7 +486,8 @@ impl Simulation {
                     _ => None,
                 });
             let minors: Vec<u64> = minors.collect();
-            let (oldest, newest) = (minors.iter().min(), minors.iter().max());
+            let oldest = minors.iter().min();
+            let newest = minors.iter().max();
             if oldest.zip(newest).is_some_and(|(oldest, newest)| newest - oldest > 1) {
                 return Err(format!("members run minor versions {minors:?}"));
             }

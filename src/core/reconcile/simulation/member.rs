@@ -190,7 +190,8 @@ impl EtcdAdmin for SimulatedMemberBackend<'_> {
 #[async_trait]
 impl RemoveMember for SimulatedMemberBackend<'_> {
     async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
-        let (history, id) = (survey.cluster_index, to_simulated_id(id));
+        let history = survey.cluster_index;
+        let id = to_simulated_id(id);
         if survey.own_id == Some(id) {
             self.simulation.lock().cancel_k3s_join(self.plan.server);
         }
@@ -242,7 +243,8 @@ impl ClusterServerScripts for SimulatedMemberBackend<'_> {
 
     async fn count_started_initial_members(&self) -> usize {
         self.simulation.simulate_latency().await;
-        let (simulation, plan) = (self.simulation.lock(), self.plan);
+        let simulation = self.simulation.lock();
+        let plan = self.plan;
         let others = plan.initial_members.intersection(&plan.cluster_servers);
         let started = others
             .filter(|other| **other != plan.server)
@@ -396,10 +398,8 @@ impl Backend for SimulatedMemberBackend<'_> {
 
     /// Simulates the detection of copied data in `backend/etcd/member/copied_data_detection.rs`.
     fn detect_copied_data(&self, observation: &Machine, survey: Option<&MemberSurvey>) -> Option<DataDamage> {
-        let (server, own) = (
-            server_name(self.plan.server),
-            self.data_if_wal_ids_would_be_read(observation),
-        );
+        let server = server_name(self.plan.server);
+        let own = self.data_if_wal_ids_would_be_read(observation);
         let Some(survey) = survey else {
             let simulation = self.simulation.lock();
             let log = own.filter(|log| {
@@ -415,7 +415,8 @@ impl Backend for SimulatedMemberBackend<'_> {
             .iter()
             .map(|(server, id)| (server_name(*server), (*id).into()))
             .collect();
-        let (id, listed) = (own.map(|log| log.member_id.into()), survey.own_id.map(Into::into));
+        let id = own.map(|log| log.member_id.into());
+        let listed = survey.own_id.map(Into::into);
         detect_copied_data_by_member_list(
             (&server, observation.is_running()),
             id,
@@ -491,7 +492,8 @@ impl Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn promote_to_voter(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
-        let (history, id) = (survey.cluster_index, to_simulated_id(id));
+        let history = survey.cluster_index;
+        let id = to_simulated_id(id);
         self.retry_until_member_list_confirms(|simulation| {
             let locked = self.holds_cluster_lock(simulation, survey);
             simulation.check_join_invariants(history, survey, locked)?;
@@ -562,7 +564,8 @@ impl Backend for SimulatedMemberBackend<'_> {
     ) -> Result<PeerConnectivity<(), ()>, CallError> {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
-        let (own, scope) = (self.plan.server, scope.map(parse_server_names));
+        let own = self.plan.server;
+        let scope = scope.map(parse_server_names);
         let in_scope = |server: &ServerId| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
         if !self.plan.exists_in_state && !self.is_k3s {
             simulation.tokens_with_observed_quorum.insert(self.cluster_token);

@@ -72,7 +72,10 @@ impl<'a> Layout<'a> {
                 .fold(0.0, f64::max)
         };
         let row_height = NETWORK_HEADING_HEIGHT + CARD_HEIGHT + NETWORK_MARGIN;
-        let (left, right, bottom, top) = (of_side(0), of_side(1), of_side(2), of_side(3));
+        let left = of_side(0);
+        let right = of_side(1);
+        let bottom = of_side(2);
+        let top = of_side(3);
         let columns_height = column_height(left).max(column_height(right));
         // Space for the lines, and for the round trips on them.
         let middle = if right.is_empty() { 0.0 } else { 250.0 };

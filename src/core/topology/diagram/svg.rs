@@ -199,12 +199,11 @@ fn draw_edge(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>, edge: &Ed
 }
 
 fn svg_path_for_edge(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
-    let ((one_side, one), (other_side, other)) = (layout.find_card(from)?, layout.find_card(to)?);
+    let (one_side, one) = layout.find_card(from)?;
+    let (other_side, other) = layout.find_card(to)?;
     if inside {
-        let (((ax, ay), (dx, dy)), ((bx, by), _)) = (
-            anchor_for_same_network_edges(one_side, one),
-            anchor_for_same_network_edges(other_side, other),
-        );
+        let ((ax, ay), (dx, dy)) = anchor_for_same_network_edges(one_side, one);
+        let ((bx, by), _) = anchor_for_same_network_edges(other_side, other);
         // The farther apart, the farther out, within the box.
         let apart = ((ax - bx).abs() + (ay - by).abs()) / 2.0;
         let bulge = (apart * 0.5).clamp(24.0, 44.0);
@@ -216,10 +215,8 @@ fn svg_path_for_edge(layout: &Layout<'_>, from: &str, to: &str, inside: bool) ->
             by + dy * bulge
         ));
     }
-    let (((ax, ay), (adx, ady)), ((bx, by), (bdx, bdy))) = (
-        anchor_for_cross_network_edges(one_side, one),
-        anchor_for_cross_network_edges(other_side, other),
-    );
+    let ((ax, ay), (adx, ady)) = anchor_for_cross_network_edges(one_side, one);
+    let ((bx, by), (bdx, bdy)) = anchor_for_cross_network_edges(other_side, other);
     let pull = 60.0;
     Some(format!(
         "M{ax:.1} {ay:.1}C{:.1} {:.1} {:.1} {:.1} {bx:.1} {by:.1}",
@@ -246,7 +243,8 @@ fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'
             let Some(text) = diagram.round_trip_label(one.name, other.name) else {
                 continue;
             };
-            let ((ax, ay), (bx, by)) = (middle(one), middle(other));
+            let (ax, ay) = middle(one);
+            let (bx, by) = middle(other);
             let bend = if one.side == other.side { 45.0 } else { 0.0 };
             let x = f64::midpoint(ax, bx) + if one.side == Side::Right { -bend } else { bend };
             let y = f64::midpoint(ay, by);

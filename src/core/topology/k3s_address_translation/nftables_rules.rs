@@ -16,7 +16,8 @@ impl K3sAddressTranslation {
     pub fn nft_ruleset(&self, viewer: &ServerName) -> String {
         let table = self.nft_table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        let (mut hairpin, mut direct) = (HairpinRules::default(), Vec::new());
+        let mut hairpin = HairpinRules::default();
+        let mut direct = Vec::new();
         let own = self
             .servers
             .get(viewer)

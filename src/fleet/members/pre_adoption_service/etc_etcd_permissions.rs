@@ -27,7 +27,8 @@ impl EtcEtcdDirPermissions {
     /// themselves, before the directory is opened.
     #[must_use]
     pub fn commands_to_fix_permissions(&self, cluster: &str) -> Option<Vec<String>> {
-        let (is_roots, is_open) = (self.owner_uid == 0 && self.mode & 0o022 == 0, self.mode & 0o001 != 0);
+        let is_roots = self.owner_uid == 0 && self.mode & 0o022 == 0;
+        let is_open = self.mode & 0o001 != 0;
         let mut commands = vec![
             "chown root /etc/etcd".to_owned(),
             "chmod g+rx,go-w /etc/etcd".to_owned(),

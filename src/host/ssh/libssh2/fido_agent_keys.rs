@@ -47,7 +47,8 @@ fn relay_agent_messages(mut near: Socket, mut far: Socket) -> io::Result<()> {
 }
 
 fn read_agent_message(from: &mut impl Read) -> io::Result<Vec<u8>> {
-    let (mut length, mut message) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
+    let mut message = Vec::new();
     from.read_exact(&mut length)?;
     from.take(MAX_AGENT_MESSAGE_BYTES.min(u32::from_be_bytes(length).into()))
         .read_to_end(&mut message)?;

@@ -125,7 +125,8 @@ impl SessionLoop {
     fn pump_all_channels(&mut self) -> Result<ChannelPassResult, FatalSessionError> {
         let mut round = ChannelPassResult::default();
         self.open_pending_channels(&mut round)?;
-        let (session, session_socket) = (&self.session, &self.session_socket);
+        let session = &self.session;
+        let session_socket = &self.session_socket;
         let mut finished = Vec::new();
         for (index, lane) in self.pumps.iter_mut().enumerate() {
             let progress = lane.copy_both_ways_once(session, &mut || session_socket.can_send_whole_packet())?;
@@ -213,7 +214,8 @@ impl SessionLoop {
                         ChannelDestination::Command(text) => Some(text),
                         ChannelDestination::Tcp { .. } => None,
                     };
-                    let (local, local_stderr) = (command.local_socket, command.local_stderr_socket);
+                    let local = command.local_socket;
+                    let local_stderr = command.local_stderr_socket;
                     self.pumps.push(ChannelPump::new(
                         channel,
                         starting,

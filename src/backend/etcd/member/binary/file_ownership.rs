@@ -30,7 +30,8 @@ impl UploadedBinaries {
     }
 
     fn add_mark_as_uploaded_steps(&self, script: Script, cluster: &str) -> Script {
-        let (unit, version) = (quote(&format!("etcd-{cluster}.service")), quote(&self.version));
+        let unit = quote(&format!("etcd-{cluster}.service"));
+        let version = quote(&self.version);
         script.line(format!(
             "note_earlier_upload {unit} {version} {}",
             self.file_names.join(" ")

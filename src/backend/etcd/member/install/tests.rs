@@ -126,7 +126,8 @@ fn root_writes_no_token_through_a_swapped_directory() {
 #[test]
 fn restored_data_is_moved_only_to_its_exact_path() {
     let Some(taken) = UserOwnedDataDir::new() else { return };
-    let (data, roots) = (taken.data_dir(), taken.temp_dir.path().join("roots"));
+    let data = taken.data_dir();
+    let roots = taken.temp_dir.path().join("roots");
     fs::create_dir(&roots).expect("made");
     fs::remove_dir_all(data.join("member")).expect("removed");
     fs::create_dir_all(data.join("restoring/member")).expect("made");

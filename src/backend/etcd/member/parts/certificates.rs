@@ -110,7 +110,9 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
             .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
-        let (kind, file, authority) = (leaf.expiry_attribute_key, leaf.file_stem, leaf.issuing_ca(cas));
+        let kind = leaf.expiry_attribute_key;
+        let file = leaf.file_stem;
+        let authority = leaf.issuing_ca(cas);
         let ca = || match leaf.uses_client_ca() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
@@ -307,10 +309,8 @@ impl DesiredLeafCertificate {
         window: Duration,
     ) -> Result<Result<OffsetDateTime, (String, DriftEntry)>, CertificateError> {
         let trusted = parse(&ca.certificate)?;
-        let (key, certificate) = (
-            pki_path(layout, &format!("{}.key", self.file_stem)),
-            pki_path(layout, &format!("{}.crt", self.file_stem)),
-        );
+        let key = pki_path(layout, &format!("{}.key", self.file_stem));
+        let certificate = pki_path(layout, &format!("{}.crt", self.file_stem));
         let Some(pem) = observed.certificate_pems_by_name.get(self.file_stem) else {
             return Ok(Err((certificate, DriftKind::CertificateMissing.into())));
         };

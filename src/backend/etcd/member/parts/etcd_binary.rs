@@ -18,7 +18,8 @@ impl MemberPart for BinaryPart {
     }
 
     fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let (DecodedMember { member, version, .. }, observed) = (on.decoded_member, on.observed);
+        let DecodedMember { member, version, .. } = on.decoded_member;
+        let observed = on.observed;
         let executable = binary::executable_path(member, version, observed)?;
         let Some(apply) = on.apply_only_inputs else {
             return Ok(PartDifferences::from_drift(detect_binary_drift(

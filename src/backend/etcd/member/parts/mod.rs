@@ -189,7 +189,8 @@ pub(super) fn restart_reasons_for_drift<'a>(
 
 /// Adds the shell function `remove_member`, and the steps of the parts that it calls.
 pub(crate) fn add_removal_shell_functions(script: Script, cluster: &ClusterName) -> Script {
-    let (mut before_stop, mut after_data) = (Vec::new(), Vec::new());
+    let mut before_stop = Vec::new();
+    let mut after_data = Vec::new();
     for removal in MEMBER_PARTS.iter().filter_map(|part| part.removal_command()) {
         match removal {
             RemovalCommand::BeforeStop(command) => before_stop.push(command),

@@ -59,7 +59,8 @@ pub(in crate::backend::etcd::member) struct OldServiceBlockingDropIn(DesiredFile
 impl OldServiceBlockingDropIn {
     /// Returns the drop-in for this member's server, or `None` if its cluster was not adopted.
     pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
-        let (service, cluster) = (member.cluster.adopted_from.as_ref()?, &member.cluster.name);
+        let service = member.cluster.adopted_from.as_ref()?;
+        let cluster = &member.cluster.name;
         Some(Self(DesiredFile {
             path: old_service_blocker_path(service, cluster),
             mode: 0o644,

@@ -26,7 +26,8 @@ impl MemberPart for ReconnectServicePart {
     }
 
     fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let (service, mut found) = (desired_reconnect_service(on.decoded_member), Drift::default());
+        let service = desired_reconnect_service(on.decoded_member);
+        let mut found = Drift::default();
         if let Some(drift) = service.drift(&on.observed.reconnect_service_state) {
             found.insert(
                 reconnect::unit_name(&service.unit_instance_name),

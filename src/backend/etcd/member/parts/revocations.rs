@@ -46,7 +46,8 @@ impl MemberPart for RevocationsPart {
             ..
         }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
-        let (cluster, mut found) = (&decoded_member.member.cluster, PartDifferences::default());
+        let cluster = &decoded_member.member.cluster;
+        let mut found = PartDifferences::default();
         if !needs_revocation_list(&decoded_member.member) {
             return Ok(found);
         }

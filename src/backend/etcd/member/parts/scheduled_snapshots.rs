@@ -230,7 +230,8 @@ pub(in crate::backend::etcd::member) async fn test_bucket_and_find_older_snapsho
     decoded: &DecodedMember,
     observed: &ObservedMemberServer,
 ) -> Result<Option<String>, MemberApplyError> {
-    let (DecodedMember { member, layout, .. }, desired) = (decoded, desired_snapshot_setup(decoded, observed)?);
+    let DecodedMember { member, layout, .. } = decoded;
+    let desired = desired_snapshot_setup(decoded, observed)?;
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
     let settings = [
         upload::copy_script_file(layout),

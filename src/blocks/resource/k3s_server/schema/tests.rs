@@ -121,7 +121,8 @@ fn dual_stack_ranges_are_refused_unless_k3s_has_them() {
             private_api_url: String::new(),
         }
     };
-    let (one, two) = (with("10.42.0.0/16"), with("10.42.0.0/16,fd00:42::/56"));
+    let one = with("10.42.0.0/16");
+    let two = with("10.42.0.0/16,fd00:42::/56");
     let refuses = |before, now| super::super::plan::dual_stack_error(before, now).is_some();
     assert!(refuses(None, &two));
     assert!(!refuses(None, &one) && !refuses(Some(&two), &two));

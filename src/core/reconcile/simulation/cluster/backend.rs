@@ -261,7 +261,8 @@ impl Backend for SimulatedClusterBackend<'_> {
 
     async fn remove_replaced_machines_member(&self, survey: &MemberSurvey, id: u64) -> Result<(), String> {
         self.cluster.simulation.simulate_latency().await;
-        let (mut simulation, id) = (self.cluster.simulation.lock(), u32::try_from(id).unwrap_or(u32::MAX));
+        let mut simulation = self.cluster.simulation.lock();
+        let id = u32::try_from(id).unwrap_or(u32::MAX);
         let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.cluster.process.id);
         if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, locked) {
             simulation.record_violation(violation);

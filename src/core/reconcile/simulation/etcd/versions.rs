@@ -29,10 +29,8 @@ impl Simulation {
             .collect();
         let of = &mut self.cluster_histories[history];
         // A member that is not reached sorts first, and keeps the version as it is.
-        let (oldest, newest) = (
-            minors.iter().min().copied().flatten(),
-            minors.iter().max().copied().flatten(),
-        );
+        let oldest = minors.iter().min().copied().flatten();
+        let newest = minors.iter().max().copied().flatten();
         of.storage_minor_version = match of.downgrade_target_minor {
             Some(target) => Some(target),
             None => of.storage_minor_version.max(oldest),

@@ -94,10 +94,8 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn peers_refusing_connection(&self, survey: &MemberSurvey) -> Vec<String> {
-        let (healthy, simulation) = (
-            parse_server_names(&self.member_list(survey).healthy_servers()),
-            self.simulation.lock(),
-        );
+        let healthy = parse_server_names(&self.member_list(survey).healthy_servers());
+        let simulation = self.simulation.lock();
         healthy
             .into_iter()
             .filter(|peer| simulation.refuses_connection_from(*peer, self.plan.server))
@@ -106,10 +104,8 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn peer_port_refuses_joining_servers(&self, survey: &MemberSurvey) -> bool {
-        let (healthy, simulation) = (
-            parse_server_names(&self.member_list(survey).healthy_servers()),
-            self.simulation.lock(),
-        );
+        let healthy = parse_server_names(&self.member_list(survey).healthy_servers());
+        let simulation = self.simulation.lock();
         let mut others = self.plan.cluster_servers.difference(&healthy);
         others
             .any(|from| simulation.machines[*from].is_up && simulation.refuses_connection_from(self.plan.server, *from))

@@ -52,7 +52,8 @@ impl ScenarioRunner {
     /// Whether enough data has survived that the advised remedies must lead to a healthy cluster: a quorum's data, or
     /// for etcd the data of one member.
     fn enough_data_survived_to_recover(&self) -> bool {
-        let (can_live, simulation) = (self.quorum_has_intact_data(), self.simulation());
+        let can_live = self.quorum_has_intact_data();
+        let simulation = self.simulation();
         let survives = |server: ServerId| {
             simulation.machines[server].intact_data().is_some_and(|log| {
                 let of = &simulation.cluster_histories[log.cluster_index];
@@ -315,7 +316,8 @@ impl ScenarioRunner {
     /// Whether the server with the copied data is running, while the original server is stopped and still has its data.
     fn copy_runs_instead_of_original(&self, copy: ServerId, original: ServerId) -> bool {
         let simulation = self.simulation();
-        let (copy, original) = (&simulation.machines[copy], &simulation.machines[original]);
+        let copy = &simulation.machines[copy];
+        let original = &simulation.machines[original];
         copy.is_running() && !original.is_running() && original.data.is_some()
     }
 

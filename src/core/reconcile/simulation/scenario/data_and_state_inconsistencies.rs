@@ -35,7 +35,8 @@ impl ScenarioRunner {
         if let Some(log) = &mut self.simulation().machines[server].data {
             log.has_corrupt_value = true;
         }
-        let (before, scenario_step) = (self.config.clone(), scenario_step.with_only_config_changes());
+        let before = self.config.clone();
+        let scenario_step = scenario_step.with_only_config_changes();
         self.apply_step_changes_to_config(&scenario_step, false);
         self.run_scenario_step(&scenario_step).await?;
         let (damaged, voters) = self.simulation().corrupt_voters_and_total();
@@ -87,10 +88,8 @@ impl ScenarioRunner {
         self.apply_step_changes_to_config(&scenario_step, false);
         self.run_scenario_step(&scenario_step).await?;
         self.simulation().count_event("older state applied");
-        let (listed, ports) = (
-            self.simulation().servers_in_active_member_list(),
-            self.config.peer_ports.clone(),
-        );
+        let listed = self.simulation().servers_in_active_member_list();
+        let ports = self.config.peer_ports.clone();
         let forgets = |server: &&ServerId| {
             listed
                 .iter()

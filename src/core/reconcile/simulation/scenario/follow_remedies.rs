@@ -38,14 +38,13 @@ impl ScenarioRunner {
     /// Applies and follows the advice of the messages until the cluster is healthy. Returns the first refusal that the
     /// user had to act on, or `None` if there was none.
     pub(super) async fn follow_remedies(&mut self) -> Result<Option<ApplyOutcome>, InvariantViolation> {
-        let (until, mut first, mut last) = (
-            self.completed_applies.get() + MAX_APPLIES_FOLLOWING_REMEDIES,
-            None,
-            ApplyOutcome::Converged,
-        );
+        let until = self.completed_applies.get() + MAX_APPLIES_FOLLOWING_REMEDIES;
+        let mut first = None;
+        let mut last = ApplyOutcome::Converged;
         for _ in 0..3 * MAX_APPLIES_FOLLOWING_REMEDIES {
             self.let_cluster_settle()?;
-            let (config, token) = (self.config.clone(), self.state.token());
+            let config = self.config.clone();
+            let token = self.state.token();
             self.follow_plan_warnings().await?;
             let end = self.apply_once().await?;
             if self.completed_applies.get() > until {

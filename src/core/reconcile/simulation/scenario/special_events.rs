@@ -149,7 +149,8 @@ impl ScenarioRunner {
             servers: &self.config.servers,
             restarted_or_defragmented_servers: std::sync::Mutex::default(),
         });
-        let (all, [one, other]) = (server_names(&self.config.servers), &calls);
+        let all = server_names(&self.config.servers);
+        let [one, other] = &calls;
         let limits = one.process.deadline_and_cancellation_after(Duration::from_secs(120));
         let first = async {
             match event {
@@ -209,7 +210,8 @@ impl ScenarioRunner {
     }
 
     async fn run_wal_deleted_event(&mut self, parallelism: usize) -> Result<(), InvariantViolation> {
-        let (members, desired) = (self.config.member_servers.clone(), self.config.member_settings);
+        let members = self.config.member_servers.clone();
+        let desired = self.config.member_settings;
         members
             .iter()
             .for_each(|at| self.simulation().machines[*at].wal_deleted = true);
@@ -282,7 +284,8 @@ impl ScenarioRunner {
     ) -> Result<Result<(), quorum_loss_recovery::RecoveryError>, InvariantViolation> {
         self.last_cluster_token += 1;
         self.completed_applies.set(self.completed_applies.get() + 1);
-        let (simulation, servers) = (self.simulation.clone(), self.state.servers());
+        let simulation = self.simulation.clone();
+        let servers = self.state.servers();
         let old_cluster_index = self.simulation().machines[survivor]
             .data
             .map_or(0, |log| log.cluster_index);
@@ -358,7 +361,8 @@ impl ScenarioRunner {
         lost_servers: ServerSet,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let (left, simulation) = (&self.config.servers - &lost_servers, self.simulation.clone());
+        let left = &self.config.servers - &lost_servers;
+        let simulation = self.simulation.clone();
         let (Some(&survivor), Some(before)) = (left.last(), self.state.token()) else {
             return Ok(());
         };

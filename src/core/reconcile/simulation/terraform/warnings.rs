@@ -65,7 +65,9 @@ impl TerraformState {
         let is_damaged = simulation.machines[at]
             .member_state(self.token()?)
             .start_failed_on_corrupt_files();
-        let (server, service_unit, data_dir) = (server_name(at), String::new(), String::new());
+        let server = server_name(at);
+        let service_unit = String::new();
+        let data_dir = String::new();
         (is_damaged && self.remedy_if_quorum_is_lost(simulation).is_none()).then(|| {
             match self.members.contains_key(&at) {
                 true => Remedy::ReplaceMember {

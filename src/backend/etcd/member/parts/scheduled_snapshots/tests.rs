@@ -94,7 +94,8 @@ const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >argume
 
 /// Creates the directory `tools`, in which each program of the system is a symlink to the argument recorder.
 fn install_argument_recorder(root: &Path) {
-    let (recorder, tools) = (root.join("recorder"), root.join("tools"));
+    let recorder = root.join("recorder");
+    let tools = root.join("tools");
     fs::write(&recorder, ARGUMENT_RECORDER_SCRIPT).unwrap();
     fs::set_permissions(&recorder, fs::Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(&tools).unwrap();
