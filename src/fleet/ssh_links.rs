@@ -19,7 +19,7 @@ use crate::core::topology::ssh_links::{
     SshLinkTraffic, SshLinksOfServer, relays_by_outbound_only_server, ssh_link_loopback_endpoint, ssh_links_by_server,
 };
 use crate::core::topology::{Endpoint, ServerName, Topology};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::fleet::servers::ports_in_use;
 use crate::fleet::shell_fragments::KEY_FILE_IS_COMPLETE_FUNCTION;
@@ -178,9 +178,13 @@ impl SshLinkReconciler<'_> {
         let unlinked = self.servers_matching(|name| {
             self.servers_with_prior_ssh_links.contains(name) && all.keys().all(|linked| linked.as_str() != name)
         });
-        run_on_each_server(self.connections, &unlinked, self.timeout, false, |_, host| async move {
-            self.remove_from_host(&host).await
-        })
+        run_on_each_server(
+            self.connections,
+            &unlinked,
+            self.timeout,
+            ConnectMode::FailFast,
+            |_, host| async move { self.remove_from_host(&host).await },
+        )
         .await;
         match self.install_keys_and_await_links_once(&all, false).await {
             (down, true) if down.is_empty() => self.install_keys_and_await_links_once(&all, true).await.0,
@@ -215,9 +219,13 @@ impl SshLinkReconciler<'_> {
     ) -> (Vec<FailedSshLink>, bool) {
         let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
         let servers = self.servers_matching(|name| of.contains_key(name));
-        let keys = &run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
-            self.generate_and_read_keys(&host, switch).await
-        })
+        let keys = &run_on_each_server(
+            self.connections,
+            &servers,
+            self.timeout,
+            ConnectMode::FailFast,
+            |_, host| async move { self.generate_and_read_keys(&host, switch).await },
+        )
         .await;
         let having_keys = |relays: bool| {
             self.servers_matching(|name| {
@@ -237,11 +245,11 @@ impl SshLinkReconciler<'_> {
             [&relays, &outbound_servers]
         } {
             let work = |name, host| async move { self.install_on_host(&host, of[name].0, of[name].1, keys).await };
-            put.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
+            put.extend(run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, work).await);
         }
         for servers in [&relays, &outbound_servers] {
             let work = |name, host| async move { self.await_links_and_list_dead_endpoints(&host, of[name].1).await };
-            down.extend(run_on_each_server(self.connections, servers, self.timeout, false, work).await);
+            down.extend(run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, work).await);
         }
         let accepted = put.values().flatten().count() == all.len()
             && keys
@@ -273,9 +281,13 @@ impl SshLinkReconciler<'_> {
             let servers = self.servers_matching(|name| {
                 on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name)
             });
-            run_on_each_server(self.connections, &servers, self.timeout, false, |_, host| async move {
-                self.remove_from_host(&host).await
-            })
+            run_on_each_server(
+                self.connections,
+                &servers,
+                self.timeout,
+                ConnectMode::FailFast,
+                |_, host| async move { self.remove_from_host(&host).await },
+            )
             .await;
         }
     }

@@ -50,7 +50,8 @@ fn server_model(at: &Sshd, bastion_host_key: Option<String>) -> ServerModel {
 }
 
 async fn connect(connections: &Connections, server: &ServerModel) -> Result<Host, ConnectionError> {
-    connections.connect(server, Duration::from_secs(15), false).await
+    let mode = terraform_provider_etcd::fleet::servers::connections::ConnectMode::FailFast;
+    connections.connect(server, Duration::from_secs(15), mode).await
 }
 
 fn ssh_attributes(server: &Sshd, bastion: Attributes) -> Attributes {

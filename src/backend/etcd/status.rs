@@ -29,7 +29,7 @@ use crate::fleet::members::etcd_client::{
 };
 use crate::fleet::members::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::write_probe::{WriteProbeError, probe_write};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::{ports_in_use, round_trips};
 use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
@@ -344,7 +344,7 @@ async fn observe_server(
         .get(name.as_str())
         .ok_or_else(|| format!("there is no server {name}"))?;
     let host = connections
-        .connect(model, within, false)
+        .connect(model, within, ConnectMode::FailFast)
         .await
         .map_err(|error| error.to_string())?;
     let own = topology.servers().get(name);

@@ -1,6 +1,7 @@
 //! Connects to k3s' embedded etcd through the tunnel to a server's loopback address, with k3s' own client certificate
 //! from a server.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -58,7 +59,10 @@ pub async fn borrow_client_certificate(
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != prefer);
     let asked = servers.into_iter().map(|(_, server)| async move {
-        let host = connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
+        let host = connections
+            .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
+            .await
+            .ok()?;
         let now = clock::now();
         read_certificate_and_is_k3s_running(&host)
             .await
@@ -76,7 +80,7 @@ pub async fn query_etcd_metrics(
 ) -> BTreeMap<String, Metrics> {
     let asked = servers.iter().map(|name| async move {
         let host = connections
-            .connect(cluster.servers.get(name)?, QUERY_TIMEOUT, false)
+            .connect(cluster.servers.get(name)?, QUERY_TIMEOUT, ConnectMode::FailFast)
             .await
             .ok()?;
         let target = ApiTarget {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::backend::k3s::BINARY_INFO_FUNCTIONS;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{TokenFingerprint, TokensOnServer};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment, server_text_sanitizing};
 
@@ -30,7 +30,7 @@ pub async fn query_versions_and_tokens(
         connections,
         &cluster.servers,
         QUERY_TIMEOUT,
-        false,
+        ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await },
     );
     let peer = |output: ScriptOutput| TokensOnServer {
@@ -85,7 +85,10 @@ pub async fn delete_node_object(
         .include(DELETE_NODE_OBJECT_SCRIPT);
     let mut outcome = Ok(());
     for server in on.iter().filter_map(|name| cluster.servers.get(*name)) {
-        outcome = match connections.connect(server, QUERY_TIMEOUT / 3, false).await {
+        outcome = match connections
+            .connect(server, QUERY_TIMEOUT / 3, ConnectMode::FailFast)
+            .await
+        {
             Ok(host) => host
                 .run_checked(&script)
                 .await

@@ -29,7 +29,7 @@ use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{data_comparison, stale_connections};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -181,7 +181,10 @@ impl Backend for RestartBackend<'_> {
             .cluster
             .server(name)
             .map_err(|error| restart_failed_error(invocation, name, &error))?;
-        let host = invocation.connections.connect(server, QUERY_TIMEOUT * 3, false).await;
+        let host = invocation
+            .connections
+            .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
+            .await;
         let host = host.map_err(|error| restart_failed_error(invocation, name, &error))?;
         let observed = observe_service::observe_member_service(
             &host,

@@ -11,7 +11,7 @@ use crate::config::declare::attributes;
 use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -60,7 +60,7 @@ impl EphemeralK3sKubeconfig {
         };
         let host = self
             .connections
-            .connect(server, CONNECT_TIMEOUT, false)
+            .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
             .await
             .map_err(|error| {
                 failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))

@@ -23,7 +23,7 @@ use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
 use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Host, RunError, Script, ShellFragment};
 use crate::plugin::block::ImportResponse;
@@ -140,7 +140,14 @@ where
         let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
         models.insert(key.clone(), model);
     }
-    let asked = run_on_each_server(connections, &models, CONNECT_TIMEOUT, false, |_, host| ask(host)).await;
+    let asked = run_on_each_server(
+        connections,
+        &models,
+        CONNECT_TIMEOUT,
+        ConnectMode::FailFast,
+        |_, host| ask(host),
+    )
+    .await;
     let mut found = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in asked {

@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::server_scripts::list_clusters_on_server;
 use crate::config::declare::{attributes, object};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::plugin::block::{Context, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -50,7 +50,7 @@ impl ClusterList {
         let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
         let host = self
             .connections
-            .connect(&model, QUERY_TIMEOUT, false)
+            .connect(&model, QUERY_TIMEOUT, ConnectMode::FailFast)
             .await
             .map_err(|error| error.to_string())?;
         list_clusters_on_server(&host, QUERY_TIMEOUT)

@@ -7,7 +7,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
 use crate::host::Script;
 
@@ -67,7 +67,7 @@ pub async fn borrow_from_server(
 ) -> Result<BorrowedClientCertificate, String> {
     let server = cluster.server(name).map_err(|error| error.to_string())?;
     let host = connections
-        .connect(server, time_limit, false)
+        .connect(server, time_limit, ConnectMode::FailFast)
         .await
         .map_err(|error| error.to_string())?;
     let script = Script::new("reading a certificate to talk to the members with")

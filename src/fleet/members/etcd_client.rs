@@ -20,7 +20,7 @@ use crate::etcd::api::{
 use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::host::{Host, ScriptOutput, Secret};
 
 /// How long a member may take from listening to serving before it is dialed again.
@@ -350,7 +350,7 @@ impl<'a> EtcdClient<'a> {
     pub async fn connect_to_server(&self, name: &str, time_limit: Duration) -> Result<Host, EtcdClientError> {
         Ok(self
             .connections
-            .connect(self.cluster.server(name)?, time_limit, false)
+            .connect(self.cluster.server(name)?, time_limit, ConnectMode::FailFast)
             .await?)
     }
 

@@ -37,7 +37,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
-use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::fleet::servers::unreachable;
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -280,7 +280,7 @@ impl ClusterServerScripts for RemovalBackend<'_> {
         let queried = queried.map(|(name, server)| async move {
             let host = leaving_member
                 .connections
-                .connect(server, QUERY_TIMEOUT, false)
+                .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
                 .await
                 .ok()?;
             let occupant = self.distribution_steps.observe_other_server(&host).await.ok()?;
@@ -304,7 +304,7 @@ impl Backend for RemovalBackend<'_> {
         };
         let connections = self.member.connections;
         let time_limit = self.deadline_and_cancellation.time_remaining().min(CONNECT_TIMEOUT);
-        match connections.connect(server, time_limit, false).await {
+        match connections.connect(server, time_limit, ConnectMode::FailFast).await {
             Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::SshConnectFailed(_)) => {
                 Err(RemovalStepError::SshConnectionFailed(error))
             }

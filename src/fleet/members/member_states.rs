@@ -19,7 +19,7 @@ use crate::core::membership::voters_without_leader::{self, MembersOwnVoterReport
 use crate::core::membership::{ObservedVoterCounts, quorum};
 use crate::etcd::api::{Alarm, MemberApi, Status};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::host::manual_commands;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -332,7 +332,7 @@ async fn probe_member(
         Some(Err(error)) => Some(error),
         None => None,
     };
-    let host = match connections.connect(server, QUERY_TIMEOUT, false).await {
+    let host = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
         Ok(host) => host,
         Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
     };

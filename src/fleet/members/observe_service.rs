@@ -11,7 +11,7 @@ use crate::core::membership::member_state::{
 };
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, missing_mount};
 
@@ -134,7 +134,10 @@ pub(crate) async fn exclude_servers_of_other_clusters(
         .iter()
         .filter(|(name, _)| !member_states.contains_key(*name));
     let queried = unknown.map(|(name, server)| async move {
-        let host = connections.connect(server, CONNECT_TIMEOUT, false).await.ok()?;
+        let host = connections
+            .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
+            .await
+            .ok()?;
         let observed = observe_member_service(&host, model, unit).await.ok()?;
         Some((name.clone(), observed.member_observation.member_state(&[model.token()])))
     });

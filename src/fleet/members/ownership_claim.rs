@@ -12,7 +12,7 @@ use crate::config::warnings::SharedWarning;
 use crate::core::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::host::{FileToWrite, Host, RunError, Script};
 use crate::plugin::diagnostics::Diagnostic;
@@ -289,7 +289,10 @@ impl OwnershipClaimOnServer<'_> {
         &self,
         connections: &Connections,
     ) -> Option<(String, Option<TerraformObjectId>)> {
-        let host = connections.connect(self.server, CONNECT_TIMEOUT, false).await.ok()?;
+        let host = connections
+            .connect(self.server, CONNECT_TIMEOUT, ConnectMode::FailFast)
+            .await
+            .ok()?;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.config_dir)
             .set("mark", self.cluster_id_file_name_and_contents.0)

@@ -20,7 +20,7 @@ use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::etcd::reconnect::SILENT_CONNECTION_AWK_CODE;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Host, RunError, Script, ShellFragment};
@@ -64,7 +64,7 @@ impl StaleConnectionCloser<'_> {
             self.connections,
             self.servers,
             SERVER_RESPONSE_TIMEOUT,
-            false,
+            ConnectMode::FailFast,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
                 self.close_on_server(&host, None, lost).await

@@ -24,6 +24,26 @@ use crate::host::{ConnectError, ConnectOptions, Host, HostFacts, HostKey, RunErr
 use crate::plugin::block::Deferral;
 use crate::store::store_selection::Stores;
 
+/// What to do if a server does not accept a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectMode {
+    /// Give up after one attempt, or at once if the server was unreachable a moment ago.
+    FailFast,
+    /// Retry until the time limit, since the machine may still be booting.
+    WaitForBoot,
+}
+
+impl ConnectMode {
+    /// Waits for the machine only if it may be booting.
+    pub fn wait_if(may_be_booting: bool) -> Self {
+        if may_be_booting {
+            Self::WaitForBoot
+        } else {
+            Self::FailFast
+        }
+    }
+}
+
 /// The provider's configuration and connections, shared by its blocks. Empty until the provider is configured.
 #[derive(Default)]
 pub struct Connections {
@@ -244,8 +264,8 @@ impl Connections {
             .ok_or(ConnectionError::ProviderNotConfigured)
     }
 
-    /// Connects to the server, or reuses its connection. With `patient` it retries, as for a machine that is still
-    /// being created. Scripts on the returned host may take what is left of the timeout: see [`Host::with_deadline`].
+    /// Connects to the server, or reuses its connection. Scripts on the returned host may take what is left of
+    /// `time_limit`: see [`Host::with_deadline`].
     ///
     /// # Errors
     ///
@@ -254,7 +274,7 @@ impl Connections {
         &self,
         server: &ServerModel,
         time_limit: Duration,
-        patient: bool,
+        mode: ConnectMode,
     ) -> Result<Host, ConnectionError> {
         let configured = self.configured_state()?;
         let deadline = Instant::now() + time_limit;
@@ -273,18 +293,19 @@ impl Connections {
         if let Some(host) = known.filter(|host| presented_keys_match_pinned(host, &target)) {
             return Ok(host.with_deadline(deadline));
         }
-        let timeout = if patient {
+        let waits_for_boot = mode == ConnectMode::WaitForBoot;
+        let timeout = if waits_for_boot {
             time_limit
         } else {
             time_limit.min(configured.ssh_config.connect_timeout())
         };
         let unreachable = configured.with_connection_record(&target, |contact| contact.recent_unreachable_error());
-        if let Some(error) = unreachable.filter(|_| !patient) {
+        if let Some(error) = unreachable.filter(|_| !waits_for_boot) {
             return Err(error.into());
         }
         let options = ConnectOptions {
             timeout,
-            retry_until_timeout: patient,
+            retry_until_timeout: waits_for_boot,
         };
         let mut connected = configured.ssh_connection_pool.connect(&target, options).await;
         if let Err(ConnectError::HostKeyChanged {

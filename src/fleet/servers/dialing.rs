@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::connections::Connections;
+use super::connections::{ConnectMode, Connections};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
 use crate::core::topology::{DialResult, Endpoint, IpOrDnsName, Topology};
@@ -66,7 +66,7 @@ pub async fn dial_peers(
         return BTreeMap::new();
     }
     let Ok(host) = connections
-        .connect(from, Duration::from_secs(DIAL_TIMEOUT_SECONDS), false)
+        .connect(from, Duration::from_secs(DIAL_TIMEOUT_SECONDS), ConnectMode::FailFast)
         .await
     else {
         return BTreeMap::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::connections::Connections;
+use super::connections::{ConnectMode, Connections};
 use super::dialing::{self, DialTarget};
 use super::parallel::run_on_each_server;
 use super::public_address_check::MemberIdentityProbe;
@@ -220,7 +220,7 @@ impl NewPeerAddressTester<'_> {
             self.connections,
             &servers,
             self.timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let own = listeners.iter().filter(|(server, _)| server == name).enumerate();
                 // No cluster's name has an underscore.
@@ -258,7 +258,7 @@ impl NewPeerAddressTester<'_> {
             self.connections,
             &servers,
             self.timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let own = dials.iter().enumerate().filter(|(_, (server, _))| server == name);
                 let targets = own.map(|(number, (_, place))| DialTarget {

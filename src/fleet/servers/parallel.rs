@@ -1,6 +1,6 @@
 //! Runs one step on all servers in parallel.
 
-use super::connections::{ConnectionError, Connections};
+use super::connections::{ConnectMode, ConnectionError, Connections};
 use crate::ambient::clock;
 use crate::config::model::server::ServerModel;
 use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
@@ -49,7 +49,7 @@ pub async fn run_on_each_server<'a, T, F>(
     connections: &'a Connections,
     servers: &'a BTreeMap<String, ServerModel>,
     time_limit: Duration,
-    patient: bool,
+    mode: ConnectMode,
     work: impl Fn(&'a str, Host) -> F,
 ) -> ResultsByServer<T>
 where
@@ -58,7 +58,7 @@ where
     let work = &work;
     let all = servers.iter().map(|(name, server)| async move {
         let outcome = async {
-            let host = connections.connect(server, time_limit, patient).boxed().await?;
+            let host = connections.connect(server, time_limit, mode).boxed().await?;
             Ok(work(name, host).await?)
         };
         (name.clone(), outcome.await)

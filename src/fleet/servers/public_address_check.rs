@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::connections::Connections;
+use super::connections::{ConnectMode, Connections};
 use super::dialing::{self, DialTarget};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::server_location::WrongMachineError;
@@ -63,9 +63,9 @@ impl MemberIdentityProbe<'_> {
             .peer_endpoint_dialed_from(viewer, name)
             .ok()?
             .socket_addr()?;
-        let connected = self
-            .connections
-            .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, false);
+        let connected =
+            self.connections
+                .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, ConnectMode::FailFast);
         let host = connected.await.ok()?;
         let target = DialTarget {
             server_name: name.to_owned(),
@@ -90,9 +90,9 @@ impl MemberIdentityProbe<'_> {
     /// The server whose member responds when `viewer` connects to `place`. The port must be known to be open: one that
     /// drops packets would hold up the SSH connection.
     pub async fn identify_server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
-        let connected = self
-            .connections
-            .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, false);
+        let connected =
+            self.connections
+                .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, ConnectMode::FailFast);
         let names: Vec<String> = self.servers_by_certificate_name.keys().cloned().collect();
         let responses =
             identify_member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUERY_TIMEOUT).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::connection_record::SshAccessDenial;
-use super::connections::{ConnectionError, Connections};
+use super::connections::{ConnectMode, ConnectionError, Connections};
 use super::parallel::ServerStepError;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::SharedRefusal;
@@ -181,7 +181,10 @@ pub async fn connection_errors_by_server<'s>(
     time_limit: Duration,
 ) -> BTreeMap<&'s str, String> {
     let all = servers.iter().map(|(name, server)| async move {
-        let error = connections.connect(server, time_limit, false).await.err()?;
+        let error = connections
+            .connect(server, time_limit, ConnectMode::FailFast)
+            .await
+            .err()?;
         Some((name.as_str(), error.to_string()))
     });
     join_all(all).await.into_iter().flatten().collect()

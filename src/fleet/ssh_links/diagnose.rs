@@ -1,6 +1,7 @@
 //! Diagnoses SSH links that did not come up.
 
 use super::*;
+use crate::fleet::servers::connections::ConnectMode;
 use crate::host::manual_commands;
 
 impl SshLinkReconciler<'_> {
@@ -152,7 +153,7 @@ impl SshLinkReconciler<'_> {
             self.connections,
             &servers,
             self.timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let script = Script::new("asking why links are not up")
                     .set(

@@ -15,7 +15,7 @@ use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::Topology;
 use crate::core::topology::ssh_links::SshLinkTraffic;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
 use crate::fleet::ssh_links::SshLinkReconciler;
 
@@ -54,7 +54,7 @@ async fn observe_servers(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        false,
+        ConnectMode::FailFast,
         |name, host| async move { observe(&host, topology, name, None).await },
     );
     observed.await
@@ -86,7 +86,7 @@ impl CleanupBackend for ClusterCleanup<'_> {
             self.connections,
             &servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), members).await },
         );
         let cleared = cleared.await;

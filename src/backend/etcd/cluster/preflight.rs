@@ -15,7 +15,7 @@ use crate::core::membership::preflight::{
     ServerMeasurements, network_probe,
 };
 use crate::core::topology::{ClusterName, Topology};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::fleet::ssh_links::{self, FailedSshLink};
@@ -183,12 +183,18 @@ impl<'a> Preflight<'a> {
             .filter(|(name, _)| scripts.contains_key(*name));
         let servers = servers.map(|(name, model)| (name.clone(), model.clone())).collect();
         let scripts = &scripts;
-        let outputs = run_on_each_server(self.connections, &servers, within, false, |name, host| async move {
-            let Some(script) = scripts.get(name) else {
-                return Ok::<Option<ScriptOutput>, RunError>(None);
-            };
-            host.run_checked(script).await.map(Some)
-        })
+        let outputs = run_on_each_server(
+            self.connections,
+            &servers,
+            within,
+            ConnectMode::FailFast,
+            |name, host| async move {
+                let Some(script) = scripts.get(name) else {
+                    return Ok::<Option<ScriptOutput>, RunError>(None);
+                };
+                host.run_checked(script).await.map(Some)
+            },
+        )
         .await;
         self.listener_keep_alive_tasks.stop_all();
         for (name, outcome) in outputs {
@@ -225,9 +231,13 @@ impl<'a> Preflight<'a> {
         let script = &Script::new("looking for a firewall")
             .with_fixed_timeout(STOP_LISTENER_TIMEOUT)
             .line(Firewall::DETECT_SCRIPT);
-        let responses = run_on_each_server(self.connections, &servers, within, false, |_, host| async move {
-            host.run_checked(script).await
-        })
+        let responses = run_on_each_server(
+            self.connections,
+            &servers,
+            within,
+            ConnectMode::FailFast,
+            |_, host| async move { host.run_checked(script).await },
+        )
         .await;
         responses
             .into_iter()
@@ -321,7 +331,7 @@ impl<'a> Preflight<'a> {
             self.connections,
             &servers,
             within.min(STOP_LISTENER_TIMEOUT),
-            false,
+            ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await },
         )
         .await;

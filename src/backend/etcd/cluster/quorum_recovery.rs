@@ -1,6 +1,7 @@
 //! Performs the steps of a recovery from quorum loss. [`crate::core::reconcile::quorum_loss_recovery`] decides which
 //! steps run, and when.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
@@ -113,7 +114,7 @@ impl QuorumRecoveryBackend<'_> {
             self.connections,
             &self.prior_cluster.servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 // Only this observation waits for a first start, and knows the token of a server whose token file is
                 // damaged.
@@ -218,7 +219,7 @@ impl QuorumRecoveryBackend<'_> {
             self.connections,
             &servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await.map(drop) },
         );
         let failed = done

@@ -35,7 +35,7 @@ use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::machine_identity;
 use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
@@ -261,7 +261,7 @@ impl<'a> ClusterBackend<'a> {
             self.connections,
             servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 if let Some(preflight) = preflight {
                     preflight.keep_listener_alive(&host, name);
@@ -395,7 +395,7 @@ impl Backend for ClusterBackend<'_> {
             self.connections,
             &new,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 match old_data
                     .get(name)
@@ -515,7 +515,7 @@ impl Backend for ClusterBackend<'_> {
             self.connections,
             &cluster.servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let kept = kept.get(name).map_or(&[][..], Vec::as_slice);
                 write_peer_addresses_and_permit(&host, topology, name, cluster.token(), permit, preflight, kept).await

@@ -7,7 +7,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::topology::Topology;
 use crate::fleet::members::preconnect::PendingClientPortTunnel;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 /// Observes all servers at once, and starts to open the etcd connections that the refreshes of their members will need.
@@ -21,7 +21,7 @@ pub(crate) async fn observe_for_refresh(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        false,
+        ConnectMode::FailFast,
         |name, host| async move {
             let opening = PendingClientPortTunnel::start(&host, topology, name);
             let mut observation = match phase {

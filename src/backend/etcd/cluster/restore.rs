@@ -9,7 +9,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::restore::{RestoreInstructions, snapshot_upload_dir};
 use crate::etcd::snapshot::SnapshotInfo;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::host::{Host, Script, Upload};
 use crate::store::store_selection::{Stores, VerifiedLocalSnapshot};
 
@@ -70,7 +70,7 @@ impl BootstrapSnapshot {
             async move {
                 let brought = async {
                     let host = connections
-                        .connect(model, within, false)
+                        .connect(model, within, ConnectMode::FailFast)
                         .await
                         .map_err(|error| error.to_string())?;
                     upload_snapshot(&host, name, &self.snapshot).await

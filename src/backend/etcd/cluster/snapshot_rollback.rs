@@ -1,6 +1,7 @@
 //! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::snapshot_rollback`] decides which steps
 //! run, and when.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
@@ -117,7 +118,7 @@ impl SnapshotRollbackBackend<'_> {
             connections,
             &self.servers_at_old_addresses,
             connect_timeout,
-            false,
+            ConnectMode::FailFast,
             look,
         )
         .await;
@@ -150,7 +151,7 @@ impl Backend for SnapshotRollbackBackend<'_> {
         };
         let (mut servers, looked, old_machines) = tokio::join!(
             self.recovery_backend.observe_servers(&rollback.new_token, None),
-            run_on_each_server(connections, &planned, connect_timeout, false, look),
+            run_on_each_server(connections, &planned, connect_timeout, ConnectMode::FailFast, look),
             self.old_machines_with_cluster_data(&rollback.old_token)
         );
         let mut rollback_facts_by_server = BTreeMap::new();

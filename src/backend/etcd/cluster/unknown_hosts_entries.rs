@@ -11,7 +11,7 @@ use crate::core::membership::outdated_state::keeps_unknown_servers_hosts_entry;
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::survey::survey_cluster_for_member;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Script;
 use crate::host::hosts_file::{self, BlockEntry};
@@ -55,9 +55,13 @@ pub(super) async fn hosts_lines_of_possible_members(
         topology.cluster_name(),
     )
     .line(hosts_file::REPORT_BLOCK_SCRIPT);
-    let reported = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
-        host.run_checked(script).await
-    })
+    let reported = run_on_each_server(
+        connections,
+        &cluster.servers,
+        within,
+        ConnectMode::FailFast,
+        |_, host| async move { host.run_checked(script).await },
+    )
     .await;
     let own = topology.server_names_by_stable_dns_name();
     let names = reported

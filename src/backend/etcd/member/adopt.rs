@@ -2,6 +2,7 @@
 //! and then changes the peer URL from addresses to the member's name. Members are adopted one at a time, and never at
 //! the cost of the quorum.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeSet;
 
 use super::apply_context::MemberApplyContext;
@@ -298,7 +299,7 @@ impl MemberApplyContext<'_> {
         let members: BTreeSet<&String> = survey.servers_by_member_id.values().collect();
         let mut servers = self.member.cluster.servers.clone();
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
-        let looked = run_on_each_server(self.connections, &servers, QUERY_TIMEOUT * 2, false, |server, host| {
+        let looked = run_on_each_server(self.connections, &servers, QUERY_TIMEOUT * 2, ConnectMode::FailFast, |server, host| {
             let place = self.topology.peer_endpoint_dialed_from(server, &self.member.server).ok();
             let stable = &stable;
             async move {
@@ -365,21 +366,27 @@ impl MemberApplyContext<'_> {
         servers.retain(|server, _| members.contains(server) && *server != self.member.server);
         let mut before = own.peer_urls.iter().filter_map(|url| ListenUrl::parse(url));
         let before = before.find_map(|url| Some((url.ip_address()?, url.port)));
-        run_on_each_server(self.connections, &servers, QUERY_TIMEOUT, false, |server, host| {
-            let place = self
-                .topology
-                .peer_endpoint_dialed_from(server, &self.member.server)
-                .ok();
-            let before = before.map(|(address, port)| (IpOrDnsName::from(address), port));
-            let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
-            let places: Vec<String> = places.map(|(address, port)| format!("{address} {port}")).collect();
-            async move {
-                let script = Script::new("closing connections to the member")
-                    .set("places", places.join("\n"))
-                    .line(include_str!("close_connections.sh"));
-                host.run_checked(&script).await.map(drop)
-            }
-        })
+        run_on_each_server(
+            self.connections,
+            &servers,
+            QUERY_TIMEOUT,
+            ConnectMode::FailFast,
+            |server, host| {
+                let place = self
+                    .topology
+                    .peer_endpoint_dialed_from(server, &self.member.server)
+                    .ok();
+                let before = before.map(|(address, port)| (IpOrDnsName::from(address), port));
+                let places = place.map(|place| (place.address, place.port)).into_iter().chain(before);
+                let places: Vec<String> = places.map(|(address, port)| format!("{address} {port}")).collect();
+                async move {
+                    let script = Script::new("closing connections to the member")
+                        .set("places", places.join("\n"))
+                        .line(include_str!("close_connections.sh"));
+                    host.run_checked(&script).await.map(drop)
+                }
+            },
+        )
         .await;
     }
 }

@@ -4,6 +4,7 @@
 //! heartbeats too (etcd `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out
 //! (`rafthttp`, `ConnWriteTimeout`). For those 5 s or more, the leader sends nothing, and the cluster stalls.
 
+use crate::fleet::servers::connections::ConnectMode;
 use futures::future::join_all;
 
 use super::derived_settings::MemberModel;
@@ -44,7 +45,7 @@ pub(super) async fn close_connections_to_dead_member(
     };
     let each = servers.map(|(name, server)| async move {
         let dead = topology.peer_endpoint_dialed_from(name, &member.server).ok();
-        let outcome = match connections.connect(server, QUERY_TIMEOUT, false).await {
+        let outcome = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
             Ok(host) => stale
                 .close_on_server(&host, dead, &[])
                 .await

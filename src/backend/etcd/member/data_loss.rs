@@ -4,6 +4,7 @@ use super::apply_context::MemberApplyContext;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
+use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, missing_mount};
 
@@ -23,9 +24,13 @@ impl MemberApplyContext<'_> {
             .include(missing_mount::SHELL_FUNCTIONS)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
-        let observed = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, false, |_, host| async move {
-            host.run_checked(script).await
-        });
+        let observed = run_on_each_server(
+            self.connections,
+            servers,
+            QUERY_TIMEOUT,
+            ConnectMode::FailFast,
+            |_, host| async move { host.run_checked(script).await },
+        );
         let observed = observed.await;
         observed
             .values()

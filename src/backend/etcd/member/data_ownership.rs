@@ -1,5 +1,6 @@
 //! Performs the steps that recognize a member's own data. [`crate::core::membership::member`] decides.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::time::Duration;
 
 use super::apply_context::MemberApplyContext;
@@ -80,7 +81,7 @@ impl MemberApplyContext<'_> {
         };
         let Ok(host) = self
             .connections
-            .connect(server, OLD_MACHINE_CONNECT_TIMEOUT, false)
+            .connect(server, OLD_MACHINE_CONNECT_TIMEOUT, ConnectMode::FailFast)
             .await
         else {
             return false;

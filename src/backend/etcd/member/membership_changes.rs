@@ -16,7 +16,7 @@ use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError};
 use crate::fleet::servers::parallel::{file_name_timestamp, run_on_each_server};
 use crate::fleet::shell_fragments::MOVE_DATA_ASIDE_FUNCTION;
 use crate::host::hosts_file::{GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age};
@@ -151,13 +151,19 @@ impl MemberApplyContext<'_> {
     async fn wait_for_hosts_cache_expiry(&self) -> Result<(), ConnectionError> {
         let mut others = self.member.cluster.servers.clone();
         others.retain(|name, _| *name != self.member.server);
-        let ages = run_on_each_server(self.connections, &others, QUERY_TIMEOUT, false, |_, host| async move {
-            let script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
-            match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
-                Ok(output) => Ok(parse_hosts_file_age(&output?)),
-                Err(_) => Ok(Duration::ZERO),
-            }
-        });
+        let ages = run_on_each_server(
+            self.connections,
+            &others,
+            QUERY_TIMEOUT,
+            ConnectMode::FailFast,
+            |_, host| async move {
+                let script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
+                match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
+                    Ok(output) => Ok(parse_hosts_file_age(&output?)),
+                    Err(_) => Ok(Duration::ZERO),
+                }
+            },
+        );
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
         let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(youngest.unwrap_or_default());
         self.connections.sleep_unless_stopped(wait).await

@@ -1,6 +1,7 @@
 //! Performs the steps of a member's create or update. [`crate::core::reconcile::member`] decides which steps run, and
 //! when.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -76,7 +77,10 @@ impl MemberApplyContext<'_> {
     async fn connect(&self) -> Result<Host, MemberApplyError> {
         let model = self.member.cluster.server(&self.member.server)?;
         tracing::debug!(server = self.member.server, "bringing the member up");
-        Ok(self.connections.connect(model, self.time_remaining(), false).await?)
+        Ok(self
+            .connections
+            .connect(model, self.time_remaining(), ConnectMode::FailFast)
+            .await?)
     }
 
     /// Runs the member loop, which observes, decides, and calls the operations of [`MemberBackend`] until the member

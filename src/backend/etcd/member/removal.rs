@@ -1,6 +1,7 @@
 //! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
+use crate::fleet::servers::connections::ConnectMode;
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
@@ -182,7 +183,11 @@ impl MemberRemoval<'_> {
             .filter(|(name, _)| **name != self.member.server);
         let mut asked: FuturesUnordered<_> = others
             .map(|(_, server)| async move {
-                let host = self.connections.connect(server, QUERY_TIMEOUT * 3, false).await.ok()?;
+                let host = self
+                    .connections
+                    .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
+                    .await
+                    .ok()?;
                 self.observe_member_on_server(&host, true)
                     .await
                     .ok()?

@@ -1,6 +1,7 @@
 //! Verifies a started member: how many initial members run, whether it responds, and whether every member is connected
 //! to every other one.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
@@ -89,7 +90,7 @@ impl MemberApplyContext<'_> {
             self.connections,
             &others,
             HEALTH_CHECK_TIMEOUT,
-            false,
+            ConnectMode::FailFast,
             |_, host| async move {
                 let script = Script::new("checking whether the initial member has started")
                     .set("cluster", &self.member.cluster.name)
@@ -302,10 +303,16 @@ impl MemberApplyContext<'_> {
         let session = self.connections.cluster_session(token);
         asked
             .retain(|name, _| servers.contains(name) && session.once_per_run.reserve_writing_bootstrapped_marker(name));
-        let marked = run_on_each_server(self.connections, &asked, HEALTH_CHECK_TIMEOUT, false, |_, host| {
-            let script = &script;
-            async move { host.run_checked(script).await }
-        });
+        let marked = run_on_each_server(
+            self.connections,
+            &asked,
+            HEALTH_CHECK_TIMEOUT,
+            ConnectMode::FailFast,
+            |_, host| {
+                let script = &script;
+                async move { host.run_checked(script).await }
+            },
+        );
         // A missing marker matters only if few of the initial members are left.
         match timeout(HEALTH_CHECK_TIMEOUT, marked).await {
             Ok(marked) => {

@@ -17,7 +17,7 @@ use crate::core::topology::{ClusterName, k3s_address_translation};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::{
     ResultsByServer, errors_to_server_failures, file_name_timestamp, run_on_each_server,
 };
@@ -111,7 +111,7 @@ pub(crate) async fn query_is_bootstrapped(connections: &Connections, cluster: &K
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        false,
+        ConnectMode::FailFast,
         |_, host| async move { observe::observe(&host, cluster).await },
     );
     is_bootstrapped(&observe::to_decision_input(&observed.await))
@@ -138,9 +138,13 @@ pub(crate) async fn find_service_using_translation(
     let script = &Script::new("looking for the service on the translation")
         .set("unit", service)
         .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
-    let asked = run_on_each_server(connections, &cluster.servers, within, false, |_, host| async move {
-        host.run_checked(script).await
-    })
+    let asked = run_on_each_server(
+        connections,
+        &cluster.servers,
+        within,
+        ConnectMode::FailFast,
+        |_, host| async move { host.run_checked(script).await },
+    )
     .await;
     let running = asked.into_iter().filter(|(_, observed)| {
         observed
@@ -196,7 +200,7 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             self.connections,
             &servers,
             self.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |_, host| async move { Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?)) },
         );
         errors_to_server_failures(done.await)

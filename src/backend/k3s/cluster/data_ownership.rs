@@ -3,6 +3,7 @@
 use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::core::membership::k3s::data_ownership::servers_identified_by_etcd_ca;
+use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 impl K3sClusterBackend<'_> {
@@ -22,9 +23,13 @@ impl K3sClusterBackend<'_> {
         previous.retain(|name, _| own.contains(name.as_str()));
         let connections = self.prior_cluster_cleanup.connections;
         let within = self.prior_cluster_cleanup.connect_timeout;
-        let observed = run_on_each_server(connections, &previous, within, false, |_, host| async move {
-            observe::observe(&host, cluster).await
-        });
+        let observed = run_on_each_server(
+            connections,
+            &previous,
+            within,
+            ConnectMode::FailFast,
+            |_, host| async move { observe::observe(&host, cluster).await },
+        );
         for (name, there) in observed.await {
             if let Some(Ok(here)) = staying.get_mut(&name)
                 && !there.is_ok_and(|there| {

@@ -39,7 +39,7 @@ use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::member_list_changes::{self, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
 use crate::fleet::ssh_links::FailedSshLink;
@@ -233,7 +233,7 @@ impl K3sClusterBackend<'_> {
             self.connections(),
             &of.servers,
             self.prior_cluster_cleanup.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let observed = observe::observe(&host, &self.desired_cluster.cluster).await?;
                 Ok(self.desired_cluster.flag_missing_nft_fib_kernel_module(name, observed))
@@ -454,7 +454,7 @@ impl Backend for K3sClusterBackend<'_> {
             self.connections(),
             &self.desired_cluster.cluster.servers,
             self.prior_cluster_cleanup.connect_timeout,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let parts = OptionalClusterFiles {
                     write_nft_rules: !without_rules.contains_key(name),

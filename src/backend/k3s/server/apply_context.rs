@@ -24,7 +24,7 @@ use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::host::{Host, Secret, manual_commands};
 
 /// The inputs of one create or update of a k3s server.
@@ -129,7 +129,11 @@ impl K3sServerApplyContext<'_> {
         };
         Ok(self
             .connections
-            .connect(server, self.time_remaining().min(QUERY_TIMEOUT * 6), false)
+            .connect(
+                server,
+                self.time_remaining().min(QUERY_TIMEOUT * 6),
+                ConnectMode::FailFast,
+            )
             .await?)
     }
 

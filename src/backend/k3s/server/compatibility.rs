@@ -1,5 +1,6 @@
 //! Checks that a k3s server's version, token and node password are compatible with the other servers.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::time::Duration;
 
 use super::apply_context::K3sServerApplyContext;
@@ -83,9 +84,13 @@ impl K3sServerApplyContext<'_> {
         ));
         let servers = &self.server.cluster.servers;
         let within = std::time::Duration::from_secs(30);
-        let reported = run_on_each_server(self.connections, servers, within, false, |_, host| async move {
-            host.run_checked(script).await
-        });
+        let reported = run_on_each_server(
+            self.connections,
+            servers,
+            within,
+            ConnectMode::FailFast,
+            |_, host| async move { host.run_checked(script).await },
+        );
         let lacking = reported.await.into_iter().find(|(_, reported)| {
             reported
                 .as_ref()

@@ -13,7 +13,7 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError};
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, UnitProperties};
 
@@ -188,7 +188,7 @@ impl<'a> K3sServerApplyContext<'a> {
             self.connections,
             servers,
             QUERY_TIMEOUT,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move {
                 let script = Script::new("looking at the private interface")
                     .set(

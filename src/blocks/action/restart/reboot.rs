@@ -1,5 +1,6 @@
 //! The reboots of `etcd_restart`.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ impl MachineRebooter<'_> {
         let server = invocation.cluster.server(name).map_err(|error| error.to_string())?;
         let host = invocation
             .connections
-            .connect(server, QUERY_TIMEOUT * 3, wait_for_boot)
+            .connect(server, QUERY_TIMEOUT * 3, ConnectMode::wait_if(wait_for_boot))
             .await;
         let host = host.map_err(|error| error.to_string())?;
         let machine = observe_before_reboot(&host, &invocation.cluster)

@@ -15,7 +15,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::host::Tunnel;
 
 /// How long a member may take to respond to a health check, or to accept a connection.
@@ -192,7 +192,11 @@ impl Forwarder {
     async fn dial_client_port(&self, name: &str) -> Option<Tunnel> {
         let (_, place) = self.topology.find_server(name).ok()?;
         let server = self.cluster.server(name).ok()?;
-        let host = self.connections.connect(server, QUERY_TIMEOUT, false).await.ok()?;
+        let host = self
+            .connections
+            .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
+            .await
+            .ok()?;
         let mut addresses = vec![place.loopback_address()];
         if self.cluster.adopted_from.is_some() {
             addresses.push(place.private_address);

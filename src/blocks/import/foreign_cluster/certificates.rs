@@ -9,7 +9,7 @@ use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::etcd::certificates::{count_certificates, parse};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::shell_fragments::REPORT_FILE_AS_PROCESS_USER_FUNCTION;
 use crate::host::{Script, Secret};
@@ -38,24 +38,30 @@ pub(super) async fn read_certificates(
     models: &BTreeMap<String, ServerModel>,
     observed: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<ForeignCertificates, Diagnostics> {
-    let read = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |server, host| {
-        let files = observed[server].adoptable_member.certificate_files.clone();
-        async move {
-            let script = Script::new("reading the CA certificates")
-                .set("peer", &files.peer_ca_file)
-                .set("client", &files.client_ca_file)
-                .set("certificate", &files.cert_file)
-                .set("key", &files.key_file)
-                .set("main", observed[server].service.process_id.as_deref().unwrap_or("0"))
-                .include(REPORT_FILE_AS_PROCESS_USER_FUNCTION)
-                .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
-                .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
-            let output = host.run_checked(&script).await?;
-            let text = |key: &str| output.multiline_value(key).map(str::to_owned);
-            let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
-            Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
-        }
-    })
+    let read = run_on_each_server(
+        connections,
+        models,
+        QUERY_TIMEOUT,
+        ConnectMode::FailFast,
+        |server, host| {
+            let files = observed[server].adoptable_member.certificate_files.clone();
+            async move {
+                let script = Script::new("reading the CA certificates")
+                    .set("peer", &files.peer_ca_file)
+                    .set("client", &files.client_ca_file)
+                    .set("certificate", &files.cert_file)
+                    .set("key", &files.key_file)
+                    .set("main", observed[server].service.process_id.as_deref().unwrap_or("0"))
+                    .include(REPORT_FILE_AS_PROCESS_USER_FUNCTION)
+                    .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
+                    .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
+                let output = host.run_checked(&script).await?;
+                let text = |key: &str| output.multiline_value(key).map(str::to_owned);
+                let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
+                Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
+            }
+        },
+    )
     .await;
     let mut trust = ForeignCertificates::default();
     // Compare the certificates, not their text: one certificate may be formatted in several ways.

@@ -23,7 +23,7 @@ use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::pre_adoption_service::{self, ObservedPreAdoptionService};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
@@ -138,13 +138,19 @@ async fn observe_servers(
     models: &BTreeMap<String, ServerModel>,
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
-    let looked = run_on_each_server(connections, models, QUERY_TIMEOUT, false, |_, host| async move {
-        let observation = pre_adoption_service::observe_pre_adoption_service(&host, name, service, None).await?;
-        Ok((
-            PresentedHostKeys::from_host_with_machine_revision(&host).await?,
-            observation,
-        ))
-    })
+    let looked = run_on_each_server(
+        connections,
+        models,
+        QUERY_TIMEOUT,
+        ConnectMode::FailFast,
+        |_, host| async move {
+            let observation = pre_adoption_service::observe_pre_adoption_service(&host, name, service, None).await?;
+            Ok((
+                PresentedHostKeys::from_host_with_machine_revision(&host).await?,
+                observation,
+            ))
+        },
+    )
     .await;
     let mut observed = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();

@@ -7,6 +7,7 @@ use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::pre_adoption_service;
+use crate::fleet::servers::connections::ConnectMode;
 
 impl ClusterResource {
     /// Queries the cluster in `state`, and returns the members that are down.
@@ -37,7 +38,11 @@ impl ClusterResource {
             return false;
         };
         let has_no_member = |(name, server)| async move {
-            let Ok(host) = self.connections.connect(server, OBSERVE_CONNECT_TIMEOUT, false).await else {
+            let Ok(host) = self
+                .connections
+                .connect(server, OBSERVE_CONNECT_TIMEOUT, ConnectMode::FailFast)
+                .await
+            else {
                 return false;
             };
             let observation =

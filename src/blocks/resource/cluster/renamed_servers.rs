@@ -13,7 +13,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::renamed_servers::{names_moved_to_other_servers_machines, planned_server_models};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::server_location::WrongMachineError;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::machine_identity;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -63,7 +63,7 @@ async fn member_name_on_machine(
     name: &str,
 ) -> Option<String> {
     let host = connections
-        .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, false)
+        .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, ConnectMode::FailFast)
         .await
         .ok()?;
     let mut observed = observe(&host, &before.topology, name, None)

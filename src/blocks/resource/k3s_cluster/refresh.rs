@@ -1,5 +1,6 @@
 //! The refresh of a k3s cluster.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
@@ -32,7 +33,7 @@ impl K3sClusterResource {
             &self.connections,
             &cluster.servers,
             OBSERVE_CONNECT_TIMEOUT,
-            false,
+            ConnectMode::FailFast,
             |name, host| async move { decoded.observe_server_and_ssh_links(&host, name).await },
         )
         .await;

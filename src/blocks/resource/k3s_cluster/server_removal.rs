@@ -18,7 +18,7 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::server_location::WrongMachineError;
 use crate::core::membership::server_removal::ServerRemovalRefusal;
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::{machine_identity, mounts};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -53,9 +53,13 @@ pub(super) async fn refuse_name_moved_to_used_machine(
     let cluster = &before.decoded_cluster.cluster;
     let mut asked = cluster.servers.clone();
     asked.retain(|name, _| shifted.values().any(|other| other == name));
-    let observed = run_on_each_server(connections, &asked, CONNECT_TIMEOUT, false, |_, host| async move {
-        observe(&host, cluster).await
-    })
+    let observed = run_on_each_server(
+        connections,
+        &asked,
+        CONNECT_TIMEOUT,
+        ConnectMode::FailFast,
+        |_, host| async move { observe(&host, cluster).await },
+    )
     .await;
     let there = server_locations_and_machines(&before.decoded_cluster, Some(&before), &observed);
     let wrong = shifted.into_iter().filter(|(_, other)| {

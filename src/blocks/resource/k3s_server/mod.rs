@@ -45,7 +45,7 @@ use crate::fleet::members::member_removal::DeleteRequest;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::clock_skew;
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::unreachable;
 use crate::host::Secret;
 use crate::plugin::block::{
@@ -194,7 +194,11 @@ impl K3sServerResource {
         let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
         };
-        let host = match self.connections.connect(server, REFRESH_TIMEOUT, false).await {
+        let host = match self
+            .connections
+            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .await
+        {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;

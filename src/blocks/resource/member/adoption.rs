@@ -2,6 +2,7 @@
 
 pub(crate) mod warnings;
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -75,7 +76,11 @@ impl MemberResource {
                 .entry(block.known(MEMBER.server())?);
             from_value(server).ok().filter(|_| server.is_wholly_known())
         })?;
-        let host = self.connections.connect(&server, REFRESH_TIMEOUT, false).await.ok()?;
+        let host = self
+            .connections
+            .connect(&server, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .await
+            .ok()?;
         Some((server, host))
     }
 }

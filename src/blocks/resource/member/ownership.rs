@@ -9,6 +9,7 @@ use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
+use crate::fleet::servers::connections::ConnectMode;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
@@ -57,7 +58,11 @@ impl MemberResource {
             return Diagnostics::new();
         };
         let name = &member.server;
-        match self.connections.connect(server, REFRESH_TIMEOUT, false).await {
+        match self
+            .connections
+            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .await
+        {
             Ok(_) => Diagnostic::from(MemberBlockRefusal::ServerDeclaredLostResponds { server: name }).into(),
             Err(_) => Diagnostic::from(Warning::MemberOnlyRemovedFromState { server: name }).into(),
         }

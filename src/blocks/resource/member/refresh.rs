@@ -1,5 +1,6 @@
 //! Refreshes a member's state.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeMap;
 
 use time::OffsetDateTime;
@@ -62,7 +63,11 @@ impl MemberResource {
         let Some(model) = decoded.member.server_model() else {
             return (state, Diagnostics::new());
         };
-        let host = match self.connections.connect(model, REFRESH_TIMEOUT, false).await {
+        let host = match self
+            .connections
+            .connect(model, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .await
+        {
             Ok(host) => host,
             Err(error) => {
                 if private.has_flag(PrivateFlag::PeerAddressesNotWritten) {

@@ -9,6 +9,7 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradeReadiness;
 use crate::etcd::version::{MinorVersion, Version, VersionChange, VersionRefusal};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::servers::connections::ConnectMode;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -91,7 +92,7 @@ impl MemberResource {
         } = decoded;
         let host = self
             .connections
-            .connect(member.server_model()?, REFRESH_TIMEOUT, false)
+            .connect(member.server_model()?, REFRESH_TIMEOUT, ConnectMode::FailFast)
             .await
             .ok()?;
         let etcd_client =

@@ -22,7 +22,7 @@ use crate::config::schema::server::{SERVER, configurable_attributes};
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::config::ssh_settings::PresentedHostKeys;
 use crate::fleet::servers::connection_record::SshAccessDenial;
-use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::fleet::servers::unreachable::UnobservedServer;
 use crate::host::{CloudInitStatus, ConnectError, Host, HostFacts};
 use crate::plugin::block::{
@@ -120,7 +120,7 @@ impl ServerResource {
         let deadline = Instant::now() + timeout;
         let host = self
             .connections
-            .connect(server, timeout, wait_for_boot.is_some())
+            .connect(server, timeout, ConnectMode::wait_if(wait_for_boot.is_some()))
             .await
             .map_err(|error| connection_error_diagnostic(server, &error))?;
         let facts = loop {
@@ -163,7 +163,11 @@ impl ServerResource {
             return Ok(server);
         };
         server.host_key = Some(before.to_owned());
-        match self.connections.connect(&server, timeout, true).await {
+        match self
+            .connections
+            .connect(&server, timeout, ConnectMode::WaitForBoot)
+            .await
+        {
             Ok(_) => {}
             Err(ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. })) => server.host_key = None,
             Err(error) => return Err(connection_error_diagnostic(&server, &error)),
@@ -174,7 +178,11 @@ impl ServerResource {
     /// Observes the server without waiting for it to boot. Returns the refresh's diagnostics if that fails. A server
     /// that is down must not stop the others from being managed.
     async fn observe_for_refresh(&self, server: &ServerModel) -> Result<ObservedMachine, Diagnostics> {
-        if let Err(error) = self.connections.connect(server, REFRESH_TIMEOUT, false).await {
+        if let Err(error) = self
+            .connections
+            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .await
+        {
             let unseen = UnobservedServer {
                 connections: &self.connections,
                 name: &server.name,

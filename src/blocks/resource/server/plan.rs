@@ -7,7 +7,7 @@ use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
-use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::connections::{ConnectMode, ConnectionError};
 use crate::fleet::terraform_command;
 use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
@@ -125,9 +125,11 @@ impl ServerResource {
             None if run_notes::no_process_has_refreshed() => wait(UPDATE_CONNECT_TIMEOUT),
             _ => wait(DEFAULT_CREATE_TIMEOUT),
         };
-        let connected = self
-            .connections
-            .connect(&server, max_wait.unwrap_or(REFRESH_TIMEOUT), max_wait.is_some());
+        let connected = self.connections.connect(
+            &server,
+            max_wait.unwrap_or(REFRESH_TIMEOUT),
+            ConnectMode::wait_if(max_wait.is_some()),
+        );
         let error = match connected.await {
             Ok(host) => match host.facts().await {
                 Ok(facts) => return StoredMachineIdentity::from_facts(&facts) != before,

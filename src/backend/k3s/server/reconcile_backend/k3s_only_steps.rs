@@ -1,5 +1,6 @@
 //! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] decides which steps run, and when.
 
+use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
@@ -28,7 +29,7 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
             self.apply_context.connections,
             &cluster.servers,
             QUERY_TIMEOUT * 3,
-            false,
+            ConnectMode::FailFast,
             |_, host| async move { observe::observe(&host, cluster).await },
         )
         .await;
@@ -59,7 +60,7 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
             self.apply_context.connections,
             &server.cluster.servers,
             QUERY_TIMEOUT * 3,
-            false,
+            ConnectMode::FailFast,
             |_, host| async move { install::observe_installation(&host, server, "").await },
         )
         .await;
