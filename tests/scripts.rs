@@ -214,8 +214,8 @@ fn settings_are_read_by_one_function() {
 fn one_function_decides_whether_a_member_has_data() {
     let allowed = [
         "etcd/wal/has_log.sh",
-        "backend/etcd/member/old_entries.sh",
-        "backend/etcd/member/old_api.sh",
+        "backend/etcd/member/versions/old_entries.sh",
+        "backend/etcd/member/versions/old_api.sh",
         "etcd/adoptable_member.rs",
     ];
     assert_only_in("use has_log", &allowed, |line| {
@@ -279,7 +279,7 @@ fn changes_of_files_outlast_a_power_cut() {
     assert_only_in(
         "use write_text or Script::write_file",
         // The guard writes `trusts` at each start. The other one only sets the time of a mark that is on the disk.
-        &["backend/k3s/guard.sh", "backend/etcd/member/snapshot.sh"],
+        &["backend/k3s/guard.sh", "backend/etcd/member/versions/snapshot.sh"],
         |line| after(line, ">") || after(line, "touch "),
     );
     // These rename what is written again when it is lost: caches, metrics and notes. `put_place` and `put_aside` leave
@@ -342,8 +342,8 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     let others = [
         "etcd/release/fetch.sh",
         "host/hosts_file/edit.sh",
-        "backend/etcd/member/hand_over.sh",
-        "backend/etcd/member/go_back.sh",
+        "backend/etcd/member/adoption/hand_over.sh",
+        "backend/etcd/member/adoption/go_back.sh",
     ];
     assert_only_in("root works in the data directory", &others, |line| {
         let touches = [

@@ -23,22 +23,22 @@ impl NewestTerraformObjects {
         resource_key: &str,
         object: Option<TerraformObjectId>,
     ) -> Option<Option<TerraformObjectId>> {
-        let mut objects = self
+        let mut owners = self
             .owner_ids_by_resource_key
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        objects.insert(resource_key.to_owned(), object)
+        owners.insert(resource_key.to_owned(), object)
     }
 
     /// Restores the record that [`Self::record_owner`] returned.
-    pub fn restore_previous_owner(&self, resource_key: &str, before: Option<Option<TerraformObjectId>>) {
-        let mut objects = self
+    pub fn restore_previous_owner(&self, resource_key: &str, previous: Option<Option<TerraformObjectId>>) {
+        let mut owners = self
             .owner_ids_by_resource_key
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        match before {
-            Some(before) => objects.insert(resource_key.to_owned(), before),
-            None => objects.remove(resource_key),
+        match previous {
+            Some(previous) => owners.insert(resource_key.to_owned(), previous),
+            None => owners.remove(resource_key),
         };
     }
 
@@ -53,15 +53,15 @@ impl NewestTerraformObjects {
         &self,
         resource_key: &str,
         object: Option<&TerraformObjectId>,
-        goes: bool,
+        is_delete: bool,
     ) -> bool {
         let mut planned = self
             .kept_and_deleted_ids_by_resource_key
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let of_thing = planned.entry(resource_key.to_owned()).or_default();
-        of_thing[usize::from(goes)] = Some(object.cloned());
-        matches!(of_thing, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
+        let kept_and_deleted = planned.entry(resource_key.to_owned()).or_default();
+        kept_and_deleted[usize::from(is_delete)] = Some(object.cloned());
+        matches!(kept_and_deleted, [Some(retained), Some(deleted)] if retained.is_none() || retained == deleted)
     }
 
     /// Forgets the recorded plans if they may be those of an earlier run. Returns whether it did.
@@ -76,13 +76,13 @@ impl NewestTerraformObjects {
         later_run
     }
 
-    /// Whether a newer Terraform object than `own` owns the resource; `None` if this process does not know.
-    pub fn has_newer_owner(&self, resource_key: &str, own: Option<&TerraformObjectId>) -> Option<bool> {
-        let objects = self
+    /// Whether a newer Terraform object than `own_id` owns the resource; `None` if this process does not know.
+    pub fn has_newer_owner(&self, resource_key: &str, own_id: Option<&TerraformObjectId>) -> Option<bool> {
+        let owners = self
             .owner_ids_by_resource_key
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        objects.get(resource_key).map(|newest| newest.as_ref() != own)
+        owners.get(resource_key).map(|newest| newest.as_ref() != own_id)
     }
 }
 
@@ -113,10 +113,10 @@ mod tests {
         assert_eq!(newest.has_newer_owner("m", one("0a").as_ref()), None);
         newest.record_owner("m", None);
         assert_eq!(newest.has_newer_owner("m", None), Some(false));
-        let before = newest.record_owner("m", one("1b"));
+        let previous = newest.record_owner("m", one("1b"));
         assert_eq!(newest.has_newer_owner("m", None), Some(true));
         assert_eq!(newest.has_newer_owner("m", one("1b").as_ref()), Some(false));
-        newest.restore_previous_owner("m", before);
+        newest.restore_previous_owner("m", previous);
         assert_eq!(newest.has_newer_owner("m", None), Some(false));
         newest.restore_previous_owner("m", None);
         assert_eq!(newest.has_newer_owner("m", None), None);

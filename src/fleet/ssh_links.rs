@@ -14,13 +14,12 @@ use std::time::Duration;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
 use crate::core::topology::ssh_links::{
     SshLinkTraffic, SshLinksOfServer, relays_by_outbound_only_server, ssh_link_loopback_endpoint, ssh_links_by_server,
 };
 use crate::core::topology::{Endpoint, ServerName, Topology};
 use crate::fleet::servers::connections::{ConnectMode, Connections};
-use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
+use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::fleet::servers::ports_in_use;
 use crate::fleet::shell_fragments::KEY_FILE_IS_COMPLETE_FUNCTION;
 use crate::host::{
@@ -28,12 +27,12 @@ use crate::host::{
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
-pub(crate) use diagnose::mark_dialed_pairs_with_failed_links;
 use files::{
-    ReportedSshLinkKeys, SSH_LINKS_CONFIG_DIR, SshTrustFile, link_to_peer_unit_name, link_to_relay_unit_name,
-    parse_ed25519_public_key, parse_keys_by_server, render_relay_authorized_keys, render_relay_sshd_config,
-    ssh_link_units_for_server,
+    ReportedSshLinkKeys, SSH_LINKS_CONFIG_DIR, SshTrustFile, parse_ed25519_public_key, parse_keys_by_server,
+    render_relay_authorized_keys, render_relay_sshd_config, ssh_link_units_for_server,
 };
+
+pub(crate) use diagnose::mark_dialed_pairs_with_failed_links;
 
 /// The shell functions that remove SSH links from a server.
 const REMOVE_SSH_LINKS_FUNCTIONS: ShellFragment =
@@ -67,6 +66,21 @@ pub(crate) struct SshLinkReconciler<'a> {
     pub timeout: Duration,
 }
 
+/// What a round does with the next keys of a rotation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyStep {
+    /// All servers learn to accept them.
+    Distribute,
+    /// All servers begin to use them.
+    Switch,
+}
+
+struct RoundOutcome {
+    failed_links: Vec<FailedSshLink>,
+    /// Whether there are next keys, and all servers accept them.
+    next_keys_are_accepted: bool,
+}
+
 /// A link that did not come up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FailedSshLink {
@@ -86,14 +100,14 @@ pub(crate) struct FailedSshLink {
 /// The value of the attribute `links`: the relays of each `outbound_only` server. Null if there are none.
 pub(crate) fn links_attribute_value(topology: &Topology) -> Value {
     let list = |relays: Vec<ServerName>| Value::List(relays.iter().map(|relay| relay.as_str().into()).collect());
-    let taken: BTreeMap<String, Value> = relays_by_outbound_only_server(topology)
+    let relays_by_server: BTreeMap<String, Value> = relays_by_outbound_only_server(topology)
         .into_iter()
         .map(|(name, relays)| (name.to_string(), list(relays)))
         .collect();
-    if taken.is_empty() {
+    if relays_by_server.is_empty() {
         Value::Null
     } else {
-        Value::Map(taken)
+        Value::Map(relays_by_server)
     }
 }
 
@@ -143,8 +157,8 @@ pub(crate) fn stopped_link_and_key_rotation_warnings(
 
 /// The names of the link services that a server should have.
 pub(crate) fn unit_names_for_server(topology: &Topology, traffic: SshLinkTraffic<'_>, server: &str) -> Vec<String> {
-    let all = ssh_links_by_server(topology, traffic);
-    let Some((name, links)) = all.iter().find(|(name, _)| name.as_str() == server) else {
+    let links_by_server = ssh_links_by_server(topology, traffic);
+    let Some((name, links)) = links_by_server.iter().find(|(name, _)| name.as_str() == server) else {
         return Vec::new();
     };
     let units = ssh_link_units_for_server(
@@ -168,15 +182,17 @@ impl SshLinkReconciler<'_> {
     ///
     /// Keys are rotated in two rounds: all servers accept the next keys before any server uses them.
     pub(crate) async fn reconcile(&self) -> Vec<FailedSshLink> {
-        let mut all = ssh_links_by_server(self.topology, self.tunneled_traffic);
+        let mut links_by_server = ssh_links_by_server(self.topology, self.tunneled_traffic);
         for (relay, outbound_servers) in &self.links_of_leaving_servers {
-            all.entry(relay.clone())
+            links_by_server
+                .entry(relay.clone())
                 .or_default()
                 .accepted_servers_with_permissions
                 .extend(outbound_servers.clone());
         }
         let unlinked = self.servers_matching(|name| {
-            self.servers_with_prior_ssh_links.contains(name) && all.keys().all(|linked| linked.as_str() != name)
+            self.servers_with_prior_ssh_links.contains(name)
+                && links_by_server.keys().all(|linked| linked.as_str() != name)
         });
         run_on_each_server(
             self.connections,
@@ -186,10 +202,11 @@ impl SshLinkReconciler<'_> {
             |_, host| async move { self.remove_from_host(&host).await },
         )
         .await;
-        match self.install_keys_and_await_links_once(&all, false).await {
-            (down, true) if down.is_empty() => self.install_keys_and_await_links_once(&all, true).await.0,
-            (down, _) => down,
+        let first_round = self.run_round(&links_by_server, KeyStep::Distribute).await;
+        if first_round.failed_links.is_empty() && first_round.next_keys_are_accepted {
+            return self.run_round(&links_by_server, KeyStep::Switch).await.failed_links;
         }
+        first_round.failed_links
     }
 
     /// Closes the links that were kept for leaving servers, unless one of those servers is still in `remaining`.
@@ -210,76 +227,96 @@ impl SshLinkReconciler<'_> {
         }
     }
 
-    /// Generates keys, installs files and waits for the links on all servers, once; `switch` starts to use the next
-    /// keys. Returns the links that are down, and whether there are next keys that all servers accept.
-    async fn install_keys_and_await_links_once(
-        &self,
-        all: &BTreeMap<ServerName, SshLinksOfServer>,
-        switch: bool,
-    ) -> (Vec<FailedSshLink>, bool) {
-        let of: &BTreeMap<&str, _> = &all.iter().map(|(name, links)| (name.as_str(), (name, links))).collect();
-        let servers = self.servers_matching(|name| of.contains_key(name));
+    /// Generates keys, installs files and waits for the links on all servers.
+    async fn run_round(&self, links_by_server: &BTreeMap<ServerName, SshLinksOfServer>, step: KeyStep) -> RoundOutcome {
+        let by_name: &BTreeMap<&str, _> = &links_by_server
+            .iter()
+            .map(|(name, links)| (name.as_str(), (name, links)))
+            .collect();
+        let mut servers = self.servers_matching(|name| by_name.contains_key(name));
+        let read_keys = |_, host| async move { self.generate_and_read_keys(&host, step).await };
         let keys = &run_on_each_server(
             self.connections,
             &servers,
             self.timeout,
             ConnectMode::FailFast,
-            |_, host| async move { self.generate_and_read_keys(&host, switch).await },
+            read_keys,
         )
         .await;
-        let having_keys = |relays: bool| {
-            self.servers_matching(|name| {
-                keys.get(name).is_some_and(Result::is_ok)
-                    && of[name].1.accepted_servers_with_permissions.is_empty() != relays
-            })
+        servers.retain(|name, _| keys.get(name).is_some_and(Result::is_ok));
+        let (outbound_servers, relays): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            servers.into_iter().partition(|(name, _)| {
+                let (_, links) = by_name[name.as_str()];
+                links.accepted_servers_with_permissions.is_empty()
+            });
+
+        let install_order = match step {
+            // A connection keeps the permissions that it began with.
+            KeyStep::Distribute => [&relays, &outbound_servers],
+            // Relays close links now, and SSH to an `outbound_only` server may use one.
+            KeyStep::Switch => [&outbound_servers, &relays],
         };
-        let outbound_servers = having_keys(false);
-        let relays = having_keys(true);
-        let mut put = ResultsByServer::new();
-        let mut down = ResultsByServer::new();
-        // A connection keeps the permissions that it began with, so relays come first. But when keys switch, relays
-        // close links, and SSH to an `outbound_only` server may use one.
-        for servers in if switch {
-            [&outbound_servers, &relays]
-        } else {
-            [&relays, &outbound_servers]
-        } {
-            let work = |name, host| async move { self.install_on_host(&host, of[name].0, of[name].1, keys).await };
-            put.extend(run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, work).await);
+        let mut installs = ResultsByServer::new();
+        for servers in install_order {
+            let install = |name, host| async move {
+                let (server, links) = by_name[name];
+                self.install_on_host(&host, server, links, keys).await
+            };
+            installs.extend(
+                run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, install).await,
+            );
         }
+
+        let mut dead_endpoints = ResultsByServer::new();
         for servers in [&relays, &outbound_servers] {
-            let work = |name, host| async move { self.await_links_and_list_dead_endpoints(&host, of[name].1).await };
-            down.extend(run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, work).await);
+            let wait = |name, host| async move {
+                let (_, links) = by_name[name];
+                self.await_links(&host, links).await
+            };
+            dead_endpoints
+                .extend(run_on_each_server(self.connections, servers, self.timeout, ConnectMode::FailFast, wait).await);
         }
-        let accepted = put.values().flatten().count() == all.len()
-            && keys
-                .values()
-                .flatten()
-                .any(|keys| keys.own_client_public_keys.len() > 1 || keys.own_host_public_keys.len() > 1);
-        (self.diagnose_failed_links(all, keys, &put, &down).await, accepted)
+
+        let has_next_keys = keys
+            .values()
+            .flatten()
+            .any(|keys| keys.own_client_public_keys.len() > 1 || keys.own_host_public_keys.len() > 1);
+        let results = diagnose::RoundResults {
+            links_by_server,
+            keys,
+            installs: &installs,
+            dead_endpoints: &dead_endpoints,
+        };
+        RoundOutcome {
+            failed_links: self.diagnose_failed_links(&results).await,
+            next_keys_are_accepted: has_next_keys && installs.values().flatten().count() == links_by_server.len(),
+        }
     }
 
     fn cluster_name_for_link_files(&self) -> String {
         cluster_name_for_link_files(self.topology, self.tunneled_traffic)
     }
 
-    fn servers_matching(&self, desired: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
+    fn servers_matching(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<String, ServerModel> {
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| desired(name));
+        servers.retain(|name, _| is_selected(name));
         servers
     }
 
-    /// Removes all link files and services from the servers that `on` selects. Relays come last, since the provider may
+    /// Removes all link files and services from the servers that `is_selected` selects. Relays come last, since the provider may
     /// reach the other servers through them.
-    pub(crate) async fn remove_from_servers(&self, on: impl Fn(&str) -> bool) {
-        let all = ssh_links_by_server(self.topology, self.tunneled_traffic);
-        let taking = |name: &str| {
-            all.iter()
+    pub(crate) async fn remove_from_servers(&self, is_selected: impl Fn(&str) -> bool) {
+        let links_by_server = ssh_links_by_server(self.topology, self.tunneled_traffic);
+        let is_relay = |name: &str| {
+            links_by_server
+                .iter()
                 .any(|(server, links)| server.as_str() == name && !links.accepted_servers_with_permissions.is_empty())
         };
         for relays in [false, true] {
             let servers = self.servers_matching(|name| {
-                on(name) && taking(name) == relays && all.keys().any(|server| server.as_str() == name)
+                is_selected(name)
+                    && is_relay(name) == relays
+                    && links_by_server.keys().any(|server| server.as_str() == name)
             });
             run_on_each_server(
                 self.connections,
@@ -300,14 +337,14 @@ impl SshLinkReconciler<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    async fn generate_and_read_keys(&self, host: &Host, switch: bool) -> Result<ReportedSshLinkKeys, RunError> {
+    async fn generate_and_read_keys(&self, host: &Host, step: KeyStep) -> Result<ReportedSshLinkKeys, RunError> {
         let script = Script::new("making keys for links")
             .set("cluster", self.cluster_name_for_link_files())
             .set(
                 "generation",
                 format!("({})", self.key_rotation_trigger.unwrap_or_default()),
             )
-            .set("switch", if switch { "yes" } else { "" })
+            .set("switch", if step == KeyStep::Switch { "yes" } else { "" })
             .include(PRIVILEGE_FUNCTIONS)
             .set("link_port", self.tunneled_traffic.relay_ssh_port().to_string())
             .include(ports_in_use::REPORT_PORTS_IN_USE_FUNCTION)
@@ -349,21 +386,21 @@ impl SshLinkReconciler<'_> {
         keys: &ResultsByServer<ReportedSshLinkKeys>,
     ) -> Result<(), RunError> {
         let cluster = &self.cluster_name_for_link_files();
-        let Some(place) = self.topology.servers().get(server) else {
+        let Some(definition) = self.topology.servers().get(server) else {
             return Ok(());
         };
         // For a server that could not be queried, the keys that this server already knows stay.
         let key = |kind: SshTrustFile, name: &str| {
-            let own = keys.get(name).and_then(|keys| keys.as_ref().ok());
-            let fresh = own.map(|keys| match kind {
+            let reported = keys.get(name).and_then(|keys| keys.as_ref().ok());
+            let fresh = reported.map(|keys| match kind {
                 SshTrustFile::AuthorizedKeys => keys.own_client_public_keys.clone(),
                 SshTrustFile::KnownHosts => keys.own_host_public_keys.clone(),
             });
-            let here = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
+            let local = keys.get(server.as_str()).and_then(|keys| keys.as_ref().ok());
             fresh
                 .filter(|keys| !keys.is_empty())
                 .or_else(|| {
-                    here?
+                    local?
                         .trusted_keys_by_file_and_server
                         .get(&(kind, name.to_owned()))
                         .cloned()
@@ -375,15 +412,15 @@ impl SshLinkReconciler<'_> {
             .keys()
             .chain(links.peers_reached_via_relays.values().flat_map(BTreeMap::keys))
             .collect();
-        let believed = relays.into_iter().fold(String::new(), |mut text, relay| {
+        let known_hosts = relays.into_iter().fold(String::new(), |mut text, relay| {
             for key in key(SshTrustFile::KnownHosts, relay.as_str()) {
                 let _ = writeln!(text, "{relay} {key}");
             }
             text
         });
-        let at = |name: &str| format!("{SSH_LINKS_CONFIG_DIR}/{cluster}/{name}");
-        let link = include_str!("ssh_links/link.sh").replace("@CLUSTER@", cluster.as_str());
-        let units = ssh_link_units_for_server(cluster, links, place);
+        let path = |name: &str| format!("{SSH_LINKS_CONFIG_DIR}/{cluster}/{name}");
+        let link_script = include_str!("ssh_links/link.sh").replace("@CLUSTER@", cluster.as_str());
+        let units = ssh_link_units_for_server(cluster, links, definition);
         let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
         let mut script = Script::new("making links")
             .set("cluster", cluster.as_str())
@@ -391,21 +428,21 @@ impl SshLinkReconciler<'_> {
             .include(REMOVE_SSH_LINKS_FUNCTIONS)
             .line("# shellcheck disable=SC2086\ndrop_links \"$cluster\" $units; again=; settings=")
             .write_file(&FileToWrite::owned_by_root(
-                at("run"),
+                path("run"),
                 0o755,
-                format!("#!/bin/sh\n# Managed by Terraform.\n{link}"),
+                format!("#!/bin/sh\n# Managed by Terraform.\n{link_script}"),
             ))
-            .write_file(&FileToWrite::owned_by_root(at("known_hosts"), 0o644, believed))
-            .set("keys", at("authorized_keys"))
+            .write_file(&FileToWrite::owned_by_root(path("known_hosts"), 0o644, known_hosts))
+            .set("keys", path("authorized_keys"))
             .line("former=$(cat \"$keys\" 2>/dev/null || true)")
             .write_file(&FileToWrite::owned_by_root(
-                at("authorized_keys"),
+                path("authorized_keys"),
                 0o644,
                 render_relay_authorized_keys(links, |name| key(SshTrustFile::AuthorizedKeys, name)),
             ))
             .line("changed=0")
             .write_file(&FileToWrite::owned_by_root(
-                at("sshd_config"),
+                path("sshd_config"),
                 0o644,
                 render_relay_sshd_config(cluster, self.tunneled_traffic.relay_ssh_port(), links),
             ))
@@ -442,29 +479,28 @@ impl SshLinkReconciler<'_> {
     }
 
     /// Waits for the local ends of a server's links, and returns those that don't listen or that lead to no SSH server.
-    async fn await_links_and_list_dead_endpoints(
-        &self,
-        host: &Host,
-        links: &SshLinksOfServer,
-    ) -> Result<BTreeSet<SocketAddr>, RunError> {
-        let places: Vec<String> = links
+    async fn await_links(&self, host: &Host, links: &SshLinksOfServer) -> Result<BTreeSet<SocketAddr>, RunError> {
+        let endpoints: Vec<String> = links
             .local_forwarded_endpoints_by_peer
             .values()
             .map(ToString::to_string)
             .collect();
-        if places.is_empty() {
+        if endpoints.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let ssh_places: Vec<String> = self
+        let ssh_endpoints: Vec<String> = self
             .relay_addresses_of_forwarded_ssh_ports(links)
             .iter()
-            .map(|(_, place)| place.to_string())
+            .map(|(_, endpoint)| endpoint.to_string())
             .collect();
         let script = Script::new("waiting for links")
-            .set("places", places.join(" "))
-            .set("ssh_places", ssh_places.join(" "))
+            .set("places", endpoints.join(" "))
+            .set("ssh_places", ssh_endpoints.join(" "))
             .include(AWAIT_SSH_LINKS_UP_SCRIPT);
         let output = host.run_checked(&script).await?;
-        Ok(output.values("down").filter_map(|place| place.parse().ok()).collect())
+        Ok(output
+            .values("down")
+            .filter_map(|endpoint| endpoint.parse().ok())
+            .collect())
     }
 }

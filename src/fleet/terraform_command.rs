@@ -28,15 +28,15 @@ impl TerraformCommand {
     /// Parses Terraform's arguments. `variable` reads environment variables, since Terraform takes further options from
     /// `TF_CLI_ARGS`.
     fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
-        let words = || arguments.iter().skip(1).map(String::as_str);
-        let name = words().find(|word| matches!(*word, "plan" | "apply" | "destroy" | "test"));
-        let own = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
-        let added = [variable("TF_CLI_ARGS"), own];
+        let given = || arguments.iter().skip(1).map(String::as_str);
+        let name = given().find(|argument| matches!(*argument, "plan" | "apply" | "destroy" | "test"));
+        let command_options = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
+        let added = [variable("TF_CLI_ARGS"), command_options];
         let added = added.iter().flatten().flat_map(|text| text.split_whitespace());
-        let all: Vec<&str> = added.chain(words()).collect();
-        let options: Vec<&str> = all
+        let all_arguments: Vec<&str> = added.chain(given()).collect();
+        let options: Vec<&str> = all_arguments
             .iter()
-            .filter_map(|word| word.strip_prefix("--").or_else(|| word.strip_prefix('-')))
+            .filter_map(|argument| argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')))
             .collect();
         // As in Go's `flag`, the last one counts.
         let switch = |desired: &str| {
@@ -45,7 +45,8 @@ impl TerraformCommand {
                 (name == desired).then_some(matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE"))
             })
         };
-        let replaces = |block: &str| switch("replace").is_some() && all.iter().any(|word| word.contains(block));
+        let replaces =
+            |block: &str| switch("replace").is_some() && all_arguments.iter().any(|argument| argument.contains(block));
         let is_destroy = name == Some("destroy") || switch("destroy") == Some(true);
         Self {
             is_destroy,

@@ -96,18 +96,18 @@ pub(crate) async fn detect_and_record_data_divergence(
     cluster: &str,
     observations: &mut BTreeMap<ServerName, MemberStatusObservation>,
 ) {
-    let asked = |(name, look): (&ServerName, &MemberStatusObservation)| {
+    let to_response = |(name, observation): (&ServerName, &MemberStatusObservation)| {
         Some((
             name.to_string(),
-            look.responsive_member_api.as_ref()?.0.clone(),
-            look.etcd_status.clone()?,
+            observation.responsive_member_api.as_ref()?.0.clone(),
+            observation.etcd_status.clone()?,
         ))
     };
-    let responses: Vec<data_comparison::RespondingMember> = observations.iter().filter_map(asked).collect();
-    let found =
+    let responses: Vec<data_comparison::RespondingMember> = observations.iter().filter_map(to_response).collect();
+    let divergence =
         data_comparison::compare_revisions_only(&responses, cluster, Distribution::Etcd, observations.len()).await;
-    if let Some(look) = observations.values_mut().next() {
-        look.data_divergence_message = found.map(|found| found.describe_differing_members());
+    if let Some(observation) = observations.values_mut().next() {
+        observation.data_divergence_message = divergence.map(|divergence| divergence.describe_differing_members());
     }
 }
 
@@ -134,12 +134,15 @@ pub(crate) fn observation_most_voters_agree_with<'a>(
 ) -> Option<&'a MemberStatusObservation> {
     let voters: Vec<(&ServerName, &MemberStatusObservation)> = observations
         .iter()
-        .filter(|(_, look)| look.etcd_status.as_ref().is_some_and(is_voter_with_leader))
+        .filter(|(_, observation)| observation.etcd_status.as_ref().is_some_and(is_voter_with_leader))
         .collect();
-    let responses = voters.iter().enumerate().filter_map(|(at, (name, look))| {
-        let status = look.etcd_status.as_ref().filter(|_| look.quorum_confirmed_read)?;
+    let responses = voters.iter().enumerate().filter_map(|(index, (name, observation))| {
+        let status = observation
+            .etcd_status
+            .as_ref()
+            .filter(|_| observation.quorum_confirmed_read)?;
         let leader_id = status.leader_id;
-        let members = look.member_list.clone()?;
+        let members = observation.member_list.clone()?;
         let runs_on_another_members_data = detect_copied_data(
             name.as_str(),
             status.member_id,
@@ -147,7 +150,7 @@ pub(crate) fn observation_most_voters_agree_with<'a>(
         )
         .is_some();
         Some((
-            at,
+            index,
             VoterResponse {
                 leader_id,
                 members,
@@ -156,7 +159,7 @@ pub(crate) fn observation_most_voters_agree_with<'a>(
         ))
     });
     let responses: BTreeMap<usize, VoterResponse> = responses.collect();
-    find_majority_response(&responses, voters.len()).map(|at| voters[at].1)
+    find_majority_response(&responses, voters.len()).map(|index| voters[index].1)
 }
 
 /// Facts about a member that come from its server, not from etcd's API.
@@ -210,55 +213,62 @@ pub(crate) struct RejectedPeerConnections {
     pub error: String,
 }
 
-/// Observes one server and its member, for no longer than `within`.
+/// Observes one server and its member, for no longer than `time_limit`.
 pub(crate) async fn observe_status(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
     name: &ServerName,
-    within: Duration,
+    time_limit: Duration,
 ) -> MemberStatusObservation {
-    let deadline = Instant::now() + within;
-    let mut look = MemberStatusObservation::default();
-    let late = || format!("no answer within {}", humantime::format_duration(within));
-    match tokio::time::timeout_at(deadline, observe_server(connections, cluster, topology, name, within)).await {
-        Ok(Ok(server)) => look.server_status = server,
-        Ok(Err(why)) => look.ssh_or_script_error = Some(why),
-        Err(_) => look.ssh_or_script_error = Some(late()),
+    let deadline = Instant::now() + time_limit;
+    let mut observation = MemberStatusObservation::default();
+    let timeout_message = || format!("no answer within {}", humantime::format_duration(time_limit));
+    match tokio::time::timeout_at(
+        deadline,
+        observe_server(connections, cluster, topology, name, time_limit),
+    )
+    .await
+    {
+        Ok(Ok(server)) => observation.server_status = server,
+        Ok(Err(error)) => observation.ssh_or_script_error = Some(error.to_string()),
+        Err(_) => observation.ssh_or_script_error = Some(timeout_message()),
     }
-    if look.ssh_or_script_error.is_some() || !look.server_status.service_is_active() {
-        return look;
+    if observation.ssh_or_script_error.is_some() || !observation.server_status.service_is_active() {
+        return observation;
     }
     let Some(etcd_client) = EtcdClient::with_borrowed_certificate(
         connections,
         cluster,
         topology,
-        look.server_status.borrowed_client_certificate.take(),
+        observation.server_status.borrowed_client_certificate.take(),
     ) else {
-        look.etcd_status_error =
+        observation.etcd_status_error =
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
-        return look;
+        return observation;
     };
     let dialing = dial_peers(
         connections,
         cluster,
         topology,
         name,
-        look.server_status.peer_addresses_in_hosts_file.clone(),
+        observation.server_status.peer_addresses_in_hosts_file.clone(),
     );
-    let asking = query_member_into_observation(&etcd_client, name.as_str(), deadline, &mut look);
-    let (dialed, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialing), asking);
-    look.peer_dial_results = dialed.unwrap_or_default();
-    if let Some(before) = &look.metrics {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let now = etcd_client.metrics(name.as_str(), left).await.ok();
-        let meanwhile = now
-            .and_then(|now| now.fsync_count_mean_and_slow_count(Some(before)))
+    let querying = query_member_into_observation(&etcd_client, name.as_str(), deadline, &mut observation);
+    let (dialed, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialing), querying);
+    observation.peer_dial_results = dialed.unwrap_or_default();
+    if let Some(before) = &observation.metrics {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let after = etcd_client.metrics(name.as_str(), time_left).await.ok();
+        let during_observation = after
+            .and_then(|after| after.fsync_count_mean_and_slow_count(Some(before)))
             .map(FsyncStats::from);
-        let all = || before.fsync_count_mean_and_slow_count(None).map(FsyncStats::from);
-        look.fsync_stats = meanwhile.filter(FsyncStats::has_enough_samples).or_else(all);
+        let since_start = || before.fsync_count_mean_and_slow_count(None).map(FsyncStats::from);
+        observation.fsync_stats = during_observation
+            .filter(FsyncStats::has_enough_samples)
+            .or_else(since_start);
     }
-    look
+    observation
 }
 
 /// Dials every peer from the server, at the addresses that its etcd uses. etcd's metrics are not enough, since a stale
@@ -291,44 +301,44 @@ async fn query_member_into_observation(
     etcd_client: &EtcdClient<'_>,
     name: &str,
     deadline: Instant,
-    look: &mut MemberStatusObservation,
+    observation: &mut MemberStatusObservation,
 ) {
-    let left = || deadline.saturating_duration_since(Instant::now());
-    let api = async {
+    let time_left = || deadline.saturating_duration_since(Instant::now());
+    let queries = async {
         let (api, status) = etcd_client.query_status_until(name, deadline).await?;
         // Without a quorum, the last two queries get no response.
-        let within = left().min(QUORUM_QUERY_TIMEOUT);
+        let time_limit = time_left().min(QUORUM_QUERY_TIMEOUT);
         // etcd fails the reads that wait while the leader changes.
         let confirm = async {
-            match api.confirm_quorum(within).await {
+            match api.confirm_quorum(time_limit).await {
                 outcome @ (Ok(()) | Err(ApiError::Timeout { .. })) => outcome,
-                Err(_) => api.confirm_quorum(left().min(QUORUM_QUERY_TIMEOUT)).await,
+                Err(_) => api.confirm_quorum(time_left().min(QUORUM_QUERY_TIMEOUT)).await,
             }
         };
-        let asked = tokio::join!(api.members(within), probe_write(&api, within), confirm);
-        Ok::<_, EtcdClientError>((api, status, asked))
+        let responses = tokio::join!(api.members(time_limit), probe_write(&api, time_limit), confirm);
+        Ok::<_, EtcdClientError>((api, status, responses))
     };
-    let (answered, metrics) = tokio::join!(api, etcd_client.metrics(name, left()));
-    look.metrics = metrics.ok();
-    match answered {
-        Ok((api, status, (members, written, confirmed))) => {
-            look.responsive_member_api = Some(ResponsiveMemberApi(api));
-            look.member_list = members.ok();
-            look.quorum_confirmed_read = confirmed.is_ok();
-            let mut failed_read = confirmed.err();
-            match written {
-                Ok(alarms) => look.alarms_with_member_ids = alarms,
-                Err(WriteProbeError::WritesStalled) => look.writes_hang_while_reads_work = true,
+    let (result, metrics) = tokio::join!(queries, etcd_client.metrics(name, time_left()));
+    observation.metrics = metrics.ok();
+    match result {
+        Ok((api, status, (members, write_probe, quorum_read))) => {
+            observation.responsive_member_api = Some(ResponsiveMemberApi(api));
+            observation.member_list = members.ok();
+            observation.quorum_confirmed_read = quorum_read.is_ok();
+            let mut failed_read = quorum_read.err();
+            match write_probe {
+                Ok(alarms) => observation.alarms_with_member_ids = alarms,
+                Err(WriteProbeError::WritesStalled) => observation.writes_hang_while_reads_work = true,
                 Err(WriteProbeError::WriteAndReadFailed(error)) => failed_read = failed_read.or(Some(error)),
                 Err(WriteProbeError::RequestRejected) => {}
             }
             // A learner serves no linearizable read.
-            look.quorum_read_error = failed_read
+            observation.quorum_read_error = failed_read
                 .filter(|_| !status.is_learner)
                 .map(|error| error.to_string());
-            look.etcd_status = Some(status);
+            observation.etcd_status = Some(status);
         }
-        Err(error) => look.etcd_status_error = Some(error.to_string()),
+        Err(error) => observation.etcd_status_error = Some(error.to_string()),
     }
 }
 
@@ -337,24 +347,20 @@ async fn observe_server(
     cluster: &ClusterModel,
     topology: &Topology,
     name: &ServerName,
-    within: Duration,
-) -> Result<ServerStatus, String> {
+    time_limit: Duration,
+) -> anyhow::Result<ServerStatus> {
     let model = cluster
         .servers
         .get(name.as_str())
-        .ok_or_else(|| format!("there is no server {name}"))?;
-    let host = connections
-        .connect(model, within, ConnectMode::FailFast)
-        .await
-        .map_err(|error| error.to_string())?;
-    let own = topology.servers().get(name);
-    let own_ports = own.map(|own| format!("{} {}", own.peer_port, own.client_port));
+        .ok_or_else(|| anyhow::anyhow!("there is no server {name}"))?;
+    let host = connections.connect(model, time_limit, ConnectMode::FailFast).await?;
+    let server = topology.servers().get(name);
+    let own_ports = server.map(|server| format!("{} {}", server.peer_port, server.client_port));
     let script = status_script_for_all_servers(topology).set("own_ports", own_ports.unwrap_or_default());
     let output = host
-        .run_checked(&script.include(OBSERVE_SCRIPT).with_fixed_timeout(within))
-        .await
-        .map_err(|error| error.to_string())?;
-    let own_port = own.map_or(0, |own| own.peer_port);
+        .run_checked(&script.include(OBSERVE_SCRIPT).with_fixed_timeout(time_limit))
+        .await?;
+    let own_port = server.map_or(0, |server| server.peer_port);
     Ok(parse_server_status(&output, topology, own_port, clock::system_time()))
 }
 
@@ -396,13 +402,13 @@ pub(crate) fn parse_server_status(
             .collect::<Vec<_>>()
     };
     let names = topology.server_names_by_stable_dns_name();
-    let lines = hosts_file::BlockEntry::parse_all(output)
+    let hosts_entries = hosts_file::BlockEntry::parse_all(output)
         .filter_map(|line| Some((names.get(line.member_host_name)?.to_string(), line)));
-    let lines: BTreeMap<String, hosts_file::BlockEntry<'_>> = lines.collect();
-    let addresses = lines
+    let hosts_entries: BTreeMap<String, hosts_file::BlockEntry<'_>> = hosts_entries.collect();
+    let addresses = hosts_entries
         .iter()
         .map(|(server, line)| (server.clone(), line.address.to_owned()));
-    let changing = lines
+    let dns_names = hosts_entries
         .iter()
         .filter_map(|(server, line)| Some((server.clone(), line.resolved_from_dns_name?.to_owned())));
     let packets = output.values("packets").filter_map(|line| {
@@ -427,7 +433,7 @@ pub(crate) fn parse_server_status(
         borrowed_client_certificate: BorrowedClientCertificate::from_output(output),
         clock_offset: ClockOffset::from_script_start_and_end_times(output, received),
         peer_addresses_in_hosts_file: addresses.collect(),
-        peer_dns_names: changing.collect(),
+        peer_dns_names: dns_names.collect(),
         outgoing_peer_connections: sockets("out"),
         incoming_peer_connections: sockets("in")
             .into_iter()
@@ -476,31 +482,35 @@ mod tests {
             rejected[]=14 203.0.113.29 tls: \\\"203.0.113.29\\\" does not match\ndate_last=1700000000.100000000\n";
         let mut output = ScriptOutput::from_reported_lines(stdout);
         output.elapsed = Duration::from_millis(120);
-        let look = parse_server_status(&output, &topology(), 2380, SystemTime::now());
-        assert_eq!(look.peer_addresses_in_hosts_file["b1"], "203.0.113.21");
+        let observation = parse_server_status(&output, &topology(), 2380, SystemTime::now());
+        assert_eq!(observation.peer_addresses_in_hosts_file["b1"], "203.0.113.21");
         assert_eq!(
-            look.outgoing_peer_connections[0].remote,
+            observation.outgoing_peer_connections[0].remote,
             "203.0.113.21:2380"
                 .parse()
-                .unwrap_or(look.outgoing_peer_connections[0].local)
+                .unwrap_or(observation.outgoing_peer_connections[0].local)
         );
         assert_eq!(
             (
-                look.outgoing_peer_connections.len(),
-                look.incoming_peer_connections.len()
+                observation.outgoing_peer_connections.len(),
+                observation.incoming_peer_connections.len()
             ),
             (1, 1)
         );
-        assert!((look.round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
-        assert!((look.min_round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
-        assert!(look.peer_endpoints_with_recent_data.contains("203.0.113.21:2380"));
+        assert!((observation.round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.5).abs() < f64::EPSILON);
+        assert!((observation.min_round_trip_ms_by_peer_endpoint["203.0.113.21:2380"] - 25.1).abs() < f64::EPSILON);
+        assert!(
+            observation
+                .peer_endpoints_with_recent_data
+                .contains("203.0.113.21:2380")
+        );
         assert_eq!(
-            look.packets_sent_and_lost[&"203.0.113.21".parse::<IpAddr>().unwrap()],
+            observation.packets_sent_and_lost[&"203.0.113.21".parse::<IpAddr>().unwrap()],
             (1200, 31)
         );
-        assert_eq!(look.election_timeout_ms, Some(1000));
+        assert_eq!(observation.election_timeout_ms, Some(1000));
         assert_eq!(
-            look.conflicting_ports_and_processes,
+            observation.conflicting_ports_and_processes,
             [(2380, "nc (process 7)".to_owned())]
         );
         let rejected = RejectedPeerConnections {
@@ -508,8 +518,8 @@ mod tests {
             source_address: "203.0.113.29".to_owned(),
             error: "tls: \"203.0.113.29\" does not match".to_owned(),
         };
-        assert_eq!(look.rejected_peer_connections, [rejected]);
-        assert!(look.clock_offset.is_some());
-        assert_eq!(look.scheduled_snapshots, None);
+        assert_eq!(observation.rejected_peer_connections, [rejected]);
+        assert!(observation.clock_offset.is_some());
+        assert_eq!(observation.scheduled_snapshots, None);
     }
 }

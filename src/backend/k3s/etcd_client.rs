@@ -49,16 +49,16 @@ async fn read_certificate_and_is_k3s_running(host: &Host) -> Option<(ClientTlsCr
     Some((tls, output.value("runs").is_some()))
 }
 
-/// Returns an unexpired client certificate for etcd from `prefer` or another server. Servers on which k3s runs come
+/// Returns an unexpired client certificate for etcd from `preferred_server` or another server. Servers on which k3s runs come
 /// first: after a restore, the stopped ones may have other CAs.
 pub async fn borrow_client_certificate(
     connections: &Connections,
     cluster: &K3sClusterModel,
-    prefer: &str,
+    preferred_server: &str,
 ) -> Option<ClientTlsCredentials> {
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
-    servers.sort_by_key(|(name, _)| *name != prefer);
-    let asked = servers.into_iter().map(|(_, server)| async move {
+    servers.sort_by_key(|(name, _)| *name != preferred_server);
+    let queries = servers.into_iter().map(|(_, server)| async move {
         let host = connections
             .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
             .await
@@ -68,7 +68,7 @@ pub async fn borrow_client_certificate(
             .await
             .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
     });
-    let borrowed = join_all(asked).await.into_iter().flatten();
+    let borrowed = join_all(queries).await.into_iter().flatten();
     Some(borrowed.min_by_key(|(_, runs)| !runs)?.0)
 }
 
@@ -78,7 +78,7 @@ pub async fn query_etcd_metrics(
     cluster: &K3sClusterModel,
     servers: &[String],
 ) -> BTreeMap<String, Metrics> {
-    let asked = servers.iter().map(|name| async move {
+    let queries = servers.iter().map(|name| async move {
         let host = connections
             .connect(cluster.servers.get(name)?, QUERY_TIMEOUT, ConnectMode::FailFast)
             .await
@@ -95,7 +95,7 @@ pub async fn query_etcd_metrics(
         let metrics = Metrics::parse(&pages.get("/metrics", QUERY_TIMEOUT).await.ok()?);
         Some((name.clone(), metrics))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect()
 }
 
 /// Closes stale peer connections, which could keep the members unhealthy. `names` maps member IDs to server names.
@@ -107,13 +107,13 @@ pub async fn close_stale_connections(
 ) {
     let Some(translation) = translation else { return };
     // All peers dial a member at the same address.
-    let dialed = |(from, lost): (String, ConnectedPeers)| {
+    let to_endpoints = |(from, lost): (String, ConnectedPeers)| {
         let members = translation.member_addresses().iter();
         let lost = members.filter(|(name, _)| lost.contains(name.as_str()));
         let addresses = lost.map(|(_, address)| SocketAddr::new((*address).into(), PEER_PORT).into());
         (from, addresses.collect())
     };
-    let stale = StaleConnectionCloser {
+    let closer = StaleConnectionCloser {
         connections,
         servers: &cluster.servers,
         unit_name: "k3s.service",
@@ -121,12 +121,12 @@ pub async fn close_stale_connections(
         idle_timeout_ms: peer_connection_idle_timeout_ms(K3S_ELECTION_TIMEOUT_MS),
     };
     let lost = async {
-        let all: Vec<String> = names.values().cloned().collect();
+        let servers: Vec<String> = names.values().cloned().collect();
         let lost = peer_connectivity::connected_peers_by_name(
-            &disconnected_peers_by_member(&query_etcd_metrics(connections, cluster, &all).await),
+            &disconnected_peers_by_member(&query_etcd_metrics(connections, cluster, &servers).await),
             names,
         );
-        lost.into_iter().map(dialed).collect()
+        lost.into_iter().map(to_endpoints).collect()
     };
-    stale.close_on_all_servers_until_interrupted(lost).await;
+    closer.close_on_all_servers_until_interrupted(lost).await;
 }

@@ -121,13 +121,13 @@ pub fn parse_observation(output: &ScriptOutput, cluster: &K3sClusterModel) -> K3
             missing_nat_requirement: output
                 .values("lacks")
                 .next()
-                .filter(|what| cluster.datastore.is_none() || *what == "systemd")
+                .filter(|requirement| cluster.datastore.is_none() || *requirement == "systemd")
                 .map(missing_requirement_message),
         },
         active_nft_rules: rules.map(str::to_owned),
         nftables_problem: output
             .values("lacks")
-            .find(|what| !["systemd", "ip"].contains(what))
+            .find(|requirement| !["systemd", "ip"].contains(requirement))
             .map(missing_requirement_message),
         lacks_nft_fib_kernel_module: output.value("no-fib").is_some(),
         has_or_had_agent_token: output.value("had-agent-token").is_some(),
@@ -152,17 +152,17 @@ pub fn parse_observation(output: &ScriptOutput, cluster: &K3sClusterModel) -> K3
 /// The message for a server with [`K3sServerObservation::lacks_nft_fib_kernel_module`] whose rules need that module.
 pub(crate) const MISSING_NFT_FIB_MODULE_MESSAGE: &str = "has a kernel without the module nft_fib_ipv4, which its rules for other networks need. Load the module, or use a different kernel";
 
-fn missing_requirement_message(what: &str) -> String {
-    match what.split_once(' ') {
+fn missing_requirement_message(requirement: &str) -> String {
+    match requirement.split_once(' ') {
         Some(("kernel", why)) => format!(
             "has a kernel that rejects the address translation rules (nft said: {why}). Load the modules nf_tables, nft_nat and nft_masq, \
              or use a different kernel"
         ),
-        None if what == "systemd" => {
+        None if requirement == "systemd" => {
             "does not run systemd. The provider runs k3s only with systemd. Use a server that runs systemd".to_owned()
         }
         _ => format!(
-            "lacks the command {what}, which address translation needs. Install it (packages nftables and iproute2)"
+            "lacks the command {requirement}, which address translation needs. Install it (packages nftables and iproute2)"
         ),
     }
 }

@@ -7,7 +7,7 @@ use crate::backend::k3s::BINARY_INFO_FUNCTIONS;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{TokenFingerprint, TokensOnServer};
 use crate::fleet::servers::connections::{ConnectMode, Connections};
-use crate::fleet::servers::parallel::run_on_each_server;
+use crate::fleet::servers::parallel::{ServerStepError, run_on_each_server};
 use crate::host::{PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment, server_text_sanitizing};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,14 +26,14 @@ pub async fn query_versions_and_tokens(
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
         .include(VERSION_AND_TOKENS_SCRIPT);
-    let asked = run_on_each_server(
+    let outputs = run_on_each_server(
         connections,
         &cluster.servers,
         QUERY_TIMEOUT,
         ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await },
     );
-    let peer = |output: ScriptOutput| TokensOnServer {
+    let parse = |output: ScriptOutput| TokensOnServer {
         running_k3s_version: output.value("version").map(server_text_sanitizing::to_single_line),
         configured_token: output.multiline_value("given").map(TokenFingerprint::from_token),
         previous_configured_token: output.multiline_value("former").map(TokenFingerprint::from_token),
@@ -41,10 +41,10 @@ pub async fn query_versions_and_tokens(
         k3s_stored_token_is_newer: output.value("stored-later").is_some(),
         has_secrets_encryption_key_file: output.value("encryption-file").is_some(),
     };
-    asked
+    outputs
         .await
         .into_iter()
-        .filter_map(|(name, output)| Some((name, peer(output.ok()?))))
+        .filter_map(|(name, output)| Some((name, parse(output.ok()?))))
         .collect()
 }
 
@@ -58,7 +58,7 @@ pub enum KubernetesNodeObject<'a> {
     NodeUnlessCurrentAt(&'a str),
 }
 
-/// Deletes a Kubernetes object of `node` with `kubectl`, trying the servers in `on` until one succeeds. If `node` is an
+/// Deletes a Kubernetes object of `node` with `kubectl`, trying the servers in `api_servers` until one succeeds. If `node` is an
 /// agent, the object stays.
 ///
 /// # Errors
@@ -67,10 +67,10 @@ pub enum KubernetesNodeObject<'a> {
 pub async fn delete_node_object(
     connections: &Connections,
     cluster: &K3sClusterModel,
-    on: &[&String],
+    api_servers: &[&String],
     node: &str,
     object: KubernetesNodeObject<'_>,
-) -> Result<(), String> {
+) -> Result<(), ServerStepError> {
     let (object, address) = match object {
         KubernetesNodeObject::PasswordSecret => (format!("secret/{node}.node-password.k3s"), ""),
         KubernetesNodeObject::Node => (format!("node/{node}"), ""),
@@ -84,17 +84,13 @@ pub async fn delete_node_object(
         .with_fixed_timeout(QUERY_TIMEOUT * 3)
         .include(DELETE_NODE_OBJECT_SCRIPT);
     let mut outcome = Ok(());
-    for server in on.iter().filter_map(|name| cluster.servers.get(*name)) {
+    for server in api_servers.iter().filter_map(|name| cluster.servers.get(*name)) {
         outcome = match connections
             .connect(server, QUERY_TIMEOUT / 3, ConnectMode::FailFast)
             .await
         {
-            Ok(host) => host
-                .run_checked(&script)
-                .await
-                .map(drop)
-                .map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
+            Ok(host) => host.run_checked(&script).await.map(drop).map_err(ServerStepError::from),
+            Err(error) => Err(error.into()),
         };
         if outcome.is_ok() {
             break;

@@ -47,7 +47,7 @@ fn render_address_translation_units(cluster: &str, service: &str) -> [String; 3]
         ..Sandbox::default()
     };
     // SELinux denies a sandboxed service the change of domain that /bin/sh has, and logs that at each run.
-    let up = Unit::service(&description, StartedWhen::Exited)
+    let setup = Unit::service(&description, StartedWhen::Exited)
         .after(&[FIREWALL_UNITS])
         .before(service)
         .remain_after_exit()
@@ -62,7 +62,7 @@ fn render_address_translation_units(cluster: &str, service: &str) -> [String; 3]
     let timer = Unit::timer(&description)
         .fire_after_delay_then_repeat("5s", "5s")
         .accuracy("1s");
-    [up, check, timer].map(|unit| unit.with_short_header_comment().to_string())
+    [setup, check, timer].map(|unit| unit.with_short_header_comment().to_string())
 }
 
 /// Returns the files of one server's address translation: its rules and address, and the units that restore them at
@@ -70,22 +70,22 @@ fn render_address_translation_units(cluster: &str, service: &str) -> [String; 3]
 pub fn address_translation_files(
     cluster: &ClusterName,
     server: &ServerName,
-    all: &K3sAddressTranslation,
+    translation: &K3sAddressTranslation,
     service: &str,
 ) -> Vec<FileToWrite> {
     let etc = cluster_config_dir(cluster.as_str());
     let unit = address_translation_unit_name(cluster.as_str());
-    let address = all
+    let address = translation
         .virtual_member_address(server)
         .map_or_else(String::new, |address| format!("{address}\n"));
     let [service, check, timer] = render_address_translation_units(cluster.as_str(), service);
     vec![
-        FileToWrite::owned_by_root(format!("{etc}/rules.nft"), 0o644, all.nft_ruleset(server)),
+        FileToWrite::owned_by_root(format!("{etc}/rules.nft"), 0o644, translation.nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/address"), 0o644, address),
         FileToWrite::owned_by_root(
             format!("{etc}/translation"),
             0o755,
-            fill_placeholders(include_str!("translation.sh"), cluster, &all.nft_table()),
+            fill_placeholders(include_str!("translation.sh"), cluster, &translation.nft_table()),
         ),
         FileToWrite::owned_by_root(unit_path(&format!("{unit}.service")), 0o644, service),
         FileToWrite::owned_by_root(unit_path(&format!("{unit}-check.service")), 0o644, check),
@@ -118,7 +118,7 @@ pub fn manual_cleanup_command(cluster: &str) -> String {
 pub fn render_k3s_unit(cluster: &str, translated: bool) -> String {
     let etc = cluster_config_dir(cluster);
     let translation = format!("{}.service", address_translation_unit_name(cluster));
-    let needs: &[&str] = if translated {
+    let dependencies: &[&str] = if translated {
         &[NETWORK_ONLINE_TARGET, &translation]
     } else {
         &[NETWORK_ONLINE_TARGET]
@@ -126,8 +126,8 @@ pub fn render_k3s_unit(cluster: &str, translated: bool) -> String {
     Unit::service(format!("k3s server of cluster {cluster}"), StartedWhen::NotifiedReady)
         .with_short_header_comment()
         .documentation("https://docs.k3s.io")
-        .after(needs)
-        .wants(needs)
+        .after(dependencies)
+        .wants(dependencies)
         .exec_start(format!("/bin/sh {etc}/guard"))
         .with_container_runtime_settings()
         .start_timeout("0")
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn systemd_rates_the_translation_units_as_well_sandboxed() {
-        let [up, check, _timer] = render_address_translation_units("main", "k3s.service");
-        assert_exposure_at_most(2.2, &up);
+        let [setup, check, _timer] = render_address_translation_units("main", "k3s.service");
+        assert_exposure_at_most(2.2, &setup);
         assert_exposure_at_most(2.2, &check);
     }
 

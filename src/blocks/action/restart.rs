@@ -10,7 +10,7 @@ use async_trait::async_trait;
 
 use self::reboot::MachineRebooter;
 use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend};
-use crate::backend::etcd::member::restart;
+use crate::backend::etcd::member::service::restart;
 use crate::config::declare::attributes;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data_consistency::DataDivergence;

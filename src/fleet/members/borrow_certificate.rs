@@ -25,27 +25,27 @@ pub async fn client_with_borrowed_certificate<'a>(
     if let Some(etcd_client) = EtcdClient::with_borrowed_certificate(connections, cluster, topology, None) {
         return Ok(etcd_client);
     }
-    let mut queried: FuturesUnordered<_> = cluster
+    let mut attempts: FuturesUnordered<_> = cluster
         .servers
         .keys()
         .map(|name| async move {
-            let late = || {
+            let timed_out = || {
                 Err(format!(
                     "server {name} did not answer within {}",
                     humantime::format_duration(time_limit)
                 ))
             };
-            let queried = borrow_from_server(connections, cluster, name, time_limit);
-            let borrowed = tokio::time::timeout(time_limit, queried)
+            let borrowing = borrow_from_server(connections, cluster, name, time_limit);
+            let borrowed = tokio::time::timeout(time_limit, borrowing)
                 .await
-                .unwrap_or_else(|_| late())?;
+                .unwrap_or_else(|_| timed_out())?;
             let etcd_client = EtcdClient::with_borrowed_certificate(connections, cluster, topology, Some(borrowed));
             etcd_client.ok_or_else(|| format!("the certificate on server {name} was not signed by the cluster's CA"))
         })
         .collect();
     let mut reasons = Vec::new();
-    while let Some(found) = queried.next().await {
-        match found {
+    while let Some(outcome) = attempts.next().await {
+        match outcome {
             Ok(etcd_client) => return Ok(etcd_client),
             Err(reason) => reasons.push(reason),
         }

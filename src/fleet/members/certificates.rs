@@ -23,6 +23,6 @@ pub fn is_damaged_key(output: &ScriptOutput, path: &str) -> bool {
 
 /// All certificates that the script reported, in PEM, by their file names without the extension.
 pub fn all_reported_pems(output: &ScriptOutput) -> BTreeMap<String, String> {
-    let found = |name: &str| Some((name.to_owned(), reported_pem(output, name)?.to_owned()));
-    CERTIFICATE_FILE_STEMS.into_iter().filter_map(found).collect()
+    let entry = |name: &str| Some((name.to_owned(), reported_pem(output, name)?.to_owned()));
+    CERTIFICATE_FILE_STEMS.into_iter().filter_map(entry).collect()
 }

@@ -39,19 +39,19 @@ impl fmt::Display for ClosedPeerPort {
 /// An unreachable server contributes nothing.
 pub async fn find_closed_ports(
     etcd_client: &EtcdClient<'_>,
-    is_asked: impl Fn(&str, &str) -> bool,
+    should_dial: impl Fn(&str, &str) -> bool,
 ) -> Vec<ClosedPeerPort> {
     let connections = etcd_client.connections;
     let cluster = etcd_client.cluster;
     let topology = etcd_client.topology();
-    let dialed = cluster.servers.iter().map(|(from, server)| {
-        let peers = cluster.servers.keys().filter(|to| *to != from && is_asked(from, to));
+    let dials = cluster.servers.iter().map(|(from, server)| {
+        let peers = cluster.servers.keys().filter(|to| *to != from && should_dial(from, to));
         let targets = peers.filter_map(|to| {
-            let at = topology.peer_endpoint_dialed_from(from, to).ok()?;
+            let endpoint = topology.peer_endpoint_dialed_from(from, to).ok()?;
             Some(DialTarget {
                 server_name: to.clone(),
-                address: at.address,
-                port: at.port,
+                address: endpoint.address,
+                port: endpoint.port,
             })
         });
         let targets: Vec<DialTarget> = targets.collect();
@@ -71,34 +71,34 @@ pub async fn find_closed_ports(
             closed.collect::<Vec<_>>()
         }
     });
-    join_all(dialed).await.into_iter().flatten().collect()
+    join_all(dials).await.into_iter().flatten().collect()
 }
 
-/// The closed peer ports between a restarted member, `own`, and the `others`, in both directions. The metrics don't
+/// The closed peer ports between a restarted member, `restarted`, and the `others`, in both directions. The metrics don't
 /// show these: etcd counts a peer that has dialed it as connected, until its own dialing of that peer times out.
 pub async fn find_closed_ports_of_member(
     etcd_client: &EtcdClient<'_>,
-    own: &str,
+    restarted: &str,
     others: &BTreeSet<String>,
 ) -> Vec<ClosedPeerPort> {
     find_closed_ports(etcd_client, |from, to| {
-        (from == own && others.contains(to)) || (to == own && others.contains(from))
+        (from == restarted && others.contains(to)) || (to == restarted && others.contains(from))
     })
     .await
 }
 
 /// Describes the closed connections and how to open them, as paragraphs for the end of a message. Empty if none is
 /// closed.
-pub fn describe_closed_ports_with_advice(all: &[ClosedPeerPort]) -> String {
-    if all.is_empty() {
+pub fn describe_closed_ports_with_advice(closed_ports: &[ClosedPeerPort]) -> String {
+    if closed_ports.is_empty() {
         return String::new();
     }
-    let lines: Vec<String> = all
+    let lines: Vec<String> = closed_ports
         .iter()
         .take(MAX_CLOSED_PORTS_IN_MESSAGE)
         .map(ClosedPeerPort::to_string)
         .collect();
-    let more = match all.len() - lines.len() {
+    let more = match closed_ports.len() - lines.len() {
         0 => String::new(),
         more => format!("\n  and {more} more"),
     };

@@ -106,7 +106,7 @@ impl cluster_change_turn::ClusterLock for Lock {
 pub async fn take_cluster_lock(
     survey: &Survey,
     deadline: Instant,
-    kind: Distribution,
+    distribution: Distribution,
 ) -> Result<Lock, ClusterTurnError> {
     let key = format!(
         "terraform-provider-etcd/{}/lock",
@@ -121,7 +121,7 @@ pub async fn take_cluster_lock(
     )
     .await?;
     if lock.is_held_as_lock_files()
-        && let Err(error) = check_corrupt_alarm_allows_change(survey, kind).await
+        && let Err(error) = check_corrupt_alarm_allows_change(survey, distribution).await
     {
         lock.release().await;
         return Err(error);
@@ -140,10 +140,10 @@ async fn check_corrupt_alarm_allows_change(
         .alarms(QUERY_TIMEOUT)
         .await
         .map_err(LockError::from)?;
-    let corrupt = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
-    let corrupt: Vec<u64> = corrupt.map(|(id, _)| *id).collect();
-    let listed: Vec<u64> = survey.members.iter().map(|one| one.id).collect();
-    let differing = corrupt_members_blocking_change(&corrupt, &listed, survey.member_list.own_id);
+    let corrupt_ids = alarms.iter().filter(|(_, alarm)| *alarm == Alarm::Corrupt);
+    let corrupt_ids: Vec<u64> = corrupt_ids.map(|(id, _)| *id).collect();
+    let listed_ids: Vec<u64> = survey.members.iter().map(|member| member.id).collect();
+    let differing = corrupt_members_blocking_change(&corrupt_ids, &listed_ids, survey.member_list.own_id);
     if differing.is_empty() {
         return Ok(());
     }

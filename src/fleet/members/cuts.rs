@@ -49,9 +49,11 @@ async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &st
                 .servers_by_member_id
                 .get(&member.id)
                 .filter(|name| *name != server)?;
-            let (_, place) = member.peer_urls.first()?.split_once("://")?;
-            let is_plain = place.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
-            is_plain.then(|| format!("{name}/{place}"))
+            let (_, host_and_port) = member.peer_urls.first()?.split_once("://")?;
+            let is_plain = host_and_port
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
+            is_plain.then(|| format!("{name}/{host_and_port}"))
         })
         .collect();
     peers.sort();

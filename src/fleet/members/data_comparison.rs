@@ -28,12 +28,16 @@ pub fn progress_from_status(status: &Status) -> AppliedIndexAndRevision {
     }
 }
 
-fn cluster_info_for_comparison(cluster: &str, kind: Distribution, voter_count: usize) -> ClusterUnderDataComparison {
+fn cluster_info_for_comparison(
+    cluster: &str,
+    distribution: Distribution,
+    voter_count: usize,
+) -> ClusterUnderDataComparison {
     let trusted = std::env::var(TRUSTED_MEMBER_VARIABLE).unwrap_or_default();
     let trusted = trusted.trim().split_once('/').filter(|(name, _)| *name == cluster);
     ClusterUnderDataComparison {
         name: cluster.to_owned(),
-        is_k3s: matches!(kind, Distribution::K3s),
+        is_k3s: matches!(distribution, Distribution::K3s),
         voter_count,
         server_with_trusted_data: trusted.map(|(_, server)| server.to_owned()),
     }
@@ -42,7 +46,7 @@ fn cluster_info_for_comparison(cluster: &str, kind: Distribution, voter_count: u
 /// Reads each voter's revision linearizably, which must show every write that any member had applied before. Returns a
 /// sample for each voter, which notes a revision that is too low, and the set of all revisions.
 async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<VoterDataSample>, BTreeSet<i64>) {
-    let reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
+    let highest_reported = voters.iter().map(|(.., status)| status.revision).max().unwrap_or(0);
     let read = join_all(voters.iter().map(|(_, api, _)| api.revision(QUERY_TIMEOUT))).await;
     let pairs = || {
         voters
@@ -50,18 +54,18 @@ async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<Voter
             .zip(&read)
             .map(|(voter, read)| (*voter, read.as_ref().ok().copied()))
     };
-    let readings = pairs().map(|((server, _, status), read)| VoterDataSample {
+    let samples = pairs().map(|((server, _, status), read)| VoterDataSample {
         member_id: status.member_id,
         server: server.clone(),
-        stale_read_revision: read.filter(|revision| *revision < reported),
+        stale_read_revision: read.filter(|revision| *revision < highest_reported),
         hash: None,
     });
-    let current = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
-    (readings.collect(), current.collect())
+    let revisions = pairs().map(|((.., status), read)| read.unwrap_or(status.revision));
+    (samples.collect(), revisions.collect())
 }
 
 async fn compare_hashes_once(
-    subject: &ClusterUnderDataComparison,
+    cluster: &ClusterUnderDataComparison,
     voters: &[&RespondingMember],
 ) -> Option<DataDivergence> {
     let hash_all = |revision| {
@@ -71,46 +75,46 @@ async fn compare_hashes_once(
                 .map(move |(_, api, _)| api.hash_kv(revision, HASH_TIMEOUT)),
         )
     };
-    let lowest = |all: &BTreeSet<i64>| all.first().copied().unwrap_or(0);
-    let (mut readings, read) = read_linearizable_revisions(voters).await;
+    let lowest = |revisions: &BTreeSet<i64>| revisions.first().copied().unwrap_or(0);
+    let (mut samples, revisions) = read_linearizable_revisions(voters).await;
     // A quiet cluster may be compacted at its current revision. etcd returns the hash for that number from a cache, and
     // not at all after a restart. For revision 0 it reads its database.
-    let is_quiet = read.len() == 1;
-    let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&read) }).await;
-    let hashed: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current_revision).collect();
-    if is_quiet && hashed.len() > 1 {
+    let is_quiet = revisions.len() == 1;
+    let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&revisions) }).await;
+    let hashed_revisions: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current_revision).collect();
+    if is_quiet && hashed_revisions.len() > 1 {
         // A write came between the responses.
         hashes = hash_all(lowest(&read_linearizable_revisions(voters).await.1)).await;
     }
-    for ((reading, hash), (.., status)) in readings.iter_mut().zip(hashes).zip(voters) {
-        reading.hash = hash.ok().map(|hash| KeyValueHash {
+    for ((sample, hash), (.., status)) in samples.iter_mut().zip(hashes).zip(voters) {
+        sample.hash = hash.ok().map(|hash| KeyValueHash {
             etcd_version: status.version.clone(),
             compact_revision: hash.compact_revision,
             value: hash.hash,
         });
     }
-    find_divergence(subject.clone(), &readings)
+    find_divergence(cluster.clone(), &samples)
 }
 
 /// Compares the voters' revisions and hashes. A difference counts only if a second reading shows one too, since a
 /// compaction may run during the first.
 async fn compare_hashes_twice_if_different(
-    subject: &ClusterUnderDataComparison,
+    cluster: &ClusterUnderDataComparison,
     voters: &[&RespondingMember],
 ) -> Option<DataDivergence> {
     if voters.len() < 2 {
         return None;
     }
     let began = tokio::time::Instant::now();
-    let first = compare_hashes_once(subject, voters).await;
+    let first = compare_hashes_once(cluster, voters).await;
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::debug!(millis, "compared the members' data");
     first?;
-    compare_hashes_once(subject, voters).await
+    compare_hashes_once(cluster, voters).await
 }
 
 /// Compares the revisions and hashes of a survey's voters.
-pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Option<DataDivergence> {
+pub async fn compare_surveyed_voters(survey: &Survey, distribution: Distribution) -> Option<DataDivergence> {
     let voters: Vec<&RespondingMember> = survey
         .healthy_members
         .iter()
@@ -119,7 +123,7 @@ pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Opt
     compare_hashes_twice_if_different(
         &cluster_info_for_comparison(
             &survey.voter_servers_for_fallback_lock.cluster_name,
-            kind,
+            distribution,
             survey.voter_servers_for_fallback_lock.voter_count,
         ),
         &voters,
@@ -127,15 +131,15 @@ pub async fn compare_surveyed_voters(survey: &Survey, kind: Distribution) -> Opt
     .await
 }
 
-/// Compares the revisions and hashes of the voters among these members. `servers` is the size of the cluster.
+/// Compares the revisions and hashes of the voters among these members. `server_count` is the size of the cluster.
 pub async fn compare_responding_voters(
     responses: &[RespondingMember],
     cluster: &str,
-    kind: Distribution,
-    servers: usize,
+    distribution: Distribution,
+    server_count: usize,
 ) -> Option<DataDivergence> {
     compare_hashes_twice_if_different(
-        &cluster_info_for_comparison(cluster, kind, servers),
+        &cluster_info_for_comparison(cluster, distribution, server_count),
         &voters_with_same_leader(responses),
     )
     .await
@@ -153,21 +157,21 @@ fn voters_with_same_leader(responses: &[RespondingMember]) -> Vec<&RespondingMem
     voters
 }
 
-/// Compares only the voters' revisions, and makes no query if their statuses have the same revision. `servers` is the
+/// Compares only the voters' revisions, and makes no query if their statuses have the same revision. `server_count` is the
 /// size of the cluster.
 pub async fn compare_revisions_only(
     responses: &[RespondingMember],
     cluster: &str,
-    kind: Distribution,
-    servers: usize,
+    distribution: Distribution,
+    server_count: usize,
 ) -> Option<DataDivergence> {
     let voters = voters_with_same_leader(responses);
-    let reported: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
-    if reported.len() < 2 {
+    let revisions: BTreeSet<i64> = voters.iter().map(|(.., status)| status.revision).collect();
+    if revisions.len() < 2 {
         return None;
     }
     find_divergence(
-        cluster_info_for_comparison(cluster, kind, servers),
+        cluster_info_for_comparison(cluster, distribution, server_count),
         &read_linearizable_revisions(&voters).await.0,
     )
 }
@@ -178,8 +182,8 @@ pub async fn query_and_compare_revisions(
     etcd_client: &EtcdClient<'_>,
     servers: &[String],
     cluster: &str,
-    kind: Distribution,
+    distribution: Distribution,
 ) -> Option<DataDivergence> {
     let responses = etcd_client.query_statuses(servers, QUERY_TIMEOUT).await;
-    compare_revisions_only(&responses, cluster, kind, servers.len()).await
+    compare_revisions_only(&responses, cluster, distribution, servers.len()).await
 }

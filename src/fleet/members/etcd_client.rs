@@ -1,5 +1,9 @@
 //! The client for a cluster's members, which reaches each through an SSH tunnel to its server's loopback address.
 
+mod certificate;
+
+pub use certificate::BorrowedClientCertificate;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +25,7 @@ use crate::etcd::certificates::{Ca, parse};
 use crate::etcd::metrics::Metrics;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
-use crate::host::{Host, ScriptOutput, Secret};
+use crate::host::{Host, ScriptOutput};
 
 /// How long a member may take from listening to serving before it is dialed again.
 const STARTING_MEMBER_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,41 +45,6 @@ pub enum EtcdClientError {
     /// The cluster has no server of that name.
     #[error(transparent)]
     UnknownServer(#[from] PeerAddressError),
-}
-
-/// A client certificate and its key, borrowed from a server. Normally it is `operator.crt`, whose user may do
-/// everything. If that has expired or is missing, it is the member's own, which works only without etcd's
-/// authentication.
-#[derive(Clone, Debug)]
-pub struct BorrowedClientCertificate {
-    pub certificate: String,
-    pub key: Secret,
-}
-
-impl BorrowedClientCertificate {
-    /// Parses what a script with `lend.sh` reports, and chooses the certificate to use. `None` if the server has none.
-    pub fn from_output(output: &ScriptOutput) -> Option<Self> {
-        let borrowed = |whose: &str| {
-            let decoded = |what: &str| {
-                output
-                    .multiline_value(&format!("lent-{whose}-{what}"))
-                    .map(str::to_owned)
-            };
-            Some(Self {
-                certificate: decoded("certificate")?,
-                key: Secret::new(decoded("key")?),
-            })
-        };
-        let root = borrowed("operator");
-        let member = borrowed("server");
-        let now = clock::now();
-        let ended =
-            |borrowed: &Self| parse(&borrowed.certificate).is_ok_and(|certificate| certificate.not_after <= now);
-        match (root, member) {
-            (Some(root), Some(member)) if ended(&root) => Some(member),
-            (root, member) => root.or(member),
-        }
-    }
 }
 
 /// How the member list and the certificates identify the member of a server.
@@ -161,8 +130,8 @@ impl<'a> EtcdClient<'a> {
     }
 
     /// Records whether a quorum responds, but no majority of the members reports the same member list.
-    pub fn set_member_list_lacks_majority(&self, in_doubt: bool) {
-        self.member_list_lacks_majority.store(in_doubt, Ordering::Relaxed);
+    pub fn set_member_list_lacks_majority(&self, lacks_majority: bool) {
+        self.member_list_lacks_majority.store(lacks_majority, Ordering::Relaxed);
     }
 
     /// Whether, at the last survey, a quorum responded without a majority for one member list. Unlike after a lost
@@ -191,10 +160,10 @@ impl<'a> EtcdClient<'a> {
             None => None,
             Some(cas) => {
                 let trusted = cas.client.trusted_certificates_pem();
-                let good = |borrowed: &BorrowedClientCertificate| {
+                let is_trusted = |borrowed: &BorrowedClientCertificate| {
                     Ca::is_issued_by_cas_for_key(trusted, &borrowed.certificate, borrowed.key.expose())
                 };
-                let BorrowedClientCertificate { certificate, key } = borrowed.filter(good)?;
+                let BorrowedClientCertificate { certificate, key } = borrowed.filter(is_trusted)?;
                 Some(ClientTlsCredentials {
                     ca_pem: trusted.to_owned(),
                     cert_pem: certificate,
@@ -242,11 +211,11 @@ impl<'a> EtcdClient<'a> {
 
     /// Queries the statuses of the members on these servers at once, and leaves out those that don't respond.
     pub async fn query_statuses(&self, servers: &[String], time_limit: Duration) -> Vec<(String, MemberApi, Status)> {
-        let queried = servers.iter().map(|name| async move {
+        let queries = servers.iter().map(|name| async move {
             let (api, status) = self.query_status(name, time_limit).await.ok()?;
             Some((name.clone(), api, status))
         });
-        join_all(queried).await.into_iter().flatten().collect()
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     async fn query_status_with_limit(
@@ -254,7 +223,7 @@ impl<'a> EtcdClient<'a> {
         name: &str,
         time_limit: QueryTimeLimit,
     ) -> Result<(MemberApi, Status), EtcdClientError> {
-        let queried = async {
+        let query = async {
             let api = self.member_api(name, time_limit.remaining()).await?;
             let status = api.status(time_limit.remaining()).await?;
             self.last_member_id_by_server
@@ -263,7 +232,7 @@ impl<'a> EtcdClient<'a> {
                 .insert(name.to_owned(), status.member_id);
             Ok((api, status))
         };
-        match queried.await {
+        match query.await {
             Err(error @ EtcdClientError::EtcdApiFailed(ApiError::Tls { .. })) => {
                 let clock_skew = timeout(time_limit.remaining(), self.detect_clock_skew(name).boxed()).await;
                 Err(clock_skew.ok().flatten().map_or(error, EtcdClientError::ClockSkew))
@@ -284,20 +253,22 @@ impl<'a> EtcdClient<'a> {
     }
 
     async fn connect(&self, name: &str, time_limit: Duration) -> Result<MemberApi, EtcdClientError> {
-        let late = |_| ApiError::Timeout {
+        let timed_out = |_| ApiError::Timeout {
             member: name.to_owned(),
             call: "connect".to_owned(),
             waited: time_limit,
         };
         let began = Instant::now();
-        let open_apis = self.member_connections(name);
-        let mut cached = timeout(time_limit, open_apis.grpc_api.lock()).await.map_err(late)?;
+        let connections = self.member_connections(name);
+        let mut cached = timeout(time_limit, connections.grpc_api.lock())
+            .await
+            .map_err(timed_out)?;
         if let Some(api) = &*cached {
             return Ok(api.clone());
         }
         let time_limit = time_limit.saturating_sub(began.elapsed());
         let (host, target) = self
-            .host_and_api_target(name, time_limit, open_apis.running_port_lookup.clone())
+            .host_and_api_target(name, time_limit, connections.running_port_lookup.clone())
             .await?;
         let api = MemberApi::connect(&host, &target, time_limit).await?;
         *cached = Some(api.clone());
@@ -305,41 +276,50 @@ impl<'a> EtcdClient<'a> {
     }
 
     fn member_connections(&self, name: &str) -> Arc<MemberConnections> {
-        let mut open = self
+        let mut by_server = self
             .connections_by_server
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let fresh = || {
+        let create = || {
             Arc::new(MemberConnections {
                 running_port_lookup: RunningClientPortLookup::for_cluster(&self.cluster.name),
                 grpc_api: tokio::sync::Mutex::default(),
                 http_client: tokio::sync::OnceCell::default(),
             })
         };
-        Arc::clone(open.entry(name.to_owned()).or_insert_with(fresh))
+        Arc::clone(by_server.entry(name.to_owned()).or_insert_with(create))
     }
 
-    /// Connects to a member as soon as its client port is open, and retries until canceled. The handshake ends when the
-    /// member serves, so the first query takes only one more round trip. `api` selects gRPC, and else the HTTP pages.
-    pub async fn connect_as_soon_as_member_listens(&self, name: &str, api: bool) {
-        loop {
-            let connected = async {
-                if api {
-                    self.connect(name, STARTING_MEMBER_CONNECT_TIMEOUT).await?;
-                } else {
-                    let open_apis = self.member_connections(name);
-                    self.http_page_client(&open_apis, name, STARTING_MEMBER_CONNECT_TIMEOUT)
-                        .await?
-                        .connect(STARTING_MEMBER_CONNECT_TIMEOUT)
-                        .await?;
-                }
-                Ok::<_, EtcdClientError>(())
-            };
-            if connected.boxed().await.is_ok() {
-                return;
-            }
+    /// Connects to a member's API as soon as its client port is open, and retries until canceled. The handshake ends
+    /// when the member serves, so the first query takes only one more round trip.
+    pub async fn preconnect_api(&self, name: &str) {
+        while self
+            .connect(name, STARTING_MEMBER_CONNECT_TIMEOUT)
+            .boxed()
+            .await
+            .is_err()
+        {
             sleep(REDIAL_INTERVAL).await;
         }
+    }
+
+    /// Like [`Self::preconnect_api`], for the connection that fetches metrics.
+    pub async fn preconnect_http(&self, name: &str) {
+        while self
+            .connect_http(name, STARTING_MEMBER_CONNECT_TIMEOUT)
+            .boxed()
+            .await
+            .is_err()
+        {
+            sleep(REDIAL_INTERVAL).await;
+        }
+    }
+
+    async fn connect_http(&self, name: &str, time_limit: Duration) -> Result<(), EtcdClientError> {
+        let connections = self.member_connections(name);
+        let client = self.http_page_client(&connections, name, time_limit).await?;
+        client.connect(time_limit).await?;
+        Ok(())
     }
 
     /// The SSH connection to the server with this name.
@@ -358,20 +338,20 @@ impl<'a> EtcdClient<'a> {
         &self,
         name: &str,
         time_limit: Duration,
-        elsewhere: RunningClientPortLookup,
+        port_lookup: RunningClientPortLookup,
     ) -> Result<(Host, ApiTarget), EtcdClientError> {
-        let (server, place) = self.topology.find_server(name)?;
+        let (server_name, server) = self.topology.find_server(name)?;
         let host = self.connect_to_server(name, time_limit).await?;
         let target = ApiTarget {
-            listen_address: place.loopback_address(),
-            port: place.client_port,
-            running_port_lookup: Some(elsewhere),
+            listen_address: server.loopback_address(),
+            port: server.client_port,
+            running_port_lookup: Some(port_lookup),
             tls: self.tls.clone(),
-            tls_server_name: self.topology.domain().stable_dns_name_of(server),
+            tls_server_name: self.topology.domain().stable_dns_name_of(server_name),
             fallback_addresses: match self.identification_method {
                 MemberIdentificationMethod::StableName => Vec::new(),
                 MemberIdentificationMethod::StableNameOnceAdopted | MemberIdentificationMethod::Address => {
-                    vec![place.private_address]
+                    vec![server.private_address]
                 }
             },
         };
@@ -380,17 +360,17 @@ impl<'a> EtcdClient<'a> {
 
     async fn http_page_client<'c>(
         &self,
-        open_apis: &'c MemberConnections,
+        connections: &'c MemberConnections,
         name: &str,
         time_limit: Duration,
     ) -> Result<&'c HttpPageClient, EtcdClientError> {
-        let making = async {
+        let create = async {
             let (host, target) = self
-                .host_and_api_target(name, time_limit, open_apis.running_port_lookup.clone())
+                .host_and_api_target(name, time_limit, connections.running_port_lookup.clone())
                 .await?;
             Ok(HttpPageClient::new(&host, &target)?)
         };
-        open_apis.http_client.get_or_try_init(|| making).await
+        connections.http_client.get_or_try_init(|| create).await
     }
 
     /// The metrics of the member on this server. They use a separate connection, which responds even if the API does
@@ -401,19 +381,19 @@ impl<'a> EtcdClient<'a> {
     /// If the member does not respond in time.
     pub async fn metrics(&self, name: &str, time_limit: Duration) -> Result<Metrics, EtcdClientError> {
         let began = Instant::now();
-        let open_apis = self.member_connections(name);
-        open_apis.running_port_lookup.enable();
-        let pages = self.http_page_client(&open_apis, name, time_limit).await?;
-        let left = time_limit.saturating_sub(began.elapsed());
-        Ok(Metrics::parse(&pages.get("/metrics", left).await?))
+        let connections = self.member_connections(name);
+        connections.running_port_lookup.enable();
+        let pages = self.http_page_client(&connections, name, time_limit).await?;
+        let time_left = time_limit.saturating_sub(began.elapsed());
+        Ok(Metrics::parse(&pages.get("/metrics", time_left).await?))
     }
 
     /// The metrics of each of these members that responds in time, by server name.
     pub async fn metrics_by_server(&self, members: &[String], time_limit: Duration) -> BTreeMap<String, Metrics> {
-        let queried = members
+        let queries = members
             .iter()
             .map(|name| async move { Some((name.clone(), self.metrics(name, time_limit).await.ok()?)) });
-        join_all(queried).await.into_iter().flatten().collect()
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Maps member IDs to the names of their servers. A member that was created or started outside the provider may be
@@ -421,16 +401,18 @@ impl<'a> EtcdClient<'a> {
     /// its name.
     pub fn servers_by_member_id(&self, members: &[Member]) -> BTreeMap<u64, String> {
         let mut names = match_members_by_peer_url(&self.servers_by_peer_url, members);
-        let known = self
+        let responded_ids = self
             .last_member_id_by_server
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let by_answer = known.iter().filter(|(_, id)| members.iter().any(|one| one.id == **id));
+        let by_response = responded_ids
+            .iter()
+            .filter(|(_, id)| members.iter().any(|member| member.id == **id));
         let by_name = members
             .iter()
-            .filter(|one| self.topology.find_server(&one.name).is_ok())
-            .map(|one| (&one.name, &one.id));
-        for (server, id) in by_answer.chain(by_name) {
+            .filter(|member| self.topology.find_server(&member.name).is_ok())
+            .map(|member| (&member.name, &member.id));
+        for (server, id) in by_response.chain(by_name) {
             if !names.values().any(|taken| taken == server) {
                 names.entry(*id).or_insert_with(|| server.clone());
             }
@@ -495,10 +477,10 @@ mod tests {
             let began = clock::now() - Duration::days(days);
             let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
             let root = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(Duration::days(120));
-            let responses = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(whose, request)| {
+            let responses = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(owner, request)| {
                 let pem = ca.issue(&request, began).unwrap().cert_pem;
                 let pem = STANDARD.encode(pem);
-                format!("mark-lent-{whose}-certificate:={pem}\nmark-lent-{whose}-key:=a2V5\n")
+                format!("mark-lent-{owner}-certificate:={pem}\nmark-lent-{owner}-key:=a2V5\n")
             });
             let output = ScriptOutput::new(&responses.concat(), String::new(), 0, "mark-");
             parse(&BorrowedClientCertificate::from_output(&output).unwrap().certificate)

@@ -62,7 +62,7 @@ impl ClusterHealthChecks<'_> {
         let survey = || survey_cluster_for_member(self.etcd_client, server, id, self.etcd_client.topology());
         match survey().await {
             None if self.observe_member_states().await.has_quorum() == Some(true) => survey().await,
-            found => found,
+            outcome => outcome,
         }
     }
 
@@ -72,23 +72,23 @@ impl ClusterHealthChecks<'_> {
     }
 
     /// A warning if these member states prove that the cluster has no quorum. Given once for each cluster and run.
-    pub async fn no_quorum_warning(&self, standing: &MemberStates) -> Option<Diagnostic> {
-        if standing.has_quorum() != Some(false) || !self.is_first_report_in_run("quorum") {
+    pub async fn no_quorum_warning(&self, member_states: &MemberStates) -> Option<Diagnostic> {
+        if member_states.has_quorum() != Some(false) || !self.is_first_report_in_run("quorum") {
             return None;
         }
         self.connections
             .cluster_session(self.cluster.token())
             .cluster_observations
             .record_no_quorum();
-        let (voters, healthy_voters) = standing.total_and_healthy_voter_counts();
+        let (voters, healthy_voters) = member_states.total_and_healthy_voter_counts();
         let runs = |server: &str| {
-            standing
+            member_states
                 .down_members
                 .iter()
-                .all(|one| one.server != server || one.state.is_running())
+                .all(|member| member.server != server || member.state.is_running())
         };
         let closed = closed_peer_ports::find_closed_ports(self.etcd_client, |from, to| runs(from) && runs(to)).await;
-        let down_members_text = format_as_lines(&standing.down_members)
+        let down_members_text = format_as_lines(&member_states.down_members)
             + &closed_peer_ports::describe_closed_ports_with_advice(&closed)
             + &self.advice_for_peers_with_dns_names();
         let distribution = self.distribution;
@@ -99,9 +99,9 @@ impl ClusterHealthChecks<'_> {
                 cluster_name,
                 voters,
                 healthy_voters,
-                unreachable_voters: standing.unreachable_voter_count(),
+                unreachable_voters: member_states.unreachable_voter_count(),
                 down_members_text,
-                advice: standing.advice_to_regain_quorum(distribution, cluster_name, None),
+                advice: member_states.advice_to_regain_quorum(distribution, cluster_name, None),
             }
             .into(),
         )
@@ -118,7 +118,7 @@ impl ClusterHealthChecks<'_> {
 
     /// A paragraph of advice for each server that the others reach by a DNS name.
     fn advice_for_peers_with_dns_names(&self) -> String {
-        let named = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
+        let paragraphs = self.cluster.servers.values().filter_map(|server| match server.public_address.as_ref()?.parse() {
             Ok(IpOrDnsName::Name(name)) => Some(format!(
                 "\n\nThe other servers reach {} by the name {name}. If that name resolves to a wrong address, they cannot connect to that member. Check on \
                  those servers that all A records of that name are right: `getent ahostsv4 {name}`.",
@@ -126,27 +126,29 @@ impl ClusterHealthChecks<'_> {
             )),
             _ => None,
         });
-        named.collect()
+        paragraphs.collect()
     }
 
     /// The warnings that follow from a responding member's status: no leader, differing data, or alarms.
     pub async fn warnings_from_member_status(&self, server: &str, api: &MemberApi, status: &Status) -> Diagnostics {
         if !status.has_leader() {
-            let standing = self.observe_member_states().await;
+            let member_states = self.observe_member_states().await;
             // The second observation leaves out a member that lacked a leader only during an election.
-            if standing.has_quorum() != Some(false) && standing.down_members.iter().any(|one| one.server == server) {
+            if member_states.has_quorum() != Some(false)
+                && member_states.down_members.iter().any(|member| member.server == server)
+            {
                 return match self.find_rescue(server).await {
                     Some(rescue) => Diagnostic::from(MemberWarning::RouteBroken(rescue)).into(),
                     None => Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into(),
                 };
             }
-            return self.no_quorum_warning(&standing).await.into_iter().collect();
+            return self.no_quorum_warning(&member_states).await.into_iter().collect();
         }
-        let mut found: Diagnostics = self.diverging_data_warning(server, status).await.into_iter().collect();
+        let mut warnings: Diagnostics = self.diverging_data_warning(server, status).await.into_iter().collect();
         if !status.errors.is_empty() {
-            found.extend(self.alarms_warning(api).await);
+            warnings.extend(self.alarms_warning(api).await);
         }
-        found
+        warnings
     }
 
     async fn survey_with_cuts(&self) -> Option<Survey> {
@@ -179,11 +181,11 @@ impl ClusterHealthChecks<'_> {
     /// goes through.
     pub async fn stalled_writes_warning(
         &self,
-        probing: Option<BackgroundWriteProbe>,
+        probe: Option<BackgroundWriteProbe>,
         status: &Status,
         members: &[Member],
     ) -> Option<Diagnostic> {
-        let mut failure = probing.filter(|_| status.has_leader())?.wait_for_error().await?;
+        let mut failure = probe.filter(|_| status.has_leader())?.wait_for_error().await?;
         let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
         if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
             // A follower that is behind can't tell.
@@ -197,10 +199,10 @@ impl ClusterHealthChecks<'_> {
         if !matches!(failure, WriteProbeError::WritesStalled) {
             return None;
         }
-        let standing = self.observe_member_states().await;
-        let (voters, _) = standing.total_and_healthy_voter_counts();
+        let member_states = self.observe_member_states().await;
+        let (voters, _) = member_states.total_and_healthy_voter_counts();
         let (_, healthy_followers) =
-            standing.total_and_healthy_voters_without(leader_server.as_deref().unwrap_or_default());
+            member_states.total_and_healthy_voters_without(leader_server.as_deref().unwrap_or_default());
         let stall = WriteStall {
             leader_server,
             stop_leader_command: self.distribution.stop_member_command(self.configured_cluster_name),
@@ -227,7 +229,7 @@ impl ClusterHealthChecks<'_> {
             return None;
         }
         let servers: Vec<String> = self.cluster.servers.keys().cloned().collect();
-        let found = data_comparison::query_and_compare_revisions(
+        let divergence = data_comparison::query_and_compare_revisions(
             self.etcd_client,
             &servers,
             self.configured_cluster_name,
@@ -235,11 +237,11 @@ impl ClusterHealthChecks<'_> {
         )
         .await?;
         let cluster_name = self.configured_cluster_name;
-        let found = found.to_string();
+
         self.is_first_report_in_run("different data").then(|| {
             MemberWarning::MemberDataDiffers {
                 cluster_name,
-                divergence_description: found,
+                divergence_description: divergence.to_string(),
             }
             .into()
         })
@@ -253,12 +255,15 @@ impl ClusterHealthChecks<'_> {
             .cluster_session(self.cluster.token())
             .cluster_observations
             .servers_in_cluster_state_and_plan()?;
-        let known = self.etcd_client.servers_by_member_id(members);
+        let known_servers = self.etcd_client.servers_by_member_id(members);
         let domain = self.etcd_client.topology().domain().as_ref();
-        let mut unstarted = members.iter().filter(|one| !one.is_learner && !one.has_started());
-        if let Some(voter) = unstarted
-            .find(|one| !known.contains_key(&one.id) && super::survey::server_name_from_peer_url(one, domain).is_none())
-        {
+        let mut unstarted = members
+            .iter()
+            .filter(|member| !member.is_learner && !member.has_started());
+        if let Some(voter) = unstarted.find(|member| {
+            !known_servers.contains_key(&member.id)
+                && super::survey::server_name_from_peer_url(member, domain).is_none()
+        }) {
             let cluster_name = self.configured_cluster_name;
             let member_id = voter.id;
             return self.is_first_report_in_run("unstarted voter").then(|| {
@@ -269,34 +274,35 @@ impl ClusterHealthChecks<'_> {
                 .into()
             });
         }
-        let is_unknown_member = |one: &&Member| {
+        let is_unknown_member = |member: &&Member| {
             // k3s appends characters of its own to the name of a member.
             let names = [
-                Some(one.name.as_str()),
-                one.name
+                Some(member.name.as_str()),
+                member
+                    .name
                     .rsplit_once('-')
                     .map(|(name, _)| name)
                     .filter(|_| matches!(self.distribution, Distribution::K3s)),
                 // A learner has no name before its first start.
-                one.peer_urls
+                member
+                    .peer_urls
                     .first()
-                    .filter(|_| !one.has_started())
+                    .filter(|_| !member.has_started())
                     .and_then(|url| url.split_once("://")?.1.split('.').next()),
             ];
-            (one.has_started() || one.is_learner)
-                && !known.contains_key(&one.id)
+            (member.has_started() || member.is_learner)
+                && !known_servers.contains_key(&member.id)
                 && !names.into_iter().flatten().any(|name| servers.contains(name))
         };
         let voters: Vec<&str> = members
             .iter()
-            .filter(|one| !one.is_learner && is_unknown_member(one))
-            .map(|one| one.name.as_str())
+            .filter(|member| !member.is_learner && is_unknown_member(member))
+            .map(|member| member.name.as_str())
             .collect();
-        if let (Some(learner), [], Distribution::Etcd) = (
-            members.iter().find(is_unknown_member),
-            voters.as_slice(),
-            self.distribution,
-        ) {
+        if voters.is_empty()
+            && self.distribution == Distribution::Etcd
+            && let Some(learner) = members.iter().find(is_unknown_member)
+        {
             return self.is_first_report_in_run("unknown learner").then(|| {
                 MemberWarning::LearnerNotInConfiguration {
                     cluster_name: self.configured_cluster_name,
@@ -328,7 +334,7 @@ impl ClusterHealthChecks<'_> {
             .servers
             .keys()
             .filter(|name| !first_partition_members.contains(*name));
-        let queried = unlisted.map(|name| async move {
+        let queries = unlisted.map(|name| async move {
             let response = self.etcd_client.query_status(name, QUERY_TIMEOUT).await.ok();
             let (other, status) = response.filter(|(_, status)| status.has_leader())?;
             other.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
@@ -337,10 +343,10 @@ impl ClusterHealthChecks<'_> {
             let members = api.members(QUERY_TIMEOUT).await.ok()?;
             members
                 .iter()
-                .all(|one| one.id != status.leader_id)
+                .all(|member| member.id != status.leader_id)
                 .then_some(name.as_str())
         });
-        let second_partition_members: Vec<&str> = join_all(queried).await.into_iter().flatten().collect();
+        let second_partition_members: Vec<&str> = join_all(queries).await.into_iter().flatten().collect();
         if second_partition_members.is_empty() || !self.is_first_report_in_run("split") {
             return None;
         }
@@ -404,13 +410,13 @@ impl ClusterHealthChecks<'_> {
     /// The warning for a server whose process keeps exiting, with its last log lines, and advice if they show damaged
     /// data.
     pub async fn crash_loop_warning(&self, host: &Host, server: &str) -> Diagnostic {
-        let found = observe_service::read_last_start_log(host, &self.member_unit_name).await;
-        let advice = match found.data_damage {
+        let start_log = observe_service::read_last_start_log(host, &self.member_unit_name).await;
+        let advice = match start_log.data_damage {
             Some(damage) => Some(self.data_repair_advice(server, &damage).await),
             None => None,
         };
         let distribution = self.distribution;
-        let log = found.excerpt;
+        let log = start_log.excerpt;
         SharedWarning::CrashLoop {
             distribution,
             server,
@@ -427,8 +433,10 @@ impl ClusterHealthChecks<'_> {
             server: server.to_owned(),
         };
         let advice = self.observe_member_states().await.data_repair_advice(
-            (self.distribution, self.configured_cluster_name),
-            (server, damage),
+            self.distribution,
+            self.configured_cluster_name,
+            server,
+            damage,
             remedy,
         );
         match (self.distribution, damage) {
@@ -442,10 +450,10 @@ impl ClusterHealthChecks<'_> {
         }
     }
 
-    fn is_first_report_in_run(&self, what: &'static str) -> bool {
+    pub fn is_first_report_in_run(&self, topic: &'static str) -> bool {
         self.connections
             .cluster_session(self.cluster.token())
             .once_per_run
-            .mark_reported_if_first_in_run(what)
+            .mark_reported_if_first_in_run(topic)
     }
 }

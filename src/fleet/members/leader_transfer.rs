@@ -19,25 +19,28 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
     }
     let connected = survey.member_list.best_connected_followers();
     let others = survey.members.iter().filter(|member| connected.contains(&member.id));
-    let fit = others.filter_map(|one| {
+    let candidates = others.filter_map(|follower| {
         Some(LeaderCandidate {
-            id: one.id,
-            server: survey.servers_by_member_id.get(&one.id).map_or("", String::as_str),
-            applied_index: survey.healthy_statuses_by_member_id.get(&one.id)?.raft_applied_index,
+            id: follower.id,
+            server: survey.servers_by_member_id.get(&follower.id).map_or("", String::as_str),
+            applied_index: survey
+                .healthy_statuses_by_member_id
+                .get(&follower.id)?
+                .raft_applied_index,
         })
     });
-    let Some(successor) = etcd_client.leader_preference().choose_successor(fit.collect()) else {
+    let Some(successor) = etcd_client.leader_preference().choose_successor(candidates.collect()) else {
         return Ok(());
     };
     // Only the leader accepts the request.
-    let Some(name) = survey.servers_by_member_id.get(&survey.leader_id) else {
+    let Some(leader_name) = survey.servers_by_member_id.get(&survey.leader_id) else {
         return Ok(());
     };
-    let api = etcd_client.member_api(name, REQUEST_TIMEOUT).await?;
-    let to = survey
+    let api = etcd_client.member_api(leader_name, REQUEST_TIMEOUT).await?;
+    let successor_name = survey
         .servers_by_member_id
         .get(&successor)
         .map_or("another member", String::as_str);
-    tracing::info!("{name}: handing the leadership to {to}");
+    tracing::info!("{leader_name}: handing the leadership to {successor_name}");
     Ok(api.move_leader(successor, REQUEST_TIMEOUT).await?)
 }

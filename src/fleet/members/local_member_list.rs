@@ -20,7 +20,7 @@ pub(crate) struct LocalMemberList {
     pub voter_peer_ports: BTreeMap<String, u16>,
 }
 
-/// Queries the member on `server` for its own member list. The last argument has the members that serve clients; any
+/// Queries the member on `server` for its own member list. `responses` has the members that serve clients; any
 /// other is queried at its peer port. `None` if it gives no list.
 pub(crate) async fn query_local_member_list(
     etcd_client: &EtcdClient<'_>,
@@ -39,16 +39,16 @@ pub(crate) async fn query_local_member_list(
         None => query_members_at_peer_port(etcd_client, server).await?,
     };
     // Client URLs come through the log. Until then, the list is the member's `initial-cluster`, which shows no learner.
-    if members.iter().all(|one| one.client_urls.is_empty()) {
+    if members.iter().all(|member| member.client_urls.is_empty()) {
         return without_list(MembersOwnVoterReport::NoLogEntryApplied);
     }
     let names = etcd_client.servers_by_member_id(&members);
     let mut voter_peer_ports = BTreeMap::new();
-    for one in &members {
-        let name = names.get(&one.id).or(one.has_started().then_some(&one.name));
-        let name = name.cloned().unwrap_or_else(|| format!("{:x}", one.id));
-        if !one.is_learner {
-            let port = one
+    for member in &members {
+        let name = names.get(&member.id).or(member.has_started().then_some(&member.name));
+        let name = name.cloned().unwrap_or_else(|| format!("{:x}", member.id));
+        if !member.is_learner {
+            let port = member
                 .peer_urls
                 .iter()
                 .find_map(|url| url.rsplit_once(':')?.1.parse().ok());
@@ -90,12 +90,12 @@ async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) 
         .await
         .ok()?;
     let listed: Vec<MemberJson> = serde_json::from_str(output.multiline_value("members")?).ok()?;
-    let members = listed.into_iter().map(|one| Member {
-        id: one.id,
-        name: server_text_sanitizing::sanitize_name(&one.name),
-        peer_urls: one.peer_urls,
-        client_urls: one.client_urls,
-        is_learner: one.is_learner,
+    let members = listed.into_iter().map(|member| Member {
+        id: member.id,
+        name: server_text_sanitizing::sanitize_name(&member.name),
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        is_learner: member.is_learner,
     });
     Some(members.collect())
 }

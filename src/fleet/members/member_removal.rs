@@ -83,7 +83,7 @@ pub(crate) trait DistributionRemovalSteps: Sync {
     async fn before_member_list_removal(&self, _host: &Host) {}
     /// Closes silent connections between members. Runs while the member list does not yet show the removal.
     async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
-    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
+    async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
     /// The last step of a removal. It also runs if the server was not reached, or if its script failed.
     async fn after_member_has_left(&self, _how: &LeaveDecision) {}
 }
@@ -103,12 +103,12 @@ impl DeleteRequest {
     pub(crate) async fn run(
         self,
         distribution_steps: &dyn DistributionRemovalSteps,
-        of_departed: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
+        render_outcome: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
     ) -> Diagnostics {
         let member = distribution_steps.leaving_member();
-        let kind = member.distribution;
+        let distribution = member.distribution;
         let cluster = member.cluster;
-        let name = member.configured_cluster_name;
+        let cluster_name = member.configured_cluster_name;
         let server = member.server;
         let limits = match member
             .connections
@@ -121,7 +121,7 @@ impl DeleteRequest {
             return Diagnostics::new();
         }
         let session = member.connections.cluster_session(cluster.token());
-        let desired = RemovalRequest {
+        let request = RemovalRequest {
             server: server.to_owned(),
             cluster_servers: cluster.servers.keys().cloned().collect(),
             delete_reason: self.reason,
@@ -135,39 +135,41 @@ impl DeleteRequest {
             host_connection: OnceLock::new(),
             etcd_client: Mutex::default(),
         };
-        let allowed = self.plan_allows_unreachable || backend.member.connections.allows_unreachable();
+        let allows_unreachable = self.plan_allows_unreachable || backend.member.connections.allows_unreachable();
         if (self.reason, self.planned_cluster_outcome)
             == (DeleteReason::PermanentRemoval, PlannedClusterOutcome::MayBeDestroyed)
-            && !allowed
+            && !allows_unreachable
             && let Some(refusal) = backend.refuse_if_unreachable_servers_are_quorum().await
         {
             return refusal.into();
         }
         let outcome = match backend.member.runs_etcd_member {
             true => {
-                member_removal::remove_member(&backend, &session, &desired, &backend.deadline_and_cancellation).await
+                member_removal::remove_member(&backend, &session, &request, &backend.deadline_and_cancellation).await
             }
             false => {
                 member_removal::remove_k3s_node_without_etcd(
                     &backend,
                     &session,
-                    &desired,
+                    &request,
                     &backend.deadline_and_cancellation,
                 )
                 .await
             }
         };
         match outcome {
-            Ok(RemovalOutcome::LeftRunning) => still_running_warning(&session, kind.binary_name(), server, name)
-                .into_iter()
-                .collect(),
-            Ok(departed) => of_departed(departed).into_iter().collect(),
+            Ok(RemovalOutcome::LeftRunning) => {
+                still_running_warning(&session, distribution.binary_name(), server, cluster_name)
+                    .into_iter()
+                    .collect()
+            }
+            Ok(outcome) => render_outcome(outcome).into_iter().collect(),
             Err(RemoveMemberError::OwnedByNewerTerraformObject) => {
-                warnings_if_left_for_newer_owner(kind.member_noun(), server, backend.host().is_some())
+                warnings_if_left_for_newer_owner(distribution.member_noun(), server, backend.host().is_some())
             }
             Err(error) => {
                 let detail = error_message(&error) + &backend.describe_unhealthy_members(&error).await;
-                Diagnostics::from(delete_error(kind, server, detail)).with_default_code(error_code(&error))
+                Diagnostics::from(delete_error(distribution, server, detail)).with_default_code(error_code(&error))
             }
         }
     }
@@ -188,13 +190,14 @@ impl EtcdAdmin for RemovalBackend<'_> {
     type Lock = Lock;
     type Error = RemovalStepError;
 
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
-        let (leaving_member, Some(etcd_client)) = (&self.member, self.etcd_client().await) else {
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Survey>, RemovalStepError> {
+        let leaving_member = &self.member;
+        let Some(etcd_client) = self.etcd_client().await else {
             return Ok(None);
         };
         Ok(survey_cluster_for_member(
             &etcd_client,
-            own.unwrap_or_default(),
+            own_server.unwrap_or_default(),
             leaving_member.member_id,
             leaving_member.topology,
         )
@@ -236,21 +239,21 @@ impl RemoveMember for RemovalBackend<'_> {
         if let Some(host) = self.host() {
             self.distribution_steps.before_member_list_removal(host).await;
         }
-        let gone = |members: &[Member]| members.iter().all(|member| member.id != id);
+        let is_removed = |members: &[Member]| members.iter().all(|member| member.id != id);
         let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
         let close_stale = || self.close_stale_connections(Some(survey));
         let connections = self.member.connections;
-        let in_cluster = self.ownership_claim_in_etcd();
+        let claim = self.ownership_claim_in_etcd();
         let deadline = self.deadline_and_cancellation.deadline;
         let removed = retry_member_change_until_confirmed(
             connections,
             deadline,
             survey.other_voter_apis(),
-            gone,
+            is_removed,
             remove,
             close_stale,
         );
-        let (outcome, ()) = tokio::join!(removed, in_cluster.delete(&survey.responding_voter_api, id));
+        let (outcome, ()) = tokio::join!(removed, claim.delete(&survey.responding_voter_api, id));
         outcome.map_err(RemovalStepError::RemovalNotConfirmed)
     }
 }
@@ -272,24 +275,24 @@ impl ClusterServerScripts for RemovalBackend<'_> {
 
     async fn find_servers_without_needed_member(&self, servers: &BTreeSet<String>) -> ServersWithoutNeededMember {
         let leaving_member = &self.member;
-        let queried = leaving_member
+        let queries = leaving_member
             .cluster
             .servers
             .iter()
             .filter(|(name, _)| servers.contains(*name));
-        let queried = queried.map(|(name, server)| async move {
+        let queries = queries.map(|(name, server)| async move {
             let host = leaving_member
                 .connections
                 .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
                 .await
                 .ok()?;
-            let occupant = self.distribution_steps.observe_other_server(&host).await.ok()?;
-            (!occupant.has_terraform_owned_member).then(|| (name.clone(), occupant.has_stopped_member))
+            let presence = self.distribution_steps.observe_other_server(&host).await.ok()?;
+            (!presence.has_terraform_owned_member).then(|| (name.clone(), presence.has_stopped_member))
         });
-        let (servers, rest): (_, Vec<bool>) = join_all(queried).await.into_iter().flatten().unzip();
+        let (servers, stopped_flags): (_, Vec<bool>) = join_all(queries).await.into_iter().flatten().unzip();
         ServersWithoutNeededMember {
             servers,
-            any_member_is_stopped_with_data: rest.contains(&true),
+            any_member_is_stopped_with_data: stopped_flags.contains(&true),
         }
     }
 }
@@ -322,15 +325,15 @@ impl Backend for RemovalBackend<'_> {
 
     async fn is_owned_by_newer_terraform_object(&self, survey: Option<&Survey>) -> Result<bool, RemovalStepError> {
         let leaving_member = &self.member;
-        let in_cluster = self.ownership_claim_in_etcd();
+        let claim = self.ownership_claim_in_etcd();
         let survey = survey.filter(|_| self.host().is_none());
-        let known = in_cluster.is_owned_by_other_terraform_object(
+        let lookup = claim.is_owned_by_other_terraform_object(
             leaving_member.connections,
             &leaving_member.key_in_process,
             self.terraform_object_id.as_ref(),
             survey,
         );
-        known.await.map_err(RemovalStepError::OwnerLookupFailed)
+        lookup.await.map_err(RemovalStepError::OwnerLookupFailed)
     }
 
     async fn check_removable_from_server(&self, must_rename: bool) -> Result<(), RemovalStepError> {
@@ -340,17 +343,17 @@ impl Backend for RemovalBackend<'_> {
             .await
     }
 
-    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<RemovalOutcome, RemovalStepError> {
+    async fn remove_from_server(&self, decision: &LeaveDecision) -> Result<RemovalOutcome, RemovalStepError> {
         let outcome = match self.host_connection.get() {
             Some(Ok(host)) => self
                 .distribution_steps
-                .remove_from_server(host, how)
+                .remove_from_server(host, decision)
                 .await
                 .map_err(RemovalStepError::ScriptFailed),
-            Some(Err(error)) => Ok(RemovalOutcome::server_unreachable(how, error)),
+            Some(Err(error)) => Ok(RemovalOutcome::server_unreachable(decision, error)),
             None => Ok(RemovalOutcome::Removed),
         };
-        self.distribution_steps.after_member_has_left(how).await;
+        self.distribution_steps.after_member_has_left(decision).await;
         outcome
     }
 }
@@ -362,12 +365,12 @@ impl<'a> RemovalBackend<'a> {
 
     /// The client for the members, cached once it exists. If no certificate can be borrowed, the next call tries again.
     async fn etcd_client(&self) -> Option<Arc<EtcdClient<'a>>> {
-        let known = || self.etcd_client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(etcd_client) = known().clone() {
+        let cache = || self.etcd_client.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(etcd_client) = cache().clone() {
             return Some(etcd_client);
         }
         let etcd_client = self.distribution_steps.etcd_client(self.host()).await.map(Arc::new);
-        known().clone_from(&etcd_client);
+        cache().clone_from(&etcd_client);
         etcd_client
     }
 
@@ -386,12 +389,12 @@ impl<'a> RemovalBackend<'a> {
             return None;
         }
         let etcd_client = self.etcd_client().await?;
-        let all: Vec<String> = leaving_member.cluster.servers.keys().cloned().collect();
-        let responses = etcd_client.query_statuses(&all, QUERY_TIMEOUT).await;
+        let servers: Vec<String> = leaving_member.cluster.servers.keys().cloned().collect();
+        let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let (_, api, _) = responses.iter().find(|(.., status)| status.has_leader())?;
         api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
         let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
-        voters.retain(|one| !one.is_learner);
+        voters.retain(|member| !member.is_learner);
         let cluster = leaving_member.configured_cluster_name;
         let names = etcd_client.servers_by_member_id(&voters);
         unreachable_servers.retain(|server| names.values().any(|name| name == server));
@@ -419,13 +422,13 @@ impl<'a> RemovalBackend<'a> {
         }
         let leaving_member = &self.member;
         let etcd_client = self.etcd_client().await;
-        let standing = observe_member_states(
+        let member_states = observe_member_states(
             etcd_client.as_deref(),
             leaving_member.connections,
             leaving_member.cluster,
             &leaving_member.unit_name,
         )
         .await;
-        unhealthy_members_paragraph(&standing.down_members)
+        unhealthy_members_paragraph(&member_states.down_members)
     }
 }

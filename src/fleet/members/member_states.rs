@@ -1,29 +1,19 @@
 //! Determines which members of a cluster are down and why, and whether the others have a quorum.
 
+mod probe;
+
+pub(crate) use probe::observe_member_states;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::time::Instant;
-
-use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::{local_member_list, observe_service};
 use crate::config::distribution_wording::Distribution;
-use crate::config::model::cluster::ClusterModel;
-use crate::config::model::server::ServerModel;
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::data_damage::DataDamage;
 use crate::core::membership::member_state::{MemberState, StartFailure};
 use crate::core::membership::remedy::Remedy;
 use crate::core::membership::voters_without_leader::{self, MembersOwnVoterReport};
 use crate::core::membership::{ObservedVoterCounts, quorum};
-use crate::etcd::api::{Alarm, MemberApi, Status};
-use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
 use crate::host::manual_commands;
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_ELECTION_WAIT: Duration = Duration::from_secs(15);
 
 /// A member that does not take part in its cluster: it is unreachable, is stopped, can't start, or has no leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,19 +29,19 @@ pub struct DownMember {
 }
 
 impl DownMember {
-    fn new(server: &str, state: MemberState, observed: impl ToString) -> Self {
+    fn new(server: &str, state: MemberState, description: impl ToString) -> Self {
         Self {
             server: server.to_owned(),
             state,
             responds_without_leader: false,
-            description: observed.to_string(),
+            description: description.to_string(),
             data_dir: None,
         }
     }
 
     fn unreachable(server: &str, error: impl fmt::Display) -> Self {
-        let observed = format!("the server could not be reached ({error})");
-        Self::new(server, MemberState::Unreachable, observed)
+        let description = format!("the server could not be reached ({error})");
+        Self::new(server, MemberState::Unreachable, description)
     }
 
     fn leaderless(server: &str) -> Self {
@@ -67,14 +57,16 @@ impl DownMember {
 
     /// Whether waiting longer for this member is of no use. A running member may still recover, and this run will start
     /// the members on the given servers.
-    pub fn will_stay_down(&self, coming: &BTreeSet<String>) -> bool {
+    pub fn will_stay_down(&self, incoming_servers: &BTreeSet<String>) -> bool {
         match &self.state {
             MemberState::Unreachable | MemberState::BelongsToOtherCluster(_) => true,
             MemberState::CannotStart(
                 StartFailure::DataDamaged(DataDamage::CorruptFiles | DataDamage::CopiedFromOtherServer { .. })
                 | StartFailure::ClockSkew,
             ) => true,
-            MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => !coming.contains(&self.server),
+            MemberState::CannotStart(_) | MemberState::Stopped | MemberState::NoData => {
+                !incoming_servers.contains(&self.server)
+            }
             MemberState::RunningWithLeader | MemberState::RunningWithoutLeader => false,
         }
     }
@@ -87,15 +79,15 @@ impl fmt::Display for DownMember {
 }
 
 /// Formats the down members as indented lines of a message. Empty if none is down.
-pub(crate) fn format_as_lines(all: &[DownMember]) -> String {
-    all.iter().map(|one| format!("\n  {one}")).collect()
+pub(crate) fn format_as_lines(members: &[DownMember]) -> String {
+    members.iter().map(|member| format!("\n  {member}")).collect()
 }
 
 /// A paragraph that lists the down members, for the end of a refusal. Empty if none is down.
-pub(crate) fn unhealthy_members_paragraph(all: &[DownMember]) -> String {
-    match all {
+pub(crate) fn unhealthy_members_paragraph(members: &[DownMember]) -> String {
+    match members {
         [] => String::new(),
-        _ => format!("\nThese members are not healthy:{}", format_as_lines(all)),
+        _ => format!("\nThese members are not healthy:{}", format_as_lines(members)),
     }
 }
 
@@ -129,8 +121,10 @@ impl MemberStates {
             };
         };
         // A server may be in the map and have no member. A member without a name may be any of them.
-        let any = listed.iter().any(|(name, _)| name.is_none());
-        down_members.retain(|one| any || listed.iter().any(|(name, _)| name.as_ref() == Some(&one.server)));
+        let has_unnamed_member = listed.iter().any(|(name, _)| name.is_none());
+        down_members.retain(|member| {
+            has_unnamed_member || listed.iter().any(|(name, _)| name.as_ref() == Some(&member.server))
+        });
         let voters = listed.into_iter().filter(|(_, votes)| *votes).map(|(name, _)| name);
         let voters = voters.collect();
         Self {
@@ -143,7 +137,7 @@ impl MemberStates {
     /// Whether the cluster has a quorum. `None` if too few members were reached to know.
     pub fn has_quorum(&self) -> Option<bool> {
         let (total, healthy) = self.total_and_healthy_voter_counts();
-        let leaderless = self.down_members.iter().any(|one| one.responds_without_leader);
+        let leaderless = self.down_members.iter().any(|member| member.responds_without_leader);
         let voters = ObservedVoterCounts {
             total,
             healthy,
@@ -157,22 +151,21 @@ impl MemberStates {
         let unreachable = self
             .down_members
             .iter()
-            .filter(|one| one.state == MemberState::Unreachable);
+            .filter(|member| member.state == MemberState::Unreachable);
         unreachable
-            .filter(|one| {
+            .filter(|member| {
                 self.server_of_each_voter
                     .iter()
-                    .any(|name| name.as_ref() == Some(&one.server))
+                    .any(|name| name.as_ref() == Some(&member.server))
             })
             .count()
     }
 
     /// Whether there is no leader, but enough voters respond to elect one.
     fn may_soon_elect_leader(&self) -> bool {
-        let answering = self
-            .down_members
-            .iter()
-            .filter(|one| one.responds_without_leader && self.server_of_each_voter.contains(&Some(one.server.clone())));
+        let answering = self.down_members.iter().filter(|member| {
+            member.responds_without_leader && self.server_of_each_voter.contains(&Some(member.server.clone()))
+        });
         !self.has_leader && answering.count() >= quorum(self.server_of_each_voter.len())
     }
 
@@ -186,14 +179,14 @@ impl MemberStates {
         let has_data = |name: &&String| {
             down_members
                 .iter()
-                .all(|one| one.server != **name || one.state.has_data_to_vote_with())
+                .all(|member| member.server != **name || member.state.has_data_to_vote_with())
         };
         let voters = voters_without_leader::voter_set_most_favorable_to_quorum(
             servers.clone(),
             &servers.iter().filter(has_data).cloned().collect(),
             reported,
         );
-        down_members.retain(|one| voters.contains(&one.server) || one.state != MemberState::NoData);
+        down_members.retain(|member| voters.contains(&member.server) || member.state != MemberState::NoData);
         let outsiders = voters.difference(&servers);
         down_members.extend(outsiders.map(|name| {
             DownMember::new(
@@ -222,28 +215,28 @@ impl MemberStates {
             .filter(|name| name.as_deref() != Some(server));
         let healthy = |name: &&Option<String>| {
             name.as_ref()
-                .is_some_and(|name| self.down_members.iter().all(|one| one.server != *name))
+                .is_some_and(|name| self.down_members.iter().all(|member| member.server != *name))
         };
         (others.clone().count(), others.filter(healthy).count())
     }
 
     /// The remedy that restores a quorum. `damaged` is a member whose damage the caller has observed.
     fn remedy_to_regain_quorum(&self, cluster: &str, damaged: Option<(&str, &DataDamage)>) -> Remedy {
-        let standing = |name: &String| {
-            let down = self.down_members.iter().find(|one| one.server == *name);
+        let state_of = |name: &String| {
+            let down = self.down_members.iter().find(|member| member.server == *name);
             match damaged.filter(|(server, _)| server == name) {
                 Some((_, damage)) => MemberState::CannotStart(StartFailure::DataDamaged(damage.clone())),
-                None => down.map_or(MemberState::RunningWithLeader, |one| one.state.clone()),
+                None => down.map_or(MemberState::RunningWithLeader, |member| member.state.clone()),
             }
         };
         let voters = self.server_of_each_voter.iter().flatten();
-        let voters: BTreeMap<String, MemberState> = voters.map(|name| (name.clone(), standing(name))).collect();
+        let voters: BTreeMap<String, MemberState> = voters.map(|name| (name.clone(), state_of(name))).collect();
         let mut damaged_first = self
             .down_members
             .iter()
-            .filter(|one| one.state.start_failed_on_corrupt_files())
+            .filter(|member| member.state.start_failed_on_corrupt_files())
             .chain(&self.down_members);
-        let dir = damaged_first.find_map(|one| one.data_dir.clone());
+        let dir = damaged_first.find_map(|member| member.data_dir.clone());
         let dir = dir.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
         Remedy::choose_to_regain_quorum(cluster, &dir, &voters)
     }
@@ -252,20 +245,20 @@ impl MemberStates {
     /// observed.
     pub fn advice_to_regain_quorum(
         &self,
-        kind: Distribution,
+        distribution: Distribution,
         cluster: &str,
         damaged: Option<(&str, &DataDamage)>,
     ) -> String {
         let has_unreached = self
             .down_members
             .iter()
-            .any(|one| one.state == MemberState::Unreachable);
+            .any(|member| member.state == MemberState::Unreachable);
         match self.remedy_to_regain_quorum(cluster, damaged) {
-            remedy if remedy.creates_new_cluster() && kind == Distribution::K3s => {
-                kind.lost_servers_advice().to_owned()
+            remedy if remedy.creates_new_cluster() && distribution == Distribution::K3s => {
+                distribution.lost_servers_advice().to_owned()
             }
             remedy if !remedy.creates_new_cluster() && has_unreached => {
-                format!("{remedy} {}", kind.lost_servers_advice())
+                format!("{remedy} {}", distribution.lost_servers_advice())
             }
             remedy => remedy.to_string(),
         }
@@ -275,13 +268,17 @@ impl MemberStates {
     /// how that member would get the data of the others.
     pub fn data_repair_advice(
         &self,
-        (kind, cluster): (Distribution, &str),
-        (server, damage): (&str, &DataDamage),
+        distribution: Distribution,
+        cluster: &str,
+        server: &str,
+        damage: &DataDamage,
         remedy: Remedy,
     ) -> String {
         let remedy = match &self.server_with_corrupt_alarm {
             Some(suspect)
-                if *damage == DataDamage::InconsistentWithPeers && suspect != server && kind == Distribution::Etcd =>
+                if *damage == DataDamage::InconsistentWithPeers
+                    && suspect != server
+                    && distribution == Distribution::Etcd =>
             {
                 Remedy::StopCorruptMember {
                     cluster: cluster.to_owned(),
@@ -292,172 +289,8 @@ impl MemberStates {
             }
             _ => remedy,
         };
-        let first = self.advice_to_regain_quorum(kind, cluster, Some((server, damage)));
-        damage.repair_advice(&remedy, self.total_and_healthy_voters_without(server), &first)
-    }
-}
-
-/// The result of probing one member: it responds, it only runs, or it is down.
-enum MemberProbeResult {
-    Responds(String, Box<(MemberApi, Status)>),
-    /// The member's service runs, and there was no client to query it with.
-    ServiceRunsButNotQueried,
-    Down(DownMember),
-}
-
-/// Queries a member's status and, if it does not respond, observes its server to find out why.
-async fn probe_member(
-    etcd_client: Option<&EtcdClient<'_>>,
-    connections: &Connections,
-    (cluster, unit): (&ClusterModel, &str),
-    (name, server): (&str, &ServerModel),
-) -> MemberProbeResult {
-    let of_clock = |clock_skew: SevereClockSkew| {
-        MemberProbeResult::Down(DownMember::new(
-            name,
-            MemberState::CannotStart(StartFailure::ClockSkew),
-            clock_skew,
-        ))
-    };
-    let responded = match etcd_client {
-        Some(etcd_client) => Some(etcd_client.query_status(name, QUERY_TIMEOUT).await),
-        None => None,
-    };
-    let status_error = match responded {
-        Some(Ok(response)) => return MemberProbeResult::Responds(name.to_owned(), Box::new(response)),
-        Some(Err(EtcdClientError::SshConnectionFailed(error @ ConnectionError::SshConnectFailed(_)))) => {
-            return MemberProbeResult::Down(DownMember::unreachable(name, error));
-        }
-        Some(Err(EtcdClientError::ClockSkew(clock_skew))) => return of_clock(clock_skew),
-        Some(Err(error)) => Some(error),
-        None => None,
-    };
-    let host = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
-        Ok(host) => host,
-        Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
-    };
-    // A member that rejects its peers' certificates may never begin to serve.
-    if status_error.is_some()
-        && cluster.tls_enabled()
-        && let Some(clock_skew) = SevereClockSkew::detect(&host, name).await
-    {
-        return of_clock(clock_skew);
-    }
-    let observed = match observe_service::observe_member_service(&host, cluster, unit).await {
-        Ok(observed) => observed,
-        Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
-    };
-    let standing = observed.member_observation.member_state(&[cluster.token()]);
-    let service = &observed.service_state;
-    let words = match (&standing, status_error) {
-        (MemberState::RunningWithLeader | MemberState::RunningWithoutLeader, None) => {
-            return MemberProbeResult::ServiceRunsButNotQueried;
-        }
-        (MemberState::RunningWithLeader | MemberState::RunningWithoutLeader, Some(error)) => {
-            format!("its etcd does not answer ({error})")
-        }
-        (MemberState::CannotStart(cause), _) if service == "activating" => {
-            format!("its process keeps exiting. {cause}")
-        }
-        (MemberState::CannotStart(cause), _) => format!("its service is {service}. {cause}"),
-        (MemberState::NoData, _) => format!("its service is {service}, and the server has no member data"),
-        (MemberState::BelongsToOtherCluster(token), _) => {
-            format!("the server belongs to a different cluster, with the token {token:?}")
-        }
-        (MemberState::Stopped | MemberState::Unreachable, _) => format!("its service is {service}"),
-    };
-    MemberProbeResult::Down(DownMember {
-        data_dir: observed.data_dir,
-        ..DownMember::new(name, standing, words)
-    })
-}
-
-/// Probes the members on all servers at once. Without an etcd client, only their services are observed. Waits for an
-/// election, such as after the leader has just stopped.
-pub(crate) async fn observe_member_states(
-    etcd_client: Option<&EtcdClient<'_>>,
-    connections: &Connections,
-    cluster: &ClusterModel,
-    unit: &str,
-) -> MemberStates {
-    let election = Duration::from_millis(cluster.election_timeout.unwrap_or(5000).into());
-    let until = Instant::now() + (election * 5).min(MAX_ELECTION_WAIT);
-    loop {
-        let member_states = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;
-        if !member_states.may_soon_elect_leader()
-            || Instant::now() >= until
-            || connections
-                .sleep_unless_stopped(Duration::from_millis(300))
-                .await
-                .is_err()
-        {
-            return member_states;
-        }
-    }
-}
-
-async fn observe_member_states_once(
-    etcd_client: Option<&EtcdClient<'_>>,
-    connections: &Connections,
-    cluster: &ClusterModel,
-    unit: &str,
-) -> MemberStates {
-    let servers = cluster.servers.iter();
-    let queried = servers.map(|(name, server)| probe_member(etcd_client, connections, (cluster, unit), (name, server)));
-    let mut responses = Vec::new();
-    let mut down = Vec::new();
-    for part in join_all(queried).await {
-        match part {
-            MemberProbeResult::Responds(name, response) => responses.push((name, response.0, response.1)),
-            MemberProbeResult::Down(one) => down.push(one),
-            MemberProbeResult::ServiceRunsButNotQueried => {}
-        }
-    }
-    let (responses, leaderless): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(.., status)| status.has_leader());
-    down.extend(leaderless.iter().map(|(name, ..)| DownMember::leaderless(name)));
-    down.sort_by(|one, other| one.server.cmp(&other.server));
-    let Some((etcd_client, (_, api, _))) = etcd_client.zip(responses.first()) else {
-        let running = down.iter().filter(|one| one.state.is_running());
-        let responses = &leaderless;
-        let queried = running.map(|one| async move {
-            Some((
-                one.server.clone(),
-                local_member_list::query_local_member_list(etcd_client?, &one.server, responses)
-                    .await?
-                    .membership_report,
-            ))
-        });
-        let reported = join_all(queried).await.into_iter().flatten().collect();
-        return MemberStates::leaderless(cluster.servers.keys().cloned().collect(), &reported, down);
-    };
-    // A learner gives no list.
-    let voter = responses.iter().find(|(.., status)| !status.is_learner);
-    let members = voter.map_or(api, |(_, api, _)| api).members(QUERY_TIMEOUT).await.ok();
-    let names = etcd_client.servers_by_member_id(members.as_deref().unwrap_or_default());
-    let alarms = match responses.iter().find(|(_, _, status)| !status.errors.is_empty()) {
-        Some((_, api, _)) => api.alarms(QUERY_TIMEOUT).await.unwrap_or_default(),
-        None => BTreeSet::new(),
-    };
-    let corrupt = alarms.iter().find(|(_, alarm)| *alarm == Alarm::Corrupt);
-    let server_with_corrupt_alarm = corrupt.and_then(|(id, _)| names.get(id).cloned());
-    down.extend(responses.iter().filter_map(|(server, _, status)| {
-        let DataDamage::CopiedFromOtherServer { source_server } = detect_copied_data(server, status.member_id, &names)?
-        else {
-            return None;
-        };
-        let observed = format!("its etcd has a copy of the data of {source_server}, and runs as that member");
-        let cause = StartFailure::DataDamaged(DataDamage::CopiedFromOtherServer { source_server });
-        Some(DownMember::new(server, MemberState::CannotStart(cause), observed))
-    }));
-    down.sort_by(|one, other| one.server.cmp(&other.server));
-    let listed = members.map(|members| {
-        let listed = members.iter().map(|one| (names.get(&one.id).cloned(), !one.is_learner));
-        listed.collect()
-    });
-    MemberStates {
-        has_leader: true,
-        server_with_corrupt_alarm,
-        ..MemberStates::new(cluster.servers.keys().cloned().collect(), listed, down)
+        let quorum_advice = self.advice_to_regain_quorum(distribution, cluster, Some((server, damage)));
+        damage.repair_advice(&remedy, self.total_and_healthy_voters_without(server), &quorum_advice)
     }
 }
 
@@ -474,8 +307,8 @@ mod tests {
         let servers = || ["a", "b", "c", "d", "e"].map(str::to_owned).to_vec();
         let voter = |name: &str| (Some(name.to_owned()), true);
         let listed = vec![voter("a"), voter("b"), voter("c"), (Some("d".to_owned()), false)];
-        let all = vec![stopped_member("c"), stopped_member("d"), stopped_member("e")];
-        let standing = MemberStates::new(servers(), Some(listed.clone()), all.clone());
+        let members = vec![stopped_member("c"), stopped_member("d"), stopped_member("e")];
+        let standing = MemberStates::new(servers(), Some(listed.clone()), members.clone());
         assert_eq!(
             standing.down_members,
             [stopped_member("c"), stopped_member("d")],
@@ -492,13 +325,13 @@ mod tests {
 
         // A member that can't be told from others may be the one on any server.
         let unnamed = [listed, vec![(None, true)]].concat();
-        let standing = MemberStates::new(servers(), Some(unnamed), all.clone());
+        let standing = MemberStates::new(servers(), Some(unnamed), members.clone());
         assert_eq!(
             (standing.down_members.len(), standing.total_and_healthy_voter_counts()),
             (3, (4, 2))
         );
         assert_eq!(
-            MemberStates::new(servers(), None, all).total_and_healthy_voter_counts(),
+            MemberStates::new(servers(), None, members).total_and_healthy_voter_counts(),
             (5, 2),
             "without a list"
         );
@@ -509,8 +342,8 @@ mod tests {
         let unreachable = |server| DownMember::unreachable(server, "no answer");
         let standing = |has_leader, down: &[DownMember]| {
             let servers = ["a", "b", "c"].map(str::to_owned).to_vec();
-            let all = MemberStates::new(servers, None, down.to_vec());
-            MemberStates { has_leader, ..all }.has_quorum()
+            let members = MemberStates::new(servers, None, down.to_vec());
+            MemberStates { has_leader, ..members }.has_quorum()
         };
         assert_eq!(
             standing(true, &[stopped_member("a"), unreachable("b")]),

@@ -96,11 +96,11 @@ pub(crate) async fn observe_member_service(
 
 fn parse_observation(output: &ScriptOutput) -> ObservedService {
     let service = UnitProperties::for_main_unit(output);
-    let has_ended = !service.is_running() && (service.has_failed() || service.is_starting());
+    let has_exited = !service.is_running() && (service.has_failed() || service.is_starting());
     let failure = match parse_start_failure(output) {
         // The user who stopped the service may have repaired any other cause since.
         Some(damaged @ StartFailure::DataDamaged(_)) => Some(damaged),
-        cause => has_ended.then(|| cause.unwrap_or(StartFailure::ExitsForUnknownReason)),
+        cause => has_exited.then(|| cause.unwrap_or(StartFailure::ExitsForUnknownReason)),
     };
     ObservedService {
         member_observation: MemberObservation {
@@ -129,11 +129,11 @@ pub(crate) async fn exclude_servers_of_other_clusters(
     let mut member_states = shared.member_states_at_first_delete.lock().await;
     let unit = &format!("etcd-{}.service", cluster.name);
     let model = &*cluster;
-    let unknown = model
+    let unobserved = model
         .servers
         .iter()
         .filter(|(name, _)| !member_states.contains_key(*name));
-    let queried = unknown.map(|(name, server)| async move {
+    let observations = unobserved.map(|(name, server)| async move {
         let host = connections
             .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
             .await
@@ -141,8 +141,8 @@ pub(crate) async fn exclude_servers_of_other_clusters(
         let observed = observe_member_service(&host, model, unit).await.ok()?;
         Some((name.clone(), observed.member_observation.member_state(&[model.token()])))
     });
-    let queried: Vec<Option<(String, MemberState)>> = join_all(queried).await;
-    member_states.extend(queried.into_iter().flatten());
+    let observations: Vec<Option<(String, MemberState)>> = join_all(observations).await;
+    member_states.extend(observations.into_iter().flatten());
     let outsiders = ServersWithOtherClusterToken::from_member_states(&member_states);
     cluster.servers.retain(|name, _| !outsiders.servers.contains(name));
     outsiders

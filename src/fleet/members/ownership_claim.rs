@@ -17,6 +17,7 @@ use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::host::{FileToWrite, Host, RunError, Script};
 use crate::plugin::diagnostics::Diagnostic;
 
+const CLAIM_WRITE_ATTEMPTS: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The claim of the Terraform object that is being created or updated on the member on a server.
@@ -35,11 +36,11 @@ impl OwnershipClaim {
     ///
     /// If the operating system returns no random numbers.
     pub fn new(is_create: bool, private: &[u8]) -> Result<Self, Diagnostic> {
-        let own = PrivateState::decode(private).terraform_object_id.filter(|_| !is_create);
+        let own_id = PrivateState::decode(private).terraform_object_id.filter(|_| !is_create);
         Ok(Self {
             is_create,
-            write_even_if_no_owner_recorded: is_create || own.is_some(),
-            terraform_object_id: own.map_or_else(random_object_id, Ok)?,
+            write_even_if_no_owner_recorded: is_create || own_id.is_some(),
+            terraform_object_id: own_id.map_or_else(random_object_id, Ok)?,
             was_written: AtomicBool::new(false),
         })
     }
@@ -51,18 +52,18 @@ impl OwnershipClaim {
     /// The private state to store with the object. It has the object's ID, unless the object had none and the claim was
     /// not written.
     pub fn private_state(&self) -> PrivateState {
-        let known = self.write_even_if_no_owner_recorded || self.was_written.load(Ordering::Relaxed);
-        PrivateState::with_only_object_id(Some(self.terraform_object_id.clone()).filter(|_| known))
+        let has_id = self.write_even_if_no_owner_recorded || self.was_written.load(Ordering::Relaxed);
+        PrivateState::with_only_object_id(Some(self.terraform_object_id.clone()).filter(|_| has_id))
     }
 
-    /// The private state to store after a failed change. An update keeps the flags that `before` has.
-    pub fn private_state_after_failure(&self, before: &PrivateState) -> PrivateState {
-        let now = self.private_state();
+    /// The private state to store after a failed change. An update keeps the flags that `prior` has.
+    pub fn private_state_after_failure(&self, prior: &PrivateState) -> PrivateState {
+        let claimed = self.private_state();
         if self.is_create {
-            return now;
+            return claimed;
         }
-        let mut private_state = before.clone();
-        private_state.terraform_object_id = private_state.terraform_object_id.or(now.terraform_object_id);
+        let mut private_state = prior.clone();
+        private_state.terraform_object_id = private_state.terraform_object_id.or(claimed.terraform_object_id);
         private_state
     }
 
@@ -76,7 +77,7 @@ impl OwnershipClaim {
             .then(|| claim_file_spec(dir, &self.terraform_object_id))
     }
 
-    /// Takes over what is already on the server by writing the claim file. `now` is the present owner. Returns whether
+    /// Takes over what is already on the server by writing the claim file. `owner` is the present owner. Returns whether
     /// the file was written.
     ///
     /// # Errors
@@ -86,9 +87,9 @@ impl OwnershipClaim {
         &self,
         host: &Host,
         dir: &str,
-        now: Option<&TerraformObjectId>,
+        owner: Option<&TerraformObjectId>,
     ) -> Result<bool, RunError> {
-        if now == Some(&self.terraform_object_id) || !(self.write_even_if_no_owner_recorded || now.is_some()) {
+        if owner == Some(&self.terraform_object_id) || !(self.write_even_if_no_owner_recorded || owner.is_some()) {
             return Ok(false);
         }
         write_claim_file(host, dir, &self.terraform_object_id).await?;
@@ -98,12 +99,12 @@ impl OwnershipClaim {
 
     /// After a failed create, returns ownership on the server to the replaced object, which Terraform keeps, or to no
     /// object if there was none.
-    pub async fn restore_previous_owner(&self, host: &Host, dir: &str, before: Option<&TerraformObjectId>) {
+    pub async fn restore_previous_owner(&self, host: &Host, dir: &str, previous_owner: Option<&TerraformObjectId>) {
         if !self.is_create || !self.was_written.load(Ordering::Relaxed) {
             return;
         }
-        let given = match before {
-            Some(before) => write_claim_file(host, dir, before).await,
+        let outcome = match previous_owner {
+            Some(previous_owner) => write_claim_file(host, dir, previous_owner).await,
             None => {
                 let script = Script::new("recording that no Terraform resource owns the server").set("folder", dir);
                 host.run_checked(&script.line("remove_files \"$folder/object\""))
@@ -111,7 +112,7 @@ impl OwnershipClaim {
                     .map(drop)
             }
         };
-        if let Err(error) = given {
+        if let Err(error) = outcome {
             // The next plan shows it as drift, and the apply repairs it.
             tracing::debug!(%error, "what is on the server was not given back");
         }
@@ -147,7 +148,7 @@ impl OwnershipClaimInEtcd<'_> {
 
     pub async fn record_owner(&self, api: &MemberApi, id: u64, object: &TerraformObjectId) {
         // An election may be under way.
-        for _ in 0..3 {
+        for _ in 0..CLAIM_WRITE_ATTEMPTS {
             match api
                 .put(&self.key_for_member(id), object.to_string().as_bytes(), QUERY_TIMEOUT)
                 .await
@@ -166,7 +167,7 @@ impl OwnershipClaimInEtcd<'_> {
         }
     }
 
-    /// Whether the member belongs to another Terraform object than `own`. The string argument is the member's key in
+    /// Whether the member belongs to another Terraform object than `own_id`. `resource_key` is the member's key in
     /// this process's record of the newest objects. Pass `survey` only if the member's server can't be queried.
     ///
     /// # Errors
@@ -176,24 +177,24 @@ impl OwnershipClaimInEtcd<'_> {
         &self,
         connections: &Connections,
         resource_key: &str,
-        own: Option<&TerraformObjectId>,
+        own_id: Option<&TerraformObjectId>,
         survey: Option<&Survey>,
     ) -> Result<bool, ApiError> {
-        let known = connections
+        let has_newer_owner = connections
             .newest_terraform_objects()
-            .and_then(|newest| newest.has_newer_owner(resource_key, own));
-        if let Some(known) = known {
-            return Ok(known);
+            .and_then(|newest| newest.has_newer_owner(resource_key, own_id));
+        if let Some(has_newer_owner) = has_newer_owner {
+            return Ok(has_newer_owner);
         }
         let Some((survey, id)) = survey.and_then(|survey| Some((survey, survey.member_list.own_id?))) else {
             return Ok(false);
         };
-        let now = survey
+        let owner = survey
             .responding_voter_api
             .get(&self.key_for_member(id), QUERY_TIMEOUT)
             .await?;
-        let now = now.and_then(|now| TerraformObjectId::parse(&String::from_utf8_lossy(&now)));
-        Ok(is_superseded_by_newer_object(own, now.as_ref()))
+        let owner = owner.and_then(|owner| TerraformObjectId::parse(&String::from_utf8_lossy(&owner)));
+        Ok(is_superseded_by_newer_object(own_id, owner.as_ref()))
     }
 }
 
@@ -253,21 +254,21 @@ impl OwnershipClaimOnServer<'_> {
     /// Determines whether the object with this private state still owns the resource, or a newer one does. An
     /// unreachable server counts as naming no other owner.
     pub async fn determine_owner(&self, connections: &Connections, private: &PrivateState) -> MemberOwner {
-        let own = private.terraform_object_id.as_ref();
-        let known = connections
+        let own_id = private.terraform_object_id.as_ref();
+        let has_newer_owner = connections
             .newest_terraform_objects()
-            .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own));
-        match known {
+            .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own_id));
+        match has_newer_owner {
             Some(true) => MemberOwner::NewerObjectInThisRun,
             Some(false) => MemberOwner::ThisTerraformObject,
             None => match self.read_cluster_id_and_owner(connections).await {
                 // A power cut can leave the start of the file.
-                Some((mark, _)) if !self.cluster_id_file_name_and_contents.1.starts_with(&mark) => {
+                Some((cluster_id, _)) if !self.cluster_id_file_name_and_contents.1.starts_with(&cluster_id) => {
                     MemberOwner::OtherCluster
                 }
-                Some((mark, object))
-                    if mark == self.cluster_id_file_name_and_contents.1
-                        && is_superseded_by_newer_object(own, object.as_ref()) =>
+                Some((cluster_id, object))
+                    if cluster_id == self.cluster_id_file_name_and_contents.1
+                        && is_superseded_by_newer_object(own_id, object.as_ref()) =>
                 {
                     MemberOwner::OtherTerraformObject
                 }
@@ -279,8 +280,8 @@ impl OwnershipClaimOnServer<'_> {
     /// The Terraform object that the server's claim file names. `None` if there is none, or if the server is
     /// unreachable or belongs to another cluster.
     pub async fn read_recorded_owner(&self, connections: &Connections) -> Option<TerraformObjectId> {
-        let (mark, object) = self.read_cluster_id_and_owner(connections).await?;
-        object.filter(|_| mark == self.cluster_id_file_name_and_contents.1)
+        let (cluster_id, object) = self.read_cluster_id_and_owner(connections).await?;
+        object.filter(|_| cluster_id == self.cluster_id_file_name_and_contents.1)
     }
 
     /// Reads the cluster marker and the owner's object ID from the server. `None` if it is unreachable or has no

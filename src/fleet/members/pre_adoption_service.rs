@@ -64,7 +64,7 @@ pub struct ObservedPreAdoptionService {
     pub runs_under_provider_unit: bool,
 }
 
-/// Observes the member that runs under `service`, or else under this provider's own service. The last argument is a
+/// Observes the member that runs under `service`, or else under this provider's own service. `desired_data_dir` is a
 /// directory that the user may want the data to move to.
 ///
 /// # Errors
@@ -74,33 +74,36 @@ pub async fn observe_pre_adoption_service(
     host: &Host,
     cluster: &str,
     service: &str,
-    desired: Option<&str>,
+    desired_data_dir: Option<&str>,
 ) -> Result<ObservedPreAdoptionService, RunError> {
     let script = Script::new("looking at the member's previous service")
         .set("cluster", cluster)
         .set("former", service)
         .include(OBSERVE_SERVICE_SCRIPT);
-    let mut sight = parse_observation(&host.run_checked(&script).await?);
+    let mut observed = parse_observation(&host.run_checked(&script).await?);
     let dir = format!("/etc/etcd/{cluster}/");
-    sight.provider_config_dir_if_in_use = (sight.data_dir_chosen_by_adoption.is_none()
-        && sight.process_invocation.contains_text_anywhere(&dir))
+    observed.provider_config_dir_if_in_use = (observed.data_dir_chosen_by_adoption.is_none()
+        && observed.process_invocation.contains_text_anywhere(&dir))
     .then_some(dir);
-    let (Ok(options), Some(_)) = (sight.process_invocation.effective_options(), &sight.executable_path) else {
-        return Ok(sight);
+    let (Ok(options), Some(_)) = (
+        observed.process_invocation.effective_options(),
+        &observed.executable_path,
+    ) else {
+        return Ok(observed);
     };
     let name = options.get("name").map_or("default", String::as_str);
-    let data = options
+    let data_dir = options
         .get("data-dir")
         .cloned()
         .unwrap_or_else(|| format!("{name}.etcd"));
     let script = Script::new("looking at the member's data directory")
         .set("cluster", cluster)
         .set("former", service)
-        .set("data", data)
-        .set("wanted", desired.unwrap_or_default().trim_end_matches('/'))
+        .set("data", data_dir)
+        .set("wanted", desired_data_dir.unwrap_or_default().trim_end_matches('/'))
         .include(data_dir::OBSERVE_DATA_DIR_SCRIPT);
-    sight.data_dir = PreAdoptionDataDir::from_output(&host.run_checked(&script).await?);
-    Ok(sight)
+    observed.data_dir = PreAdoptionDataDir::from_output(&host.run_checked(&script).await?);
+    Ok(observed)
 }
 
 fn parse_observation(output: &ScriptOutput) -> ObservedPreAdoptionService {
@@ -152,9 +155,9 @@ impl NotAdoptableError {
     }
 
     fn from_blockers(blockers: Vec<AdoptionBlocker>) -> Self {
-        let all: Vec<String> = blockers.iter().map(ToString::to_string).collect();
+        let reasons: Vec<String> = blockers.iter().map(ToString::to_string).collect();
         Self {
-            reasons: all.join("; "),
+            reasons: reasons.join("; "),
             first_blocker_code: blockers.first().map(Into::into),
         }
     }
@@ -249,7 +252,7 @@ impl ObservedPreAdoptionService {
 fn listen_url_mismatches(foreign_member: &AdoptableMember, server: &ServerModel) -> Vec<String> {
     let addresses: Vec<IpAddr> = server.private_address.parse().into_iter().collect();
     let mut blockers = Vec::new();
-    for (what, urls, port, attribute) in [
+    for (audience, urls, port, attribute) in [
         (
             "peers",
             &foreign_member.listen_peer_urls,
@@ -266,7 +269,7 @@ fn listen_url_mismatches(foreign_member: &AdoptableMember, server: &ServerModel)
         let ports: Vec<String> = urls.iter().map(|url| url.port.to_string()).collect();
         if !urls.iter().any(|url| url.port == port) {
             blockers.push(format!(
-                "the member listens for {what} on port {}, but the server's {attribute} is {port}. Set {attribute} to the port that the member uses",
+                "the member listens for {audience} on port {}, but the server's {attribute} is {port}. Set {attribute} to the port that the member uses",
                 ports.join(", ")
             ));
         } else if !urls
@@ -274,7 +277,7 @@ fn listen_url_mismatches(foreign_member: &AdoptableMember, server: &ServerModel)
             .any(|url| url.port == port && url.is_reachable_from_own_machine(&addresses))
         {
             blockers.push(format!(
-                "the member listens for {what} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
+                "the member listens for {audience} neither on the server's private_address {} nor on the loopback address. So the provider can't reach the \
                  member through the server's SSH connection. Have the member listen on one of these addresses too",
                 server.private_address
             ));
@@ -319,8 +322,8 @@ mod tests {
         }
     }
 
-    fn refusal_reasons(sight: &ObservedPreAdoptionService, server: &ServerModel) -> String {
-        sight
+    fn refusal_reasons(observed: &ObservedPreAdoptionService, server: &ServerModel) -> String {
+        observed
             .member_and_version_if_adoptable("etcd.service", server)
             .unwrap_err()
             .reasons
@@ -385,12 +388,12 @@ mod tests {
 
     #[test]
     fn an_option_that_blocks_adoption_gives_its_code() {
-        let mut sight = adoptable_observation();
-        sight
+        let mut observed = adoptable_observation();
+        observed
             .process_invocation
             .arguments
             .push("--election-timeout=soon".to_owned());
-        let refusal = sight
+        let refusal = observed
             .member_and_version_if_adoptable("etcd.service", &server())
             .unwrap_err();
         assert_eq!(

@@ -34,10 +34,10 @@ pub struct FirstRefreshResponses {
 impl PendingClientPortTunnel {
     /// Starts to open a tunnel to the client port of the member on `server`. `None` if the topology has no such server.
     pub fn start(host: &Host, topology: &Topology, server: &str) -> Option<Self> {
-        let (_, place) = topology.find_server(server).ok()?;
+        let (_, definition) = topology.find_server(server).ok()?;
         let host = host.clone();
-        let address = place.loopback_address().to_string();
-        let port = place.client_port;
+        let address = definition.loopback_address().to_string();
+        let port = definition.client_port;
         let opening = tokio::spawn(async move { host.open_tunnel(&address, port).await.ok() });
         Some(Self(AbortOnDropHandle::new(opening)))
     }

@@ -1,5 +1,6 @@
 //! The outcomes, errors and messages of a member's removal, for both etcd and k3s.
 
+use std::future::Future;
 use std::time::Duration;
 
 use super::cluster_turn::ClusterTurnError;
@@ -65,10 +66,10 @@ pub enum RemovalOutcome {
 }
 
 impl RemovalOutcome {
-    pub fn server_unreachable(how: &LeaveDecision, error: &ConnectionError) -> Self {
+    pub fn server_unreachable(decision: &LeaveDecision, error: &ConnectionError) -> Self {
         Self::ServerUnreachable {
             is_still_in_member_list: matches!(
-                how,
+                decision,
                 LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
             ),
             error: error.to_string(),
@@ -100,9 +101,9 @@ pub async fn try_to_transfer_leadership(etcd_client: Option<&EtcdClient<'_>>, su
     }
 }
 
-/// The diagnostics of a delete that left `what` running for another Terraform object. `reached`: whether its server was
+/// The diagnostics of a delete that left `member_noun` running for another Terraform object. `reached`: whether its server was
 /// reachable.
-pub fn warnings_if_left_for_newer_owner(what: &str, server: &str, reached: bool) -> Diagnostics {
+pub fn warnings_if_left_for_newer_owner(member_noun: &str, server: &str, reached: bool) -> Diagnostics {
     tracing::info!(server, "it belongs to a newer Terraform resource, and stays as it is");
     // At this late point, only this process or a server that is down can have named a successor. An object that this
     // process created is in the state.
@@ -111,20 +112,20 @@ pub fn warnings_if_left_for_newer_owner(what: &str, server: &str, reached: bool)
     } else {
         MemberOwner::OtherTerraformObject
     };
-    owner.left_running_warning(what, server).into_iter().collect()
+    owner.left_running_warning(member_noun, server).into_iter().collect()
 }
 
-/// Whether the content of a server's claim file, `object`, means that no Terraform object owns the member, because its
+/// Whether the content of a server's claim file, `claim`, means that no Terraform object owns the member, because its
 /// delete left it running. `leave_running` in `remove_member.sh` and `k3s/remove.sh` writes that, as a single token. So
 /// every object treats the member as another's until it has claimed it.
-pub fn claim_says_left_running(object: &str) -> bool {
-    object.starts_with("left")
+pub fn claim_says_left_running(claim: &str) -> bool {
+    claim.starts_with("left")
 }
 
 /// The Terraform object ID for an imported member, from the content of its server's claim file. `None` if no object
 /// owns the member.
-pub fn object_id_for_import(object: &str) -> Option<TerraformObjectId> {
-    TerraformObjectId::parse(object).filter(|_| !claim_says_left_running(object))
+pub fn object_id_for_import(claim: &str) -> Option<TerraformObjectId> {
+    TerraformObjectId::parse(claim).filter(|_| !claim_says_left_running(claim))
 }
 
 /// A warning that `what` still runs on `server`, since its cluster may stay. `None` if this run already gave it for the
@@ -135,8 +136,8 @@ pub fn still_running_warning(
     server: &str,
     cluster: &str,
 ) -> Option<Diagnostic> {
-    let first = session.once_per_run.mark_reported_if_first_in_run("members still run");
-    first.then(|| {
+    let is_first = session.once_per_run.mark_reported_if_first_in_run("members still run");
+    is_first.then(|| {
         SharedWarning::DeleteLeftLastMembersRunning {
             member_noun,
             server,
@@ -147,8 +148,8 @@ pub fn still_running_warning(
 }
 
 /// The error diagnostic for a failed delete of the member on `server`.
-pub fn delete_error(kind: Distribution, server: &str, detail: String) -> Diagnostic {
-    let summary = match kind {
+pub fn delete_error(distribution: Distribution, server: &str, detail: String) -> Diagnostic {
+    let summary = match distribution {
         Distribution::Etcd => format!("Member {server} can't leave the cluster"),
         Distribution::K3s => format!("k3s server {server} can't leave the cluster"),
     };
@@ -158,7 +159,7 @@ pub fn delete_error(kind: Distribution, server: &str, detail: String) -> Diagnos
 /// Runs a delete, and fails it once it exceeds its timeout. A script on a server whose disk hangs would otherwise get
 /// its own, longer limit. Every step of a delete is safe to interrupt, and the next delete continues.
 pub async fn with_delete_timeout(
-    kind: Distribution,
+    distribution: Distribution,
     server: &str,
     time_limit: Duration,
     delete: impl Future<Output = Diagnostics>,
@@ -170,7 +171,7 @@ pub async fn with_delete_timeout(
              server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
             humantime::format_duration(time_limit)
         );
-        Diagnostics::from(delete_error(kind, server, detail)).with_default_code(RefusalCode::DeleteTimedOut.into())
+        Diagnostics::from(delete_error(distribution, server, detail)).with_default_code(RefusalCode::DeleteTimedOut.into())
     })
 }
 
@@ -188,34 +189,34 @@ pub fn error_code(error: &RemoveMemberError<RemovalStepError>) -> &'static str {
 }
 
 /// The message that explains why a member was not removed, and what to do.
-pub fn error_message(obstacle: &RemoveMemberError<RemovalStepError>) -> String {
-    let turn = |error: &dyn std::fmt::Display| {
+pub fn error_message(error: &RemoveMemberError<RemovalStepError>) -> String {
+    let retry_message = |error: &dyn std::fmt::Display| {
         format!("This step changed nothing: {error}. Try again, or raise timeouts.delete.")
     };
-    match obstacle {
+    match error {
         RemoveMemberError::Refused(refusal) => format!("This step changed nothing: {refusal}."),
-        RemoveMemberError::TimedOutWaitingForTurn(late) => turn(late),
+        RemoveMemberError::TimedOutWaitingForTurn(timeout) => retry_message(timeout),
         RemoveMemberError::Interrupted => ConnectionError::Interrupted.to_string(),
         RemoveMemberError::OwnedByNewerTerraformObject => {
             "This step changed nothing: the member is owned by a different Terraform resource.".to_owned()
         }
-        RemoveMemberError::StepFailed(RemovalStepError::ClusterLockNotAcquired(error)) => turn(error),
+        RemoveMemberError::StepFailed(RemovalStepError::ClusterLockNotAcquired(error)) => retry_message(error),
         RemoveMemberError::StepFailed(RemovalStepError::SshConnectionFailed(error)) => error.to_string(),
         RemoveMemberError::StepFailed(RemovalStepError::MountBlocksDeletion(detail)) => detail.clone(),
-        RemoveMemberError::StepFailed(RemovalStepError::MountPointInsideData(point)) => {
+        RemoveMemberError::StepFailed(RemovalStepError::MountPointInsideData(mount_point)) => {
             format!(
                 "This step changed nothing: {}.",
-                crate::core::membership::mount_inside_data_dir::mount_inside_data_advice(point)
+                crate::core::membership::mount_inside_data_dir::mount_inside_data_advice(mount_point)
             )
         }
-        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(point)) => {
+        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(mount_point)) => {
             format!(
                 "This step changed nothing: {}.",
-                unmounted_disk::unmounted_disk_advice(point)
+                unmounted_disk::unmounted_disk_advice(mount_point)
             )
         }
-        RemoveMemberError::StepFailed(RemovalStepError::RemovalNotConfirmed(unlisted)) => {
-            member_list_changes::removal_error_message(unlisted)
+        RemoveMemberError::StepFailed(RemovalStepError::RemovalNotConfirmed(unconfirmed)) => {
+            member_list_changes::removal_error_message(unconfirmed)
         }
         RemoveMemberError::StepFailed(RemovalStepError::OwnerLookupFailed(error)) => {
             format!(

@@ -7,6 +7,7 @@
 //! member list (`ActiveSince`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -88,13 +89,13 @@ impl StaleConnectionCloser<'_> {
         dead: Option<Endpoint>,
         lost: &[Endpoint],
     ) -> Result<Vec<String>, RunError> {
-        let words = |all: Vec<String>| all.join(" ");
+        let join = |items: Vec<String>| items.join(" ");
         let script = Script::new("closing connections that are dead")
             .set("unit", self.unit_name)
-            .set("ports", words(self.peer_ports.iter().map(u16::to_string).collect()))
+            .set("ports", join(self.peer_ports.iter().map(u16::to_string).collect()))
             .set("limit", self.idle_timeout_ms.to_string())
             .set("dead", dead.map(|dead| dead.to_string()).unwrap_or_default())
-            .set("lost", words(lost.iter().map(Endpoint::to_string).collect()))
+            .set("lost", join(lost.iter().map(Endpoint::to_string).collect()))
             .include(CLOSE_CONNECTIONS_SCRIPT);
         match timeout(SERVER_RESPONSE_TIMEOUT, host.run_checked(&script)).await {
             Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
@@ -111,7 +112,7 @@ pub async fn close_in_cluster(
     topology: &Topology,
     etcd_client: Option<&EtcdClient<'_>>,
 ) {
-    let stale = StaleConnectionCloser {
+    let closer = StaleConnectionCloser {
         connections,
         servers: &cluster.servers,
         unit_name: &unit_name(topology.cluster_name()),
@@ -124,17 +125,20 @@ pub async fn close_in_cluster(
             None => LostPeersByServer::new(),
         }
     };
-    stale.close_on_all_servers_until_interrupted(lost).await;
+    closer.close_on_all_servers_until_interrupted(lost).await;
 }
 
 /// The peers that the members report as lost. Members that don't respond are left out.
 async fn query_disconnected_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
-    let all: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let lists = all.iter().map(|name| async move {
+    let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+    let lists = servers.iter().map(|name| async move {
         let api = etcd_client.member_api(name, METRICS_TIMEOUT).await.ok()?;
         api.members(METRICS_TIMEOUT).await.ok()
     });
-    let (metrics, lists) = tokio::join!(etcd_client.metrics_by_server(&all, METRICS_TIMEOUT), join_all(lists));
+    let (metrics, lists) = tokio::join!(
+        etcd_client.metrics_by_server(&servers, METRICS_TIMEOUT),
+        join_all(lists)
+    );
     let Some(members) = lists.into_iter().flatten().next() else {
         return LostPeersByServer::new();
     };
@@ -143,11 +147,11 @@ async fn query_disconnected_peers(etcd_client: &EtcdClient<'_>, topology: &Topol
         &etcd_client.servers_by_member_id(&members),
     );
     let addresses = lost.into_iter().map(|(from, lost)| {
-        let dialed = lost
+        let endpoints = lost
             .iter()
             .filter_map(|to| topology.peer_endpoint_dialed_from(&from, to).ok())
             .collect();
-        (from, dialed)
+        (from, endpoints)
     });
     addresses.collect()
 }

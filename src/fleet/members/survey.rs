@@ -80,10 +80,10 @@ impl Survey {
 }
 
 /// The server name in a member's peer URL, if the URL's host is a stable name in the cluster's domain.
-pub(super) fn server_name_from_peer_url<'m>(one: &'m Member, domain: &str) -> Option<&'m str> {
-    let rest = format!(".{domain}:");
-    let stable = one.peer_urls.iter().find_map(|url| Some(url.split_once(&rest)?.0));
-    stable.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
+pub(super) fn server_name_from_peer_url<'m>(member: &'m Member, domain: &str) -> Option<&'m str> {
+    let suffix = format!(".{domain}:");
+    let prefix = member.peer_urls.iter().find_map(|url| Some(url.split_once(&suffix)?.0));
+    prefix.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
 }
 
 fn member_list_entries(
@@ -94,20 +94,20 @@ fn member_list_entries(
     etcd_client: &EtcdClient<'_>,
 ) -> Vec<MemberListEntry> {
     let minor = |status: &Status| Some(Version::parse(&status.version).ok()?.major_minor().1);
-    let entry = |one: &Member| {
-        let name = names.get(&one.id).cloned();
-        let by_url = server_name_from_peer_url(one, etcd_client.topology().domain().as_ref());
+    let entry = |member: &Member| {
+        let name = names.get(&member.id).cloned();
+        let by_url = server_name_from_peer_url(member, etcd_client.topology().domain().as_ref());
         MemberListEntry {
-            id: one.id,
+            id: member.id,
             server_is_in_terraform_state: name.is_some(),
             // This includes a server that the state does not know: it was added by an apply that failed for this
             // member.
             server: name.or_else(|| by_url.map(str::to_owned)),
             has_peer_url_without_stable_name: by_url.is_none() && etcd_client.members_dial_peers_by_name(),
-            is_voter: !one.is_learner,
-            has_started: one.has_started(),
-            is_healthy: healthy.contains_key(&one.id) || connected.contains(&one.id),
-            minor_version: healthy.get(&one.id).and_then(minor),
+            is_voter: !member.is_learner,
+            has_started: member.has_started(),
+            is_healthy: healthy.contains_key(&member.id) || connected.contains(&member.id),
+            minor_version: healthy.get(&member.id).and_then(minor),
         }
     };
     members.iter().map(entry).collect()
@@ -122,13 +122,13 @@ async fn connected_member_ids_not_in_state(
     names: &BTreeMap<u64, String>,
     healthy: &BTreeMap<u64, Status>,
 ) -> BTreeSet<u64> {
-    let mut unknown: BTreeSet<u64> = members.iter().map(|one| one.id).collect();
+    let mut unknown: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
     unknown.retain(|id| !names.contains_key(id));
     if unknown.is_empty() {
         return unknown;
     }
-    let queried: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
-    let active = active_peers_by_member(&etcd_client.metrics_by_server(&queried, QUERY_TIMEOUT).await);
+    let healthy_servers: Vec<String> = healthy.keys().filter_map(|id| names.get(id).cloned()).collect();
+    let active = active_peers_by_member(&etcd_client.metrics_by_server(&healthy_servers, QUERY_TIMEOUT).await);
     unknown.retain(|id| !active.is_empty() && active.values().all(|peers| peers.contains(id)));
     unknown
 }
@@ -153,27 +153,22 @@ pub async fn survey_cluster_for_member(
         .collect();
     // The newest leader is named by those that have heard of it.
     voters.sort_by_key(|(name, _, status)| (*name == server, Reverse(status.raft_term)));
-    let (at, members) = query_majority_member_list(etcd_client, &voters).await?;
-    let (_, api, status) = &voters[at];
+    let (index, members) = query_majority_member_list(etcd_client, &voters).await?;
+    let (_, api, status) = &voters[index];
     let servers_by_member_id = etcd_client.servers_by_member_id(&members);
     let leader_id = status.leader_id;
-    let (copies, own_answers): (Vec<_>, Vec<_>) = responses
+
+    let is_copy = |(name, _, status): &(String, MemberApi, Status)| {
+        detect_copied_data(name, status.member_id, &servers_by_member_id).is_some()
+    };
+    let (copies, genuine): (Vec<_>, Vec<_>) = responses.into_iter().partition(is_copy);
+    let genuine_voters: Vec<_> = voters.iter().filter(|voter| !is_copy(voter)).collect();
+    let leader_api = genuine
         .iter()
-        .cloned()
-        .partition(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_some());
-    let copies = copies
-        .into_iter()
-        .map(|(name, _, status)| (name, status.member_id))
-        .collect();
-    let leading = own_answers.iter().find(|(_, _, status)| status.is_leader());
-    let leading = leading.map(|(_, api, _)| api.clone());
-    let voters = voters
-        .iter()
-        .filter(|(name, _, status)| detect_copied_data(name, status.member_id, &servers_by_member_id).is_none());
-    let voter_apis_include_own_member = voters.clone().any(|(name, ..)| *name == server);
-    let voters = voters.map(|(_, api, _)| api.clone()).collect();
+        .find(|(.., status)| status.is_leader())
+        .map(|(_, api, _)| api.clone());
     // Those that name another leader don't reach this one, or have not heard of it yet.
-    let following: Vec<_> = own_answers
+    let following: Vec<_> = genuine
         .into_iter()
         .filter(|(_, _, status)| status.leader_id == leader_id)
         .collect();
@@ -187,15 +182,14 @@ pub async fn survey_cluster_for_member(
         .find(|(_, name)| **name == server)
         .map(|(id, _)| *id)
         // A member that was not adopted yet, and is down, is known by its ID alone.
-        .or_else(|| members.iter().map(|one| one.id).find(|one| Some(*one) == id));
-    let listed = members.iter().filter(|one| !one.is_learner);
-    let hosts = listed.clone().filter_map(|one| servers_by_member_id.get(&one.id));
-    let hosts = join_all(hosts.map(|name| etcd_client.connect_to_server(name, QUERY_TIMEOUT))).await;
-    let servers = VoterServers {
-        reachable_hosts: hosts.into_iter().filter_map(Result::ok).collect(),
-        voter_count: listed.count(),
-        cluster_name: topology.cluster_name().to_string(),
-    };
+        .or_else(|| {
+            members
+                .iter()
+                .map(|member| member.id)
+                .find(|listed_id| Some(*listed_id) == id)
+        });
+    let voter_servers = connect_to_voters(etcd_client, topology, &members, &servers_by_member_id).await;
+
     let member_list = MemberList {
         entries: member_list_entries(&members, &servers_by_member_id, &healthy, &connected, etcd_client),
         own_id,
@@ -204,19 +198,38 @@ pub async fn survey_cluster_for_member(
     };
     Some(Survey {
         responding_voter_api: api.clone(),
-        voter_servers_for_fallback_lock: servers,
+        voter_servers_for_fallback_lock: voter_servers,
         members,
         servers_by_member_id,
         member_list,
         leader_id,
         responding_servers,
-        leader_api: leading,
+        leader_api,
         healthy_statuses_by_member_id: healthy,
         healthy_members: following,
-        responding_voter_apis: voters,
-        voter_apis_include_own_member,
-        copied_member_ids_by_server: copies,
+        responding_voter_apis: genuine_voters.iter().map(|(_, api, _)| api.clone()).collect(),
+        voter_apis_include_own_member: genuine_voters.iter().any(|(name, ..)| name == server),
+        copied_member_ids_by_server: copies
+            .into_iter()
+            .map(|(name, _, status)| (name, status.member_id))
+            .collect(),
     })
+}
+
+async fn connect_to_voters(
+    etcd_client: &EtcdClient<'_>,
+    topology: &Topology,
+    members: &[Member],
+    servers_by_member_id: &BTreeMap<u64, String>,
+) -> VoterServers {
+    let voters = members.iter().filter(|member| !member.is_learner);
+    let names = voters.clone().filter_map(|member| servers_by_member_id.get(&member.id));
+    let hosts = join_all(names.map(|name| etcd_client.connect_to_server(name, QUERY_TIMEOUT))).await;
+    VoterServers {
+        reachable_hosts: hosts.into_iter().filter_map(Result::ok).collect(),
+        voter_count: voters.count(),
+        cluster_name: topology.cluster_name().to_string(),
+    }
 }
 
 /// The member list that a quorum confirms, with the index of a voter that reports it. A compromised member can report
@@ -227,34 +240,37 @@ async fn query_majority_member_list(
     voters: &[(String, MemberApi, Status)],
 ) -> Option<(usize, Vec<Member>)> {
     etcd_client.set_member_list_lacks_majority(false);
-    for again in 0..MAX_MEMBER_LIST_QUERY_ATTEMPTS {
-        if again > 0 {
+    for attempt in 0..MAX_MEMBER_LIST_QUERY_ATTEMPTS {
+        if attempt > 0 {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let queried = voters.iter().enumerate().map(|(at, (name, api, status))| async move {
-            api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
-            let leader_id = match again {
-                0 => status.leader_id,
-                _ => api.status(QUERY_TIMEOUT).await.ok()?.leader_id,
-            };
-            let members = api.members(QUERY_TIMEOUT).await.ok()?;
-            let runs_on_another_members_data =
-                detect_copied_data(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
-            Some((
-                at,
-                VoterResponse {
-                    leader_id,
-                    members,
-                    runs_on_another_members_data,
-                },
-            ))
-        });
-        let mut queried: FuturesUnordered<_> = queried.collect();
+        let queries = voters
+            .iter()
+            .enumerate()
+            .map(|(index, (name, api, status))| async move {
+                api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
+                let leader_id = match attempt {
+                    0 => status.leader_id,
+                    _ => api.status(QUERY_TIMEOUT).await.ok()?.leader_id,
+                };
+                let members = api.members(QUERY_TIMEOUT).await.ok()?;
+                let runs_on_another_members_data =
+                    detect_copied_data(name, status.member_id, &etcd_client.servers_by_member_id(&members)).is_some();
+                Some((
+                    index,
+                    VoterResponse {
+                        leader_id,
+                        members,
+                        runs_on_another_members_data,
+                    },
+                ))
+            });
+        let mut queries: FuturesUnordered<_> = queries.collect();
         let mut responses: BTreeMap<usize, VoterResponse> = BTreeMap::new();
-        while let Some(response) = queried.next().await {
+        while let Some(response) = queries.next().await {
             responses.extend(response);
-            if let Some(at) = find_majority_response(&responses, voters.len()) {
-                return responses.remove(&at).map(|response| (at, response.members));
+            if let Some(index) = find_majority_response(&responses, voters.len()) {
+                return responses.remove(&index).map(|response| (index, response.members));
             }
         }
         if responses.values().all(|response| response.runs_on_another_members_data) {
@@ -276,18 +292,18 @@ mod tests {
 
     #[test]
     fn a_peer_url_names_its_server() {
-        let at = |url: &str| Member {
+        let index = |url: &str| Member {
             id: 1,
             name: String::new(),
             peer_urls: vec![url.to_owned()],
             client_urls: Vec::new(),
             is_learner: false,
         };
-        let own = at("https://b1.main.etcd.internal:2380");
+        let own = index("https://b1.main.etcd.internal:2380");
         assert_eq!(server_name_from_peer_url(&own, "main.etcd.internal"), Some("b1"));
         assert_eq!(server_name_from_peer_url(&own, "other.etcd.internal"), None);
         assert_eq!(
-            server_name_from_peer_url(&at("https://10.0.0.1:2380"), "main.etcd.internal"),
+            server_name_from_peer_url(&index("https://10.0.0.1:2380"), "main.etcd.internal"),
             None
         );
     }

@@ -25,11 +25,11 @@ impl VoterResponse {
     fn agrees_with(&self, other: &Self) -> bool {
         let sorted = |response: &Self| {
             let mut members = response.members.clone();
-            for one in &mut members {
-                one.peer_urls.sort_unstable();
-                one.client_urls.sort_unstable();
+            for member in &mut members {
+                member.peer_urls.sort_unstable();
+                member.client_urls.sort_unstable();
             }
-            members.sort_unstable_by_key(|one| one.id);
+            members.sort_unstable_by_key(|member| member.id);
             members
         };
         self.leader_id == other.leader_id && sorted(self) == sorted(other)
@@ -38,17 +38,17 @@ impl VoterResponse {
 
 /// The index of the first response with which more than half of the queried voters agree. Voters with copied data count
 /// neither as agreeing nor as queried.
-pub fn find_majority_response(responses: &BTreeMap<usize, VoterResponse>, queried: usize) -> Option<usize> {
-    let own = || {
+pub fn find_majority_response(responses: &BTreeMap<usize, VoterResponse>, queried_count: usize) -> Option<usize> {
+    let genuine = || {
         responses
             .iter()
             .filter(|(_, response)| !response.runs_on_another_members_data)
     };
-    let counted = queried.saturating_sub(responses.len() - own().count());
-    let agree = |response: &VoterResponse| own().filter(|(_, other)| response.agrees_with(other)).count();
-    own()
-        .find(|(_, response)| agree(response) * 2 > counted)
-        .map(|(at, _)| *at)
+    let voter_count = queried_count.saturating_sub(responses.len() - genuine().count());
+    let agreeing_count = |response: &VoterResponse| genuine().filter(|(_, other)| response.agrees_with(other)).count();
+    genuine()
+        .find(|(_, response)| agreeing_count(response) * 2 > voter_count)
+        .map(|(index, _)| *index)
 }
 
 #[cfg(test)]
@@ -115,17 +115,17 @@ mod tests {
 
     #[test]
     fn a_member_with_copied_data_does_not_count() {
-        let own = || voter_response(2, &[1, 2, 3]);
+        let genuine = || voter_response(2, &[1, 2, 3]);
         let copy = || VoterResponse {
             runs_on_another_members_data: true,
-            ..own()
+            ..genuine()
         };
         assert_eq!(
-            find_majority_response(&BTreeMap::from([(0, copy()), (1, own())]), 2),
+            find_majority_response(&BTreeMap::from([(0, copy()), (1, genuine())]), 2),
             Some(1)
         );
         assert_eq!(
-            find_majority_response(&BTreeMap::from([(0, copy()), (1, own())]), 3),
+            find_majority_response(&BTreeMap::from([(0, copy()), (1, genuine())]), 3),
             None
         );
         assert_eq!(find_majority_response(&BTreeMap::from([(0, copy())]), 1), None);

@@ -65,9 +65,9 @@ pub(crate) enum MemberWarning<'a> {
 }
 
 impl From<MemberWarning<'_>> for Diagnostic {
-    fn from(finding: MemberWarning<'_>) -> Self {
-        let code: &'static str = (&finding).into();
-        match finding {
+    fn from(warning: MemberWarning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
             MemberWarning::MemberRunsWithDeletedWal { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
                 Diagnostic::warning(code, format!("The running member on {server} has lost its WAL"), detail)

@@ -5,6 +5,7 @@
 //! an alarm is raised.
 
 use std::collections::BTreeSet;
+use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -32,7 +33,12 @@ pub enum WriteProbeError {
 ///
 /// [`WriteProbeError`], at the latest when the timeout passes.
 pub async fn probe_write(api: &MemberApi, time_limit: Duration) -> Result<BTreeSet<(u64, Alarm)>, WriteProbeError> {
-    write_and_confirm_stall_if_slow(|left| api.alarms(left), |left| api.confirm_quorum(left), time_limit).await
+    write_and_confirm_stall_if_slow(
+        |time_left| api.alarms(time_left),
+        |time_left| api.confirm_quorum(time_left),
+        time_limit,
+    )
+    .await
 }
 
 /// Makes a write and, if it is slow, a read and a second write. One timed-out write proves no stall: etcd drops a write
@@ -48,23 +54,23 @@ where
     R: Future<Output = Result<(), ApiError>>,
 {
     let deadline = Instant::now() + time_limit;
-    let left = || deadline.saturating_duration_since(Instant::now());
+    let time_left = || deadline.saturating_duration_since(Instant::now());
     let failure = |error| match error {
         ApiError::Timeout { .. } => WriteProbeError::WritesStalled,
         _ => WriteProbeError::RequestRejected,
     };
-    let mut second = pin!(async {
+    let mut retry = pin!(async {
         sleep(time_limit / 2).await;
-        read(left()).await.map_err(WriteProbeError::WriteAndReadFailed)?;
-        write(left()).await.map_err(failure)
+        read(time_left()).await.map_err(WriteProbeError::WriteAndReadFailed)?;
+        write(time_left()).await.map_err(failure)
     });
     tokio::select! {
         biased;
         first = write(time_limit) => match first.map_err(failure) {
-            Err(WriteProbeError::WritesStalled) => second.await,
+            Err(WriteProbeError::WritesStalled) => retry.await,
             outcome => outcome,
         },
-        outcome = &mut second => outcome,
+        outcome = &mut retry => outcome,
     }
 }
 
@@ -114,8 +120,9 @@ mod tests {
     async fn simulate_probe(writes: [u64; 2], read: u64) -> (Result<(), WriteProbeError>, u128) {
         let began = Instant::now();
         let sent = Cell::new(0);
-        let write = |left| respond_after(writes[sent.replace(sent.get() + 1)], left);
-        let outcome = write_and_confirm_stall_if_slow(write, |left| respond_after(read, left), PROBE_TIMEOUT).await;
+        let write = |time_left| respond_after(writes[sent.replace(sent.get() + 1)], time_left);
+        let outcome =
+            write_and_confirm_stall_if_slow(write, |time_left| respond_after(read, time_left), PROBE_TIMEOUT).await;
         (outcome, began.elapsed().as_millis())
     }
 
@@ -147,7 +154,8 @@ mod tests {
         let began = Instant::now();
         let member = || "a1".to_owned();
         let refuse = |_| std::future::ready(Err::<(), _>(ApiError::NoLeader { member: member() }));
-        let outcome = write_and_confirm_stall_if_slow(refuse, |left| respond_after(10, left), PROBE_TIMEOUT).await;
+        let outcome =
+            write_and_confirm_stall_if_slow(refuse, |time_left| respond_after(10, time_left), PROBE_TIMEOUT).await;
         assert!(matches!(outcome, Err(WriteProbeError::RequestRejected)));
         assert_eq!(began.elapsed(), Duration::ZERO);
     }

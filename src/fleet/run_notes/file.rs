@@ -28,8 +28,8 @@ pub(crate) enum RunNoteEvent {
 }
 
 impl RunNoteEvent {
-    pub(crate) fn from_is_delete(goes: bool) -> Self {
-        if goes { Self::Goes } else { Self::Comes }
+    pub(crate) fn from_is_delete(is_delete: bool) -> Self {
+        if is_delete { Self::Goes } else { Self::Comes }
     }
 }
 
@@ -76,10 +76,10 @@ impl RunNoteSubject {
             (
                 Self::Cluster { resource_type, cluster },
                 Self::Cluster {
-                    resource_type: kind,
+                    resource_type: other_type,
                     cluster: other,
                 },
-            ) => resource_type == kind && cluster.shares_servers(other),
+            ) => resource_type == other_type && cluster.shares_servers(other),
             _ => self == other,
         }
     }
@@ -191,20 +191,22 @@ impl RunNotesFile {
             RunNoteEvent::Comes => RunNoteEvent::Goes,
             RunNoteEvent::Done => return Vec::new(),
         };
-        let mut open: Vec<RunNote> = Vec::new();
+        let mut pending: Vec<RunNote> = Vec::new();
         for note in notes_about(&self.read_to_string(), subject) {
             match note.event {
-                RunNoteEvent::Done => open.retain(|one| one.subject.cluster_name() != note.subject.cluster_name()),
-                _ => open.push(note),
+                RunNoteEvent::Done => {
+                    pending.retain(|earlier| earlier.subject.cluster_name() != note.subject.cluster_name())
+                }
+                _ => pending.push(note),
             }
         }
         // Before the plan of `terraform destroy`, which refreshes nothing, another process refreshes all and makes a
         // normal plan. That is no other alias.
         let refreshed = self.this_process_has_refreshed.load(Ordering::Relaxed);
-        let is_before = |note: &RunNote| event == RunNoteEvent::Goes && note.had_refreshed && !refreshed;
-        let others = open
+        let precedes_destroy = |note: &RunNote| event == RunNoteEvent::Goes && note.had_refreshed && !refreshed;
+        let others = pending
             .into_iter()
-            .filter(|note| note.process_id != self.process_id && note.event == opposite && !is_before(note));
+            .filter(|note| note.process_id != self.process_id && note.event == opposite && !precedes_destroy(note));
         others.map(|note| note.subject).collect()
     }
 }
@@ -212,10 +214,10 @@ impl RunNotesFile {
 /// Parses the notes on `subject` in a file's text. Only lines that may match are parsed, since a run has several notes
 /// for each key, user and role.
 fn notes_about<'a>(text: &'a str, subject: &'a RunNoteSubject) -> impl Iterator<Item = RunNote> + 'a {
-    let mark = subject.line_prefilter_text();
-    memchr::memmem::find_iter(text.as_bytes(), &mark)
+    let needle = subject.line_prefilter_text();
+    memchr::memmem::find_iter(text.as_bytes(), &needle)
         .into_owned()
-        .map(|found| text[..found].rfind('\n').map_or(0, |end| end + 1))
+        .map(|offset| text[..offset].rfind('\n').map_or(0, |end| end + 1))
         .filter_map(|start| text[start..].lines().next())
         .filter_map(|line| serde_json::from_str::<RunNote>(line).ok())
         .filter(move |note| note.subject.is_same_subject(subject))
@@ -225,8 +227,8 @@ fn delete_expired_files(dir: &Path) {
     let now = clock::system_time();
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     for file in files {
-        let changed = file.metadata().and_then(|about| about.modified()).ok();
-        if changed.is_some_and(|changed| now.duration_since(changed).is_ok_and(|age| age > MAX_NOTES_AGE)) {
+        let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
+        if modified.is_some_and(|modified| now.duration_since(modified).is_ok_and(|age| age > MAX_NOTES_AGE)) {
             let _ = fs::remove_file(file.path());
         }
     }

@@ -35,16 +35,16 @@ impl SevereClockSkew {
     /// Returns the skew if, with this offset, a certificate issued for this run is not yet valid or already expired on
     /// the server.
     fn from_offset(server: &str, offset: ClockOffset) -> Option<Self> {
-        let borne = if offset.server_minus_local_ms < 0 {
+        let tolerance = if offset.server_minus_local_ms < 0 {
             CLOCK_SKEW_ALLOWANCE
         } else {
             PROVIDER_CLIENT_CERT_LIFETIME
         };
-        let least = offset
+        let minimum_skew_ms = offset
             .server_minus_local_ms
             .saturating_abs()
             .saturating_sub(offset.uncertainty_ms);
-        (i128::from(least) > borne.whole_milliseconds()).then(|| Self {
+        (i128::from(minimum_skew_ms) > tolerance.whole_milliseconds()).then(|| Self {
             server: server.to_owned(),
             offset_ms: offset.server_minus_local_ms,
         })

@@ -45,24 +45,25 @@ pub(super) struct ServerConnectionRecord {
 
 impl ServerConnectionRecord {
     pub(super) fn reset_for_new_terraform_run(&mut self) {
-        (
-            self.ssh_access_denial,
-            self.has_reported_unreachable,
-            self.has_reported_access_denial,
-        ) = (None, false, false);
+        self.ssh_access_denial = None;
+        self.has_reported_unreachable = false;
+        self.has_reported_access_denial = false;
         self.pending_etcd_connections.clear();
     }
 
     /// The connection error, if the server failed to respond within [`UNREACHABLE_CACHE_TTL`].
     pub(super) fn recent_unreachable_error(&self) -> Option<ConnectError> {
-        let (at, error) = self.last_unreachable_error.as_ref()?;
-        (at.elapsed() < UNREACHABLE_CACHE_TTL).then(|| error.clone())
+        let (failed_at, error) = self.last_unreachable_error.as_ref()?;
+        (failed_at.elapsed() < UNREACHABLE_CACHE_TTL).then(|| error.clone())
     }
 
     /// Records a connection attempt. A server that responded, even with a refused login, is tried again.
     pub(super) fn record_connection_attempt(&mut self, attempt: &Result<Host, ConnectError>) {
         match attempt {
-            Ok(host) => (self.connected_host, self.ssh_access_denial) = (Some(host.clone()), None),
+            Ok(host) => {
+                self.connected_host = Some(host.clone());
+                self.ssh_access_denial = None;
+            }
             Err(error) => {
                 if matches!(error, ConnectError::Unreachable { .. } | ConnectError::TimedOut { .. }) {
                     self.last_unreachable_error = Some((Instant::now(), error.clone()));

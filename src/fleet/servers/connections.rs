@@ -1,8 +1,9 @@
 //! Shared provider state: SSH connections, and the coordination of each cluster.
 
+mod records;
+
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::mem::replace;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -11,18 +12,19 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
-use super::connection_record::{PendingEtcdApiConnection, ServerConnectionRecord, SshAccessDenial};
+use super::connection_record::ServerConnectionRecord;
 use crate::config::model::server::ServerModel;
-pub use crate::config::provider::CaKeysModel;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
 use crate::core::membership::accidental_rebootstrap::ClustersInPlan;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::reconcile::call_limits::{DeadlineAndCancellation, Interrupted};
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::newest_terraform_objects::NewestTerraformObjects;
-use crate::host::{ConnectError, ConnectOptions, Host, HostFacts, HostKey, RunError, SshConnectionPool, SshTarget};
+use crate::host::{ConnectError, ConnectOptions, Host, HostKey, SshConnectionPool, SshTarget};
 use crate::plugin::block::Deferral;
 use crate::store::store_selection::Stores;
+
+pub use crate::config::provider::CaKeysModel;
 
 /// What to do if a server does not accept a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,16 +82,16 @@ impl ConfiguredProviderState {
     /// A server other than `server` for which this host key is pinned.
     fn other_server_with_same_host_key(&self, key: &HostKey, server: &str) -> Option<String> {
         let keys = lock_ignoring_poison(&self.pinned_host_keys_by_server);
-        let found = keys.iter().find(|(name, pinned)| *name != server && *pinned == key);
-        found.map(|(name, _)| name.clone())
+        let owner = keys.iter().find(|(name, pinned)| *name != server && *pinned == key);
+        owner.map(|(name, _)| name.clone())
     }
 
     fn with_connection_record<T>(
         &self,
         target: &SshTarget,
-        use_it: impl FnOnce(&mut ServerConnectionRecord) -> T,
+        access: impl FnOnce(&mut ServerConnectionRecord) -> T,
     ) -> T {
-        use_it(
+        access(
             lock_ignoring_poison(&self.records_by_ssh_target)
                 .entry(target.clone().without_pinned_host_keys())
                 .or_default(),
@@ -149,32 +151,19 @@ impl Connections {
         *self.snapshot_stores.write().unwrap_or_else(PoisonError::into_inner) = stores;
     }
 
-    /// Probes the SSH port of the first hop to a server, which is its bastion if it has one. Returns that address if it
-    /// accepts no connection in time. Nothing is sent there.
-    pub async fn first_hop_address_if_port_closed(&self, server: &ServerModel, time_limit: Duration) -> Option<String> {
-        let target = self.ssh_target(server)?;
-        let first = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
-        let is_open = first.proxy_command.is_some() || first.accepts_tcp_connections(time_limit).await;
-        self.with_connection_record(server, |contact| contact.ssh_port_is_open = is_open);
-        (!is_open).then(|| first.host_and_port_text())
-    }
-
     /// The address, port and bastion at which SSH reaches a server, including OpenSSH's configuration. `None` if the
     /// provider is not configured, or the settings are invalid.
     pub fn ssh_target(&self, server: &ServerModel) -> Option<SshTarget> {
-        let own = server.ssh.clone().unwrap_or_default();
+        let ssh_settings = server.ssh.clone().unwrap_or_default();
         self.configured_state()
             .ok()?
             .ssh_config
-            .resolve_target(&own, server.default_ssh_address(), HostKeysPinnedInState::default())
+            .resolve_target(
+                &ssh_settings,
+                server.default_ssh_address(),
+                HostKeysPinnedInState::default(),
+            )
             .ok()
-    }
-
-    /// Whether this process has logged in to the server, or has found its SSH port open and was not refused.
-    pub fn is_known_reachable(&self, server: &ServerModel) -> bool {
-        self.with_connection_record(server, |contact| {
-            contact.connected_host.is_some() || contact.ssh_port_is_open && contact.ssh_access_denial.is_none()
-        }) == Some(true)
     }
 
     /// The host of the bastion in the provider's configuration. `None` if it has none, or the provider is not
@@ -197,9 +186,9 @@ impl Connections {
     /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the
     /// objects that it created.
     pub fn reset_for_new_terraform_run(&self) {
-        for coordination in lock_ignoring_poison(&self.shared_state_by_cluster_token).values_mut() {
-            coordination.session.reset_for_new_terraform_run();
-            coordination.etcd_connections_by_trusted_cas.clear();
+        for cluster in lock_ignoring_poison(&self.shared_state_by_cluster_token).values_mut() {
+            cluster.session.reset_for_new_terraform_run();
+            cluster.etcd_connections_by_trusted_cas.clear();
         }
         if let Ok(configured) = self.configured_state() {
             configured.newest_terraform_objects.mark_new_terraform_run();
@@ -218,12 +207,12 @@ impl Connections {
     /// Calls the closure with the clusters of this type in the current plan. `None` if the provider is not configured.
     pub fn with_planned_clusters<T>(
         &self,
-        kind: &'static str,
-        use_them: impl FnOnce(&mut ClustersInPlan) -> T,
+        resource_type: &'static str,
+        access: impl FnOnce(&mut ClustersInPlan) -> T,
     ) -> Option<T> {
         let configured = self.configured_state().ok()?;
         let mut clusters = lock_ignoring_poison(&configured.planned_clusters_by_resource_type);
-        Some(use_them(clusters.entry(kind).or_default()))
+        Some(access(clusters.entry(resource_type).or_default()))
     }
 
     /// The record of the Terraform objects that this process has created or planned. `None` if the provider is not
@@ -240,11 +229,11 @@ impl Connections {
     pub fn shared_etcd_connection(
         &self,
         token: &str,
-        trusted: Option<String>,
+        trusted_cas: Option<String>,
     ) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
         self.configured_state()?;
         Ok(self.with_cluster_shared_state(token, |cluster| {
-            Arc::clone(cluster.etcd_connections_by_trusted_cas.entry(trusted).or_default())
+            Arc::clone(cluster.etcd_connections_by_trusted_cas.entry(trusted_cas).or_default())
         }))
     }
 
@@ -278,19 +267,19 @@ impl Connections {
     ) -> Result<Host, ConnectionError> {
         let configured = self.configured_state()?;
         let deadline = Instant::now() + time_limit;
-        let own = server.ssh.clone().unwrap_or_default();
+        let ssh_settings = server.ssh.clone().unwrap_or_default();
         let pins = HostKeysPinnedInState {
             server_key: server.host_key.as_deref(),
             bastion_key: server.bastion_host_key.as_deref(),
         };
         let target = configured
             .ssh_config
-            .resolve_target(&own, server.default_ssh_address(), pins)?;
+            .resolve_target(&ssh_settings, server.default_ssh_address(), pins)?;
         if let Some(key) = target.host_key_policy.pinned_key().and_then(HostKey::from_openssh_line) {
             lock_ignoring_poison(&configured.pinned_host_keys_by_server).insert(server.name.clone(), key);
         }
-        let known = configured.with_connection_record(&target, |contact| contact.connected_host.clone());
-        if let Some(host) = known.filter(|host| presented_keys_match_pinned(host, &target)) {
+        let open_host = configured.with_connection_record(&target, |record| record.connected_host.clone());
+        if let Some(host) = open_host.filter(|host| presented_keys_match_pinned(host, &target)) {
             return Ok(host.with_deadline(deadline));
         }
         let waits_for_boot = mode == ConnectMode::WaitForBoot;
@@ -299,7 +288,7 @@ impl Connections {
         } else {
             time_limit.min(configured.ssh_config.connect_timeout())
         };
-        let unreachable = configured.with_connection_record(&target, |contact| contact.recent_unreachable_error());
+        let unreachable = configured.with_connection_record(&target, |record| record.recent_unreachable_error());
         if let Some(error) = unreachable.filter(|_| !waits_for_boot) {
             return Err(error.into());
         }
@@ -319,93 +308,8 @@ impl Connections {
                 server.name
             );
         }
-        configured.with_connection_record(&target, |contact| contact.record_connection_attempt(&connected));
+        configured.with_connection_record(&target, |record| record.record_connection_attempt(&connected));
         Ok(connected?.with_deadline(deadline))
-    }
-
-    /// Why this server, although it responded in this run, can't be used: it refused the provider, or the provider
-    /// refused its host key.
-    pub fn ssh_access_denial(&self, server: &ServerModel) -> Option<SshAccessDenial> {
-        self.with_connection_record(server, |contact| contact.ssh_access_denial.clone())?
-    }
-
-    /// Records that the server allowed the login, but refused something that every change needs.
-    pub fn record_ssh_access_denial(&self, server: &ServerModel, why: SshAccessDenial) {
-        self.with_connection_record(server, |contact| contact.ssh_access_denial = Some(why));
-    }
-
-    /// Queries the machine's facts for a refresh. Several `etcd_server` may be one machine: a result that arrives while
-    /// they wait serves them all.
-    ///
-    /// # Errors
-    ///
-    /// [`RunError`].
-    pub async fn host_facts(&self, server: &ServerModel, host: &Host) -> Result<HostFacts, RunError> {
-        let queried = std::time::Instant::now();
-        let shared = self
-            .with_connection_record(server, |contact| Arc::clone(&contact.cached_host_facts))
-            .unwrap_or_default();
-        let mut last = shared.lock().await;
-        if let Some((_, facts)) = last.as_ref().filter(|(at, _)| *at > queried) {
-            return Ok(facts.clone());
-        }
-        let facts = host.facts().await?;
-        *last = Some((std::time::Instant::now(), facts.clone()));
-        Ok(facts)
-    }
-
-    /// Keeps a connection to this server's member until its refresh takes it.
-    pub fn store_pending_etcd_connection(
-        &self,
-        server: &ServerModel,
-        token: &str,
-        connecting: PendingEtcdApiConnection,
-    ) {
-        self.with_connection_record(server, |contact| {
-            contact
-                .pending_etcd_connections
-                .insert((token.to_owned(), server.client_port), connecting)
-        });
-    }
-
-    pub fn take_pending_etcd_connection(&self, server: &ServerModel, token: &str) -> Option<PendingEtcdApiConnection> {
-        self.with_connection_record(server, |contact| {
-            contact
-                .pending_etcd_connections
-                .remove(&(token.to_owned(), server.client_port))
-        })?
-    }
-
-    /// Calls the closure with this process's record of the server. `None` if the provider is not configured, or the
-    /// server's SSH configuration is invalid.
-    fn with_connection_record<T>(
-        &self,
-        server: &ServerModel,
-        use_it: impl FnOnce(&mut ServerConnectionRecord) -> T,
-    ) -> Option<T> {
-        Some(
-            self.configured_state()
-                .ok()?
-                .with_connection_record(&self.ssh_target(server)?, use_it),
-        )
-    }
-
-    /// Returns true only the first time in this run, so that the caller reports once that this server denies access.
-    pub fn is_first_report_of_access_denial(&self, server: &ServerModel) -> bool {
-        let reported =
-            self.with_connection_record(server, |contact| replace(&mut contact.has_reported_access_denial, true));
-        !reported.unwrap_or(false)
-    }
-
-    /// Returns true only the first time in this run, so that the caller reports once that this server is unreachable,
-    /// or why all servers are.
-    pub fn is_first_report_of_unreachable(&self, server: &ServerModel) -> bool {
-        let Ok(configured) = self.configured_state() else {
-            return !self.has_warned_of_unknown_config.swap(true, Ordering::Relaxed);
-        };
-        let reported =
-            self.with_connection_record(server, |contact| replace(&mut contact.has_reported_unreachable, true));
-        !reported.unwrap_or_else(|| configured.has_reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
     }
 
     /// Whether `allow_unreachable` is set, so that a refresh or a delete continues if no server of a cluster is
@@ -415,19 +319,14 @@ impl Connections {
             .is_ok_and(|configured| configured.allow_unreachable)
     }
 
-    /// Whether the server was unreachable a moment ago.
-    pub fn was_recently_unreachable(&self, server: &ServerModel) -> bool {
-        self.with_connection_record(server, |contact| contact.recent_unreachable_error().is_some()) == Some(true)
-    }
-
     /// Returns the session of the cluster with this token, which all blocks of this process share. The first call for a
     /// token creates it.
     pub fn cluster_session(&self, token: &str) -> Arc<ClusterSession> {
         self.with_cluster_shared_state(token, |cluster| Arc::clone(&cluster.session))
     }
 
-    fn with_cluster_shared_state<T>(&self, token: &str, use_it: impl FnOnce(&mut ClusterSharedState) -> T) -> T {
-        use_it(
+    fn with_cluster_shared_state<T>(&self, token: &str, access: impl FnOnce(&mut ClusterSharedState) -> T) -> T {
+        access(
             lock_ignoring_poison(&self.shared_state_by_cluster_token)
                 .entry(token.to_owned())
                 .or_default(),
@@ -487,13 +386,13 @@ impl Connections {
         &self,
         cluster: &str,
         server: &str,
-        own: &ClusterWideOptions,
+        options: &ClusterWideOptions,
     ) -> BTreeMap<String, ClusterWideOptions> {
         self.configured_state()
             .map(|_| {
                 self.cluster_session(cluster)
                     .shared_plan_info
-                    .record_k3s_options_and_get_other_servers(server, own)
+                    .record_k3s_options_and_get_other_servers(server, options)
             })
             .unwrap_or_default()
     }

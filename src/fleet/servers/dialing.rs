@@ -25,32 +25,34 @@ pub struct DialTarget {
     pub port: u16,
 }
 
-/// Describes, for the preflight, that server `from` dialed server `to` at `place` with this outcome.
+/// Describes, for the preflight, that server `from` dialed server `to` at `endpoint` with this outcome.
 pub fn dialed_pair(
     topology: &Topology,
     (from, to): (&str, &str),
-    place: &Endpoint,
+    endpoint: &Endpoint,
     outcome: DialOutcome,
 ) -> PeerPortDialTest {
     let server = |name| topology.find_server(name).ok().map(|(_, server)| server);
     let mut private_ip_may_be_at_other_site = false;
     let mut sources = Vec::new();
-    if let Some((one, other)) = server(from).zip(server(to)) {
-        if one.network == other.network {
-            private_ip_may_be_at_other_site = one.public_address != other.public_address;
-            sources.push(one.private_address);
+    if let Some((source, target)) = server(from).zip(server(to)) {
+        if source.network == target.network {
+            private_ip_may_be_at_other_site = source.public_address != target.public_address;
+            sources.push(source.private_address);
         }
-        sources.extend(&one.egress_addresses);
-        sources.extend(one.public_ip());
-        sources.push(one.private_address);
+        sources.extend(&source.egress_addresses);
+        sources.extend(source.public_ip());
+        sources.push(source.private_address);
     }
     PeerPortDialTest {
         from: from.to_owned(),
         to: to.to_owned(),
-        dialed_endpoint: place.to_string(),
-        port: place.port,
+        dialed_endpoint: endpoint.to_string(),
+        port: endpoint.port,
         private_ip_may_be_at_other_site,
-        uses_ssh_link: place.socket_addr().is_some_and(|place| place.ip().is_loopback()),
+        uses_ssh_link: endpoint
+            .socket_addr()
+            .is_some_and(|endpoint| endpoint.ip().is_loopback()),
         expected_sources: sources.iter().map(IpAddr::to_canonical).collect(),
         outcome,
     }
@@ -73,11 +75,11 @@ pub async fn dial_peers(
     };
     let script = add_dial_steps(Script::new("dialing the peers"), peers, DIAL_TIMEOUT_SECONDS, 1);
     let output = host.run_checked(&script).await;
-    let mut dialed = output
+    let mut results = output
         .map(|output| parse_dial_results(&output, DIAL_TIMEOUT_SECONDS))
         .unwrap_or_default();
-    dialed.retain(|_, outcome| *outcome != DialResult::NeitherBashNorNcInstalled);
-    dialed
+    results.retain(|_, outcome| *outcome != DialResult::NeitherBashNorNcInstalled);
+    results
 }
 
 /// Extends a script so that it dials all targets at once, `tries` times each, for `seconds` at most.
@@ -86,12 +88,12 @@ pub fn add_dial_steps(script: Script, targets: &[DialTarget], seconds: u64, trie
     add_dial_steps_with_extra_targets(script, targets, "", seconds, tries)
 }
 
-/// Extends a script like [`add_dial_steps`], with further targets that the script itself has found: `others` is shell
+/// Extends a script like [`add_dial_steps`], with further targets that the script itself has found: `extra_targets` is shell
 /// text such as `$others`.
 pub fn add_dial_steps_with_extra_targets(
     script: Script,
     targets: &[DialTarget],
-    others: &str,
+    extra_targets: &str,
     seconds: u64,
     tries: u32,
 ) -> Script {
@@ -100,7 +102,7 @@ pub fn add_dial_steps_with_extra_targets(
         targets,
         "targets",
     )
-    .line(format!("targets=\"$targets {others}\""))
+    .line(format!("targets=\"$targets {extra_targets}\""))
     .set("seconds", seconds.to_string())
     .set("tries", tries.to_string())
     .line(include_str!("dial.sh"))
@@ -119,11 +121,11 @@ pub fn add_dns_resolution_steps(script: Script, targets: &[DialTarget], variable
 
 /// Formats targets as the scripts take them: name, address and port of each, separated by spaces.
 pub fn format_targets_for_script(targets: &[DialTarget]) -> String {
-    let words: Vec<String> = targets
+    let fields: Vec<String> = targets
         .iter()
         .map(|target| format!("{} {} {}", target.server_name, target.address, target.port))
         .collect();
-    words.join(" ")
+    fields.join(" ")
 }
 
 /// The result of each connection attempt, by server name.
@@ -143,13 +145,13 @@ mod tests {
     use std::process::Command;
 
     fn dial_in_shell(shell: &[&str], targets: &[DialTarget]) -> BTreeMap<String, DialResult> {
-        let words: Vec<String> = targets
+        let fields: Vec<String> = targets
             .iter()
             .map(|target| format!("{} {} {}", target.server_name, target.address, target.port))
             .collect();
         let text = format!(
             "targets='{}' seconds=2 tries=3\n{}{}",
-            words.join(" "),
+            fields.join(" "),
             crate::host::VALUE_REPORTING_SHELL_FUNCTIONS,
             include_str!("dial.sh")
         );

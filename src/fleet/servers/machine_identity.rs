@@ -8,7 +8,7 @@ use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::server_location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
 use crate::core::reconcile::cluster::ReconcileClusterError;
-use crate::core::topology::Topology;
+use crate::core::topology::{Server, ServerName, Topology};
 use crate::host::{ScriptOutput, interface_addresses, server_text_sanitizing};
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -32,16 +32,16 @@ pub fn server_locations_and_machines(
     moved: impl Fn(&str) -> bool,
     machine: impl Fn(&str) -> Option<MachineIdentity>,
 ) -> BTreeMap<String, ServerWithObservedMachine> {
-    let server = |(name, server): (&crate::core::topology::ServerName, &crate::core::topology::Server)| {
+    let server = |(name, server): (&ServerName, &Server)| {
         let name = name.to_string();
-        let there = ServerWithObservedMachine {
+        let located = ServerWithObservedMachine {
             network: server.network.to_string(),
             private_address: server.private_address,
             public_address: server.public_ip(),
             is_new_or_moved: moved(&name),
             responding_machine: machine(&name),
         };
-        (name, there)
+        (name, located)
     };
     topology.servers().iter().map(server).collect()
 }
@@ -50,15 +50,15 @@ pub fn server_locations_and_machines(
 /// cleans up such a machine.
 pub fn cloned_machines_error(
     cluster: &str,
-    wrong: &BTreeMap<String, Vec<WrongMachineError>>,
+    mistakes_by_server: &BTreeMap<String, Vec<WrongMachineError>>,
     command: &str,
 ) -> Option<Diagnostic> {
     let mut text = String::new();
     let mut copies = Vec::new();
-    for (name, wrong) in wrong {
-        if let Some(copy) = wrong
+    for (name, mistakes) in mistakes_by_server {
+        if let Some(copy) = mistakes
             .iter()
-            .find(|one| matches!(one, WrongMachineError::CloneOfOtherServersMachine(_)))
+            .find(|mistake| matches!(mistake, WrongMachineError::CloneOfOtherServersMachine(_)))
         {
             let _ = writeln!(text, "Server {name} {copy}.");
             copies.push(name.as_str());
@@ -69,7 +69,7 @@ pub fn cloned_machines_error(
          else:\n\n  {command}\n\nThe command stops the copied member, and moves its data aside. Then apply again.",
         copies.join(", ")
     );
-    let code: &'static str = ReconcileClusterError::AddressesLeadToWrongMachines(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::AddressesLeadToWrongMachines(mistakes_by_server.clone()).into();
     let error = Diagnostic::error(
         format!("A new server of cluster {cluster} is a copy of another"),
         detail,
@@ -81,29 +81,29 @@ pub fn cloned_machines_error(
 /// inferred.
 pub fn wrong_machine_at_address_error(
     cluster: &str,
-    wrong: &BTreeMap<String, Vec<WrongMachineError>>,
+    mistakes_by_server: &BTreeMap<String, Vec<WrongMachineError>>,
     servers: &BTreeMap<String, ServerModel>,
 ) -> Diagnostic {
     let mut text = String::from("This step changed nothing on any server.\n\n");
-    let mut right = BTreeMap::new();
-    for (name, wrong) in wrong {
-        let place = servers.get(name).map(describe_addresses).unwrap_or_default();
+    let mut corrections = BTreeMap::new();
+    for (name, mistakes) in mistakes_by_server {
+        let addresses = servers.get(name).map(describe_addresses).unwrap_or_default();
         // Then it is this server that has no machine of its own, and not the machine that has the wrong name.
-        let shares = wrong
+        let shares_machine = mistakes
             .iter()
-            .any(|one| matches!(one, WrongMachineError::SameMachineAsOtherServer(_)));
-        for one in wrong {
-            let _ = writeln!(text, "Server {name} ({place}) {one}.");
-            match one {
-                WrongMachineError::HoldsOtherServersMember(member) if !shares => {
-                    right.insert(server_text_sanitizing::sanitize_name(member), place.clone());
+            .any(|mistake| matches!(mistake, WrongMachineError::SameMachineAsOtherServer(_)));
+        for mistake in mistakes {
+            let _ = writeln!(text, "Server {name} ({addresses}) {mistake}.");
+            match mistake {
+                WrongMachineError::HoldsOtherServersMember(member) if !shares_machine => {
+                    corrections.insert(server_text_sanitizing::sanitize_name(member), addresses.clone());
                 }
                 WrongMachineError::PrivateAddressOnOtherServer(address, other) => {
-                    right.insert(other.clone(), format!("private_address = \"{address}\""));
+                    corrections.insert(other.clone(), format!("private_address = \"{address}\""));
                 }
                 WrongMachineError::PublicAddressOnOtherServer(address, other)
                 | WrongMachineError::OtherMemberAtPublicAddress(address, other) => {
-                    right.insert(other.clone(), format!("public_address = \"{address}\""));
+                    corrections.insert(other.clone(), format!("public_address = \"{address}\""));
                 }
                 WrongMachineError::HoldsOtherServersMember(_)
                 | WrongMachineError::CloneOfOtherServersMachine(_)
@@ -113,14 +113,14 @@ pub fn wrong_machine_at_address_error(
         }
     }
     text.push_str("\nEach server name must stay with the machine that holds the member of that name.");
-    if right.is_empty() {
+    if corrections.is_empty() {
         text.push_str(" Give each server the addresses of a separate machine.");
     } else {
         text.push_str(" Give each machine the name of its member:\n");
-        for (name, place) in &right {
-            let _ = writeln!(text, "  {name}: {place}");
+        for (name, addresses) in &corrections {
+            let _ = writeln!(text, "  {name}: {addresses}");
         }
-        let first = right.keys().next().map_or("", String::as_str);
+        let first = corrections.keys().next().map_or("", String::as_str);
         let _ = write!(
             text,
             "\nTo remove a server, remove its own entry and its member. Keep the names and addresses of the other servers. If the names come from count, \
@@ -130,7 +130,7 @@ pub fn wrong_machine_at_address_error(
         );
     }
     let summary = format!("Servers of cluster {cluster} are at other servers' addresses");
-    let code: &'static str = ReconcileClusterError::AddressesLeadToWrongMachines(wrong.clone()).into();
+    let code: &'static str = ReconcileClusterError::AddressesLeadToWrongMachines(mistakes_by_server.clone()).into();
     Diagnostic::error(summary, text)
         .at(CLUSTER.servers())
         .with_default_code(Some(code))

@@ -18,24 +18,24 @@ pub fn mount_point_inside_data(output: &ScriptOutput) -> Option<String> {
     output.value("disk-inside").map(str::to_owned)
 }
 
-/// The message that lists the mounts which block a deletion; `None` if there are none. `state` describes what was done
+/// The message that lists the mounts which block a deletion; `None` if there are none. `what_changed` describes what was done
 /// anyway.
-pub fn blocking_mounts_message(server: &str, mounted: &[String], state: &str) -> Option<String> {
-    if mounted.is_empty() {
+pub fn blocking_mounts_message(server: &str, mount_points: &[String], what_changed: &str) -> Option<String> {
+    if mount_points.is_empty() {
         return None;
     }
-    let points: Vec<String> = mounted.iter().map(|point| format!("  \"{point}\"")).collect();
+    let points: Vec<String> = mount_points.iter().map(|point| format!("  \"{point}\"")).collect();
     // A line end in a name is shown as `\n`, which no command takes for one.
-    let first = mounted
+    let first = mount_points
         .iter()
         .find(|point| !point.contains('\\'))
         .map(|point| quote(point));
-    let how = first.map_or_else(String::new, |first| {
+    let commands = first.map_or_else(String::new, |first| {
         format!(" (`umount {first}`; `fuser -vm {first}` shows which processes use it)")
     });
     Some(format!(
         "On server {server} a file system is mounted below a directory that is to be deleted. The mounted files would be deleted too:\n{}\nNothing was \
-         deleted. {state} Unmount the file system on the server{how}, and run the same Terraform command again.",
+         deleted. {what_changed} Unmount the file system on the server{commands}, and run the same Terraform command again.",
         points.join("\n")
     ))
 }

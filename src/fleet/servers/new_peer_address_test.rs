@@ -20,9 +20,9 @@ use crate::host::Script;
 
 /// How long opening a connection may take. A first packet that is lost is sent again twice in that time.
 const DIAL_TIMEOUT_SECONDS: u64 = 5;
-/// How often a server dials its own temporary listener before that counts as failed, and the pause between two
-/// attempts.
-const LISTENER_CHECK_ATTEMPTS_AND_PAUSE: (u32, Duration) = (20, Duration::from_millis(250));
+/// How often a server dials its own temporary listener before that counts as failed.
+const LISTENER_CHECK_ATTEMPTS: u32 = 20;
+const LISTENER_CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The maximum number of temporary listeners for a DNS name, which may resolve to any address of a machine.
 const MAX_TEMP_LISTENERS_PER_DNS_NAME: usize = 8;
 
@@ -61,9 +61,9 @@ impl NewPeerAddressTester<'_> {
         let (open, doubtful): (Vec<&ChangedPeerRoute>, Vec<&ChangedPeerRoute>) =
             working.partition(|route| !route.uses_ssh_link && is_open(&source_and_new_endpoint(route)));
 
-        let late = self.redial_with_temporary_listeners(&doubtful, &mut dialed).await;
-        let mut paths = join_all(open.into_iter().map(|route| self.verify_peer_identity(route))).await;
-        paths.extend(doubtful.into_iter().map(|route| {
+        let listen_after_restart = self.redial_with_temporary_listeners(&doubtful, &mut dialed).await;
+        let mut results = join_all(open.into_iter().map(|route| self.verify_peer_identity(route))).await;
+        results.extend(doubtful.into_iter().map(|route| {
             let outcome = match dialed
                 .get(&source_and_new_endpoint(route))
                 .filter(|_| !route.uses_ssh_link)
@@ -72,33 +72,31 @@ impl NewPeerAddressTester<'_> {
                 Some(failed) => DialOutcome::PortClosed(failed.to_string()),
                 None => DialOutcome::NotTested("the test gave no result".to_owned()),
             };
-            self.build_test_result(route, outcome, late.contains(&route.to))
+            NewPeerAddressTest {
+                target_listens_only_after_restart: listen_after_restart.contains(&route.to),
+                ..self.result(route, outcome)
+            }
         }));
-        paths
+        results
     }
 
-    fn build_test_result(
-        &self,
-        route: &ChangedPeerRoute,
-        outcome: DialOutcome,
-        target_listens_only_after_restart: bool,
-    ) -> NewPeerAddressTest {
+    fn result(&self, route: &ChangedPeerRoute, outcome: DialOutcome) -> NewPeerAddressTest {
         NewPeerAddressTest {
             dial_test: dialing::dialed_pair(self.topology, (&route.from, &route.to), &route.new_endpoint, outcome),
-            target_listens_only_after_restart,
+            target_listens_only_after_restart: false,
         }
     }
 
     /// Checks that the member at a route's new, open port is the intended peer. Two networks may use the same private
     /// addresses, so an open port may be another machine's.
     async fn verify_peer_identity(&self, route: &ChangedPeerRoute) -> NewPeerAddressTest {
-        let member_at = async |place: &Endpoint| {
+        let member_at = async |endpoint: &Endpoint| {
             self.member_identity_probe
                 .as_ref()?
-                .identify_server_at(&route.from, place.socket_addr()?)
+                .identify_server_at(&route.from, endpoint.socket_addr()?)
                 .await
         };
-        let is_peer = |found: &Option<String>| found.as_ref() == Some(&route.to);
+        let is_peer = |responder: &Option<String>| responder.as_ref() == Some(&route.to);
         let mut outcome = DialOutcome::Open(ConnectionStats::default());
         // Only the old path shows that this test can succeed here.
         if route.new_endpoint.socket_addr().is_some()
@@ -106,13 +104,13 @@ impl NewPeerAddressTester<'_> {
             && is_peer(&member_at(&route.old_endpoint).await)
         {
             match member_at(&route.new_endpoint).await {
-                found if is_peer(&found) => {}
-                found => {
-                    outcome = found.map_or(DialOutcome::UnknownServiceResponded, DialOutcome::WrongServerResponded)
+                responder if is_peer(&responder) => {}
+                responder => {
+                    outcome = responder.map_or(DialOutcome::UnknownServiceResponded, DialOutcome::WrongServerResponded)
                 }
             }
         }
-        self.build_test_result(route, outcome, false)
+        self.result(route, outcome)
     }
 
     /// For routes whose member will listen at the new endpoint only after this apply, starts temporary listeners and
@@ -122,19 +120,22 @@ impl NewPeerAddressTester<'_> {
         routes: &[&ChangedPeerRoute],
         dialed: &mut BTreeMap<SourceServerAndEndpoint, DialResult>,
     ) -> BTreeSet<String> {
-        let arrivals = |route: &ChangedPeerRoute, port: u16| -> Vec<SourceServerAndEndpoint> {
+        let local_endpoints = |route: &ChangedPeerRoute, port: u16| -> Vec<SourceServerAndEndpoint> {
             let addresses = self.possible_local_addresses_of_target(route).into_iter();
             addresses
                 .map(|address| (route.to.clone(), SocketAddr::new(address, port).into()))
                 .collect()
         };
-        let both_ports = routes
-            .iter()
-            .flat_map(|route| [route.old_endpoint.port, route.new_endpoint.port].map(|port| arrivals(route, port)));
-        let own = self.dial_all(both_ports.flatten().collect()).await;
-        let is_unused = |dial: &SourceServerAndEndpoint| own.get(dial) == Some(&DialResult::Refused);
+        let both_ports = routes.iter().flat_map(|route| {
+            [route.old_endpoint.port, route.new_endpoint.port].map(|port| local_endpoints(route, port))
+        });
+        let self_dials = self.dial_all(both_ports.flatten().collect()).await;
+        let is_unused = |dial: &SourceServerAndEndpoint| self_dials.get(dial) == Some(&DialResult::Refused);
         let unused = |route: &ChangedPeerRoute, port: u16| {
-            arrivals(route, port).into_iter().filter(is_unused).collect::<Vec<_>>()
+            local_endpoints(route, port)
+                .into_iter()
+                .filter(is_unused)
+                .collect::<Vec<_>>()
         };
 
         let direct = || routes.iter().filter(|route| !route.uses_ssh_link);
@@ -142,27 +143,27 @@ impl NewPeerAddressTester<'_> {
             .flat_map(|route| unused(route, route.new_endpoint.port))
             .collect();
         let listening = self.start_temporary_listeners(&listeners).await;
-        let mut again = BTreeSet::new();
+        let mut redials = BTreeSet::new();
         for route in direct() {
             let needed = unused(route, route.new_endpoint.port);
             if !needed.is_empty() {
                 // Without its listener, the first attempt proves nothing about the path.
                 dialed.remove(&source_and_new_endpoint(route));
-                again.extend(
+                redials.extend(
                     needed
                         .iter()
-                        .all(|one| listening.contains(one))
+                        .all(|listener| listening.contains(listener))
                         .then(|| source_and_new_endpoint(route)),
                 );
             }
         }
-        dialed.extend(self.dial_all(again).await);
+        dialed.extend(self.dial_all(redials).await);
         self.run_shell_line_per_listener(&listeners, |unit, _| format!("end_preflight {unit}"))
             .await;
-        let late = routes
+        let listen_after_restart = routes
             .iter()
             .filter(|route| !unused(route, route.old_endpoint.port).is_empty());
-        late.map(|route| route.to.clone()).collect()
+        listen_after_restart.map(|route| route.to.clone()).collect()
     }
 
     /// The addresses of the dialed machine at which the new connection may arrive. A NAT and a link lead to the private
@@ -192,15 +193,21 @@ impl NewPeerAddressTester<'_> {
         &self,
         listeners: &BTreeSet<SourceServerAndEndpoint>,
     ) -> BTreeSet<SourceServerAndEndpoint> {
-        let start = |unit: &str, place: &Endpoint| format!("service_listen {unit} '{place}' true /dev/null || true");
+        let start =
+            |unit: &str, endpoint: &Endpoint| format!("service_listen {unit} '{endpoint}' true /dev/null || true");
         self.run_shell_line_per_listener(listeners, start).await;
         let mut listening = BTreeSet::new();
-        let (attempts, pause) = LISTENER_CHECK_ATTEMPTS_AND_PAUSE;
-        for _ in 0..attempts {
+        for _ in 0..LISTENER_CHECK_ATTEMPTS {
             let dialed = self.dial_all(listeners - &listening).await.into_iter();
             listening
                 .extend(dialed.filter_map(|(dial, outcome)| matches!(outcome, DialResult::Open(_)).then_some(dial)));
-            if listening.len() == listeners.len() || self.connections.sleep_unless_stopped(pause).await.is_err() {
+            if listening.len() == listeners.len()
+                || self
+                    .connections
+                    .sleep_unless_stopped(LISTENER_CHECK_PAUSE)
+                    .await
+                    .is_err()
+            {
                 break;
             }
         }
@@ -222,12 +229,12 @@ impl NewPeerAddressTester<'_> {
             self.timeout,
             ConnectMode::FailFast,
             |name, host| async move {
-                let own = listeners.iter().filter(|(server, _)| server == name).enumerate();
+                let own_listeners = listeners.iter().filter(|(server, _)| server == name).enumerate();
                 // No cluster's name has an underscore.
-                let lines = own.map(|(number, (_, place))| {
+                let lines = own_listeners.map(|(number, (_, endpoint))| {
                     line(
                         &format!("preflight-etcd-{}_{number}.service", self.topology.cluster_name()),
-                        place,
+                        endpoint,
                     )
                 });
                 let script =
@@ -260,11 +267,11 @@ impl NewPeerAddressTester<'_> {
             self.timeout,
             ConnectMode::FailFast,
             |name, host| async move {
-                let own = dials.iter().enumerate().filter(|(_, (server, _))| server == name);
-                let targets = own.map(|(number, (_, place))| DialTarget {
+                let own_dials = dials.iter().enumerate().filter(|(_, (server, _))| server == name);
+                let targets = own_dials.map(|(number, (_, endpoint))| DialTarget {
                     server_name: format!("path{number}"),
-                    address: place.address.clone(),
-                    port: place.port,
+                    address: endpoint.address.clone(),
+                    port: endpoint.port,
                 });
                 let script = dialing::add_dial_steps(
                     (self.prepare_dials)(Script::new("testing new paths")),
@@ -279,11 +286,11 @@ impl NewPeerAddressTester<'_> {
             },
         )
         .await;
-        let found = dials.iter().enumerate().filter_map(|(number, dial)| {
+        let results = dials.iter().enumerate().filter_map(|(number, dial)| {
             let outcome = outcomes.get(&dial.0)?.as_ref().ok()?.get(&format!("path{number}"))?;
             (*outcome != DialResult::NeitherBashNorNcInstalled).then(|| (dial.clone(), outcome.clone()))
         });
-        found.collect()
+        results.collect()
     }
 }
 

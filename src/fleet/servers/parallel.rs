@@ -38,9 +38,10 @@ impl From<ServerStepError> for ServerFailure {
 pub type ResultsByServer<T> = BTreeMap<String, Result<T, ServerStepError>>;
 
 /// Converts each server's error to the [`ServerFailure`] that the loops of `reconcile` take.
-pub fn errors_to_server_failures<T>(each: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
-    let each = each.into_iter();
-    each.map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
+pub fn errors_to_server_failures<T>(results: ResultsByServer<T>) -> BTreeMap<String, Result<T, ServerFailure>> {
+    results
+        .into_iter()
+        .map(|(name, outcome)| (name, outcome.map_err(ServerFailure::from)))
         .collect()
 }
 
@@ -56,14 +57,14 @@ where
     F: Future<Output = Result<T, RunError>>,
 {
     let work = &work;
-    let all = servers.iter().map(|(name, server)| async move {
+    let steps = servers.iter().map(|(name, server)| async move {
         let outcome = async {
             let host = connections.connect(server, time_limit, mode).boxed().await?;
             Ok(work(name, host).await?)
         };
         (name.clone(), outcome.await)
     });
-    join_all(all).await.into_iter().collect()
+    join_all(steps).await.into_iter().collect()
 }
 
 /// A file with one line that only root can read.

@@ -42,10 +42,10 @@ impl MemberIdentityProbe<'_> {
         &self,
         moved: &BTreeSet<String>,
     ) -> BTreeMap<String, Vec<WrongMachineError>> {
-        let runs = moved
+        let running = moved
             .iter()
             .filter(|name| self.member_runs_by_reachable_server.get(*name) == Some(&true));
-        join_all(runs.map(|name| self.check_public_address(name)))
+        join_all(running.map(|name| self.check_public_address(name)))
             .await
             .into_iter()
             .flatten()
@@ -54,23 +54,23 @@ impl MemberIdentityProbe<'_> {
 
     async fn check_public_address(&self, name: &str) -> Option<(String, Vec<WrongMachineError>)> {
         let (_, server) = self.topology.find_server(name).ok()?;
-        let mut viewers = self.topology.servers().iter().filter(|(viewer, there)| {
-            there.network != server.network && self.member_runs_by_reachable_server.contains_key(viewer.as_str())
+        let mut sources = self.topology.servers().iter().filter(|(source, candidate)| {
+            candidate.network != server.network && self.member_runs_by_reachable_server.contains_key(source.as_str())
         });
-        let viewer = viewers.next()?.0.as_str();
-        let place = self
+        let source = sources.next()?.0.as_str();
+        let endpoint = self
             .topology
-            .peer_endpoint_dialed_from(viewer, name)
+            .peer_endpoint_dialed_from(source, name)
             .ok()?
             .socket_addr()?;
-        let connected =
+        let connecting =
             self.connections
-                .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, ConnectMode::FailFast);
-        let host = connected.await.ok()?;
+                .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT, ConnectMode::FailFast);
+        let host = connecting.await.ok()?;
         let target = DialTarget {
             server_name: name.to_owned(),
-            address: place.ip().into(),
-            port: place.port(),
+            address: endpoint.ip().into(),
+            port: endpoint.port(),
         };
         let script = dialing::add_dial_steps(Script::new("dialling a server"), &[target], DIAL_TIMEOUT_SECONDS, 1);
         let dialed = dialing::parse_dial_results(&host.run_checked(&script).await.ok()?, DIAL_TIMEOUT_SECONDS);
@@ -78,24 +78,30 @@ impl MemberIdentityProbe<'_> {
             return None;
         }
         let other = self
-            .identify_server_at(viewer, place)
+            .identify_server_at(source, endpoint)
             .await
             .filter(|other| other != name)?;
         Some((
             name.to_owned(),
-            vec![WrongMachineError::OtherMemberAtPublicAddress(place.ip(), other)],
+            vec![WrongMachineError::OtherMemberAtPublicAddress(endpoint.ip(), other)],
         ))
     }
 
-    /// The server whose member responds when `viewer` connects to `place`. The port must be known to be open: one that
+    /// The server whose member responds when `source` connects to `endpoint`. The port must be known to be open: one that
     /// drops packets would hold up the SSH connection.
-    pub async fn identify_server_at(&self, viewer: &str, place: SocketAddr) -> Option<String> {
-        let connected =
+    pub async fn identify_server_at(&self, source: &str, endpoint: SocketAddr) -> Option<String> {
+        let connecting =
             self.connections
-                .connect(self.desired_servers.get(viewer)?, QUERY_TIMEOUT, ConnectMode::FailFast);
+                .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT, ConnectMode::FailFast);
         let names: Vec<String> = self.servers_by_certificate_name.keys().cloned().collect();
-        let responses =
-            identify_member_at(&connected.await.ok()?, place, self.peer_ca_pem, &names, QUERY_TIMEOUT).await?;
-        self.servers_by_certificate_name.get(&responses).cloned()
+        let certificate_name = identify_member_at(
+            &connecting.await.ok()?,
+            endpoint,
+            self.peer_ca_pem,
+            &names,
+            QUERY_TIMEOUT,
+        )
+        .await?;
+        self.servers_by_certificate_name.get(&certificate_name).cloned()
     }
 }

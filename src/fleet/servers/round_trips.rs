@@ -22,11 +22,11 @@ pub fn parse_minimum_round_trips_ms(output: &ScriptOutput) -> BTreeMap<String, f
     parse_column_ms(output, 2)
 }
 
-fn parse_column_ms(output: &ScriptOutput, at: usize) -> BTreeMap<String, f64> {
+fn parse_column_ms(output: &ScriptOutput, column: usize) -> BTreeMap<String, f64> {
     let lines = output.values("rtt").filter_map(|line| {
-        let mut words = line.split(' ');
-        let peer = words.next()?.to_owned();
-        Some((peer, parse_milliseconds(words.nth(at - 1)?.split('/').next()?)?))
+        let mut fields = line.split(' ');
+        let peer = fields.next()?.to_owned();
+        Some((peer, parse_milliseconds(fields.nth(column - 1)?.split('/').next()?)?))
     });
     lines.collect()
 }

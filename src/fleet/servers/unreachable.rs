@@ -99,16 +99,16 @@ pub fn access_denied_errors(
     if connections.allows_unreachable() {
         return Diagnostics::new();
     }
-    let refusing = planned.iter().filter_map(|(name, server)| {
+    let errors = planned.iter().filter_map(|(name, server)| {
         // A server may be in the state before its cluster is.
         let before = prior.get(name).unwrap_or(server);
-        let ways = [
+        let route_fields = [
             SERVER.ssh().untyped(),
             SERVER.private_address().untyped(),
             SERVER.public_address().untyped(),
             SERVER.host_key().untyped(),
         ];
-        if ways.iter().any(|way| before.get(way) != server.get(way)) {
+        if route_fields.iter().any(|field| before.get(field) != server.get(field)) {
             return None;
         }
         let model = from_value::<ServerModel>(&before.unknown_as_null()).ok()?;
@@ -129,7 +129,7 @@ pub fn access_denied_errors(
                 }
             })
     });
-    refusing.collect()
+    errors.collect()
 }
 
 /// An error if none of a cluster's servers could be observed; `errors` has those that could not. It is no error with
@@ -140,11 +140,11 @@ pub fn refuse_if_all_unreachable(
     servers: &BTreeMap<String, ServerModel>,
     connect_errors_by_server: &BTreeMap<&str, String>,
 ) -> Option<Diagnostic> {
-    let none = !servers.is_empty()
+    let all_failed = !servers.is_empty()
         && servers
             .keys()
             .all(|name| connect_errors_by_server.contains_key(name.as_str()));
-    (none && connections.deferral_if_not_configured().is_none() && !connections.allows_unreachable()).then(|| {
+    (all_failed && connections.deferral_if_not_configured().is_none() && !connections.allows_unreachable()).then(|| {
         SharedRefusal::ClusterUnreachable {
             cluster,
             connect_errors_by_server,
@@ -180,14 +180,14 @@ pub async fn connection_errors_by_server<'s>(
     servers: &'s BTreeMap<String, ServerModel>,
     time_limit: Duration,
 ) -> BTreeMap<&'s str, String> {
-    let all = servers.iter().map(|(name, server)| async move {
+    let attempts = servers.iter().map(|(name, server)| async move {
         let error = connections
             .connect(server, time_limit, ConnectMode::FailFast)
             .await
             .err()?;
         Some((name.as_str(), error.to_string()))
     });
-    join_all(all).await.into_iter().flatten().collect()
+    join_all(attempts).await.into_iter().flatten().collect()
 }
 
 /// Before a delete in this cluster, of etcd or k3s, returns an error if none of its servers is reachable. The delete's
@@ -218,9 +218,9 @@ pub async fn member_unreachable_diagnostics(
         .cluster_observations
         .unavailable_servers()
         .is_none()
-        && let Some(blind) = refuse_unless_any_connects(connections, cluster, servers, CONNECT_TIMEOUT).await
+        && let Some(refusal) = refuse_unless_any_connects(connections, cluster, servers, CONNECT_TIMEOUT).await
     {
-        return blind.into();
+        return refusal.into();
     }
     let server = servers.get(name);
     let missing_information_sentence = "Keeping the last known state of its member.".to_owned();

@@ -37,15 +37,14 @@ pub(super) fn parse_ed25519_public_key(text: &str) -> Option<String> {
     (base64.len() == 68 && base64.bytes().all(plain)).then(|| format!("ssh-ed25519 {base64}"))
 }
 
-/// Parses `render_relay_authorized_keys` or `known_hosts` into keys by server name. The name is a line's last field in
-/// `render_relay_authorized_keys`, and its first in `known_hosts`.
+/// Parses `authorized_keys` or `known_hosts` into keys by server name. The name is a line's last field in
+/// `authorized_keys`, and its first in `known_hosts`.
 pub(super) fn parse_keys_by_server(text: &str, kind: SshTrustFile) -> BTreeMap<(SshTrustFile, String), Vec<String>> {
     let keys = text.lines().filter_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (name, key) = match (kind, words.as_slice()) {
-            (SshTrustFile::AuthorizedKeys, [.., of, key, name]) | (SshTrustFile::KnownHosts, [name, of, key]) => {
-                (*name, format!("{of} {key}"))
-            }
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (name, key) = match (kind, fields.as_slice()) {
+            (SshTrustFile::AuthorizedKeys, [.., algorithm, key, name])
+            | (SshTrustFile::KnownHosts, [name, algorithm, key]) => (*name, format!("{algorithm} {key}")),
             _ => return None,
         };
         Some((
@@ -53,11 +52,11 @@ pub(super) fn parse_keys_by_server(text: &str, kind: SshTrustFile) -> BTreeMap<(
             parse_ed25519_public_key(&key)?,
         ))
     });
-    let mut all: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for (of, key) in keys {
-        all.entry(of).or_default().push(key);
+    let mut keys_by_server: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for (owner, key) in keys {
+        keys_by_server.entry(owner).or_default().push(key);
     }
-    all
+    keys_by_server
 }
 
 /// A systemd service that opens or accepts SSH links.
@@ -136,7 +135,10 @@ pub(super) fn ssh_link_units_for_server(
         });
     }
     for (peer, routes) in &links.peers_reached_via_relays {
-        let routes: String = routes.iter().map(|(relay, one)| route(relay, one)).collect();
+        let routes: String = routes
+            .iter()
+            .map(|(relay, connection)| route(relay, connection))
+            .collect();
         units.push(SshLinkServiceUnit {
             name: link_to_peer_unit_name(cluster, peer.as_str()),
             description: format!("Way of the etcd cluster {cluster} to {peer}"),
@@ -157,37 +159,37 @@ pub(super) fn link_to_peer_unit_name(cluster: &str, peer: &str) -> String {
 /// The settings of a relay's sshd. It does not run as root, and allows only the forwarding that links need.
 pub(super) fn render_relay_sshd_config(cluster: &str, port: u16, links: &SshLinksOfServer) -> String {
     // Either all servers that open links may connect to others, or none: see the test.
-    let open: BTreeSet<String> = links
+    let targets: BTreeSet<String> = links
         .accepted_servers_with_permissions
         .values()
-        .flat_map(|rights| rights.allowed_connect_targets.iter().map(ToString::to_string))
+        .flat_map(|permissions| permissions.allowed_connect_targets.iter().map(ToString::to_string))
         .collect();
-    let open = match open.is_empty() {
+    let targets = match targets.is_empty() {
         true => "none".to_owned(),
-        false => open.into_iter().collect::<Vec<_>>().join(" "),
+        false => targets.into_iter().collect::<Vec<_>>().join(" "),
     };
     format!(
         "# Managed by Terraform.\nPort {port}\nHostKey {SSH_LINKS_CONFIG_DIR}/{cluster}/host_key\nAuthorizedKeysFile {SSH_LINKS_CONFIG_DIR}/{cluster}/authorized_keys\n\
          AllowUsers etcd-link\nAuthenticationMethods publickey\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM no\n\
          PermitTTY no\nPermitUserRC no\nForceCommand /bin/false\nX11Forwarding no\nAllowAgentForwarding no\nAllowStreamLocalForwarding no\n\
-         AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {open}\nClientAliveInterval 1\nClientAliveCountMax 5\nLoginGraceTime 20\n\
+         AllowTcpForwarding yes\nGatewayPorts no\nPermitOpen {targets}\nClientAliveInterval 1\nClientAliveCountMax 5\nLoginGraceTime 20\n\
          PidFile none\nUseDNS no\n"
     )
 }
 
-/// The text of a relay's `render_relay_authorized_keys`: the keys that it accepts, each with its permissions.
+/// The text of a relay's `authorized_keys`: the keys that it accepts, each with its permissions.
 pub(super) fn render_relay_authorized_keys(links: &SshLinksOfServer, key: impl Fn(&str) -> Vec<String>) -> String {
     links
         .accepted_servers_with_permissions
         .iter()
-        .fold(String::new(), |mut text, (name, rights)| {
+        .fold(String::new(), |mut text, (name, permissions)| {
             for key in key(name.as_str()) {
                 text.push_str("restrict,port-forwarding");
-                for port in &rights.allowed_listen_ports {
+                for port in &permissions.allowed_listen_ports {
                     let _ = write!(text, ",permitlisten=\"{}\"", ssh_link_loopback_endpoint(*port));
                 }
-                for place in &rights.allowed_connect_targets {
-                    let _ = write!(text, ",permitopen=\"{place}\"");
+                for target in &permissions.allowed_connect_targets {
+                    let _ = write!(text, ",permitopen=\"{target}\"");
                 }
                 let _ = writeln!(text, " {key} {name}");
             }

@@ -68,7 +68,10 @@ pub(crate) fn links_needed_for_cleanup(
     after: &ClusterModel,
 ) -> LinksKeptForLeavingServers {
     let uses_link = |server: &ServerModel| {
-        is_reached_through_own_ssh_link(server, connections.ssh_target(server).map(|way| way.host).as_deref())
+        is_reached_through_own_ssh_link(
+            server,
+            connections.ssh_target(server).map(|target| target.host).as_deref(),
+        )
     };
     let is_needed = |name: &str| !after.servers.contains_key(name) && before.servers.get(name).is_some_and(uses_link);
     let mut kept = LinksKeptForLeavingServers::new();
@@ -105,15 +108,15 @@ pub(crate) fn check_relays_used_as_bastion_stay(
     };
     let bastion_of = |server: &Value| match server.get(SERVER.ssh().bastion().host()) {
         Value::Null => connections.bastion_host().into(),
-        own => own.clone(),
+        host => host.clone(),
     };
     let differs = |name: &String, field: Field<String>| {
-        after.get(name).map(|now| now.get(field)) != Some(before[name].get(field))
+        after.get(name).map(|planned_server| planned_server.get(field)) != Some(before[name].get(field))
     };
     let is_cut =
         |name: &String| differs(name, SERVER.public_address()) || has_another_instance_id(&before[name], &after[name]);
     let is_in_doubt = |name: &String| differs(name, SERVER.machine_revision()) || differs(name, SERVER.host_key());
-    let mut reported = Diagnostics::new();
+    let mut diagnostics = Diagnostics::new();
     for (outbound_only_server, server) in after
         .iter()
         .filter(|(name, server)| before.contains_key(*name) && uses_link(server))
@@ -125,13 +128,14 @@ pub(crate) fn check_relays_used_as_bastion_stay(
         let relays: Vec<(&String, &str)> = relays
             .filter_map(|(name, relay)| Some((name, relay.known(SERVER.public_address())?)))
             .collect();
-        let was = bastion_of(&before[outbound_only_server]);
-        let is = bastion_of(server);
+        let old_bastion = bastion_of(&before[outbound_only_server]);
+        let new_bastion = bastion_of(server);
         let is_bastion = |(name, address): &&(&String, &str)| {
             let follows = after
                 .get(*name)
-                .is_some_and(|now| *now.get(SERVER.public_address()) == is);
-            is.as_str() == Some(*address) || (was.as_str() == Some(*address) && (follows || is.is_unknown()))
+                .is_some_and(|planned_server| *planned_server.get(SERVER.public_address()) == new_bastion);
+            new_bastion.as_str() == Some(*address)
+                || (old_bastion.as_str() == Some(*address) && (follows || new_bastion.is_unknown()))
         };
         let Some((relay_server, _)) = relays.iter().find(is_bastion) else {
             continue;
@@ -152,20 +156,20 @@ pub(crate) fn check_relays_used_as_bastion_stay(
             ),
         };
         if is_cut(relay_server) {
-            reported.push(Diagnostic::from(SharedRefusal::WouldChangeRelayOfTerraformsSshLink {
+            diagnostics.push(Diagnostic::from(SharedRefusal::WouldChangeRelayOfTerraformsSshLink {
                 outbound_only_server,
                 relay_server,
                 advice,
             }));
         } else if is_in_doubt(relay_server) {
-            reported.push(Diagnostic::from(SharedWarning::MayChangeRelayOfTerraformsSshLink {
+            diagnostics.push(Diagnostic::from(SharedWarning::MayChangeRelayOfTerraformsSshLink {
                 outbound_only_server,
                 relay_server,
                 advice,
             }));
         }
     }
-    reported
+    diagnostics
 }
 
 #[cfg(test)]
@@ -207,26 +211,29 @@ mod tests {
     #[test]
     fn changing_the_bastion_relay_of_a_linked_server_is_reported() {
         let prior = cluster_with_linked_server("192.0.2.1".into(), |_| ());
-        let reported = |bastion: Value, attribute: &'static str| {
+        let diagnostics = |bastion: Value, attribute: &'static str| {
             let planned = cluster_with_linked_server(bastion, |servers| match attribute {
                 "" => drop(servers.remove("a1")),
                 name => servers.get_mut("a1").unwrap().set(name, Value::Unknown),
             });
-            let reported = check_relays_used_as_bastion_stay(&Connections::default(), &prior, &planned)
+            let diagnostics = check_relays_used_as_bastion_stay(&Connections::default(), &prior, &planned)
                 .into_iter()
                 .next()?;
-            assert!(reported.detail.contains("b1 (192.0.2.2)"), "{reported:?}");
-            reported.code
+            assert!(diagnostics.detail.contains("b1 (192.0.2.2)"), "{diagnostics:?}");
+            diagnostics.code
         };
         let same = || Value::from("192.0.2.1");
-        assert_eq!(reported(same(), ""), Some("bastion-relay-changed"));
-        assert_eq!(reported(same(), "instance_id"), Some("bastion-relay-changed"));
+        assert_eq!(diagnostics(same(), ""), Some("bastion-relay-changed"));
+        assert_eq!(diagnostics(same(), "instance_id"), Some("bastion-relay-changed"));
         assert_eq!(
-            reported(Value::Unknown, "public_address"),
+            diagnostics(Value::Unknown, "public_address"),
             Some("bastion-relay-changed")
         );
-        assert_eq!(reported(same(), "machine_revision"), Some("bastion-relay-may-change"));
-        assert_eq!(reported(same(), "client_port"), None);
-        assert_eq!(reported("192.0.2.2".into(), ""), None);
+        assert_eq!(
+            diagnostics(same(), "machine_revision"),
+            Some("bastion-relay-may-change")
+        );
+        assert_eq!(diagnostics(same(), "client_port"), None);
+        assert_eq!(diagnostics("192.0.2.2".into(), ""), None);
     }
 }

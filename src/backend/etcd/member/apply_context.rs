@@ -1,6 +1,5 @@
-//! The context of one create or update of a member. [`MemberApplyContext::run`] in `reconcile_backend.rs` is the entry
-//! point. The trait implementations in that file list each operation of the loop, and call the method that performs it.
-//! Those methods are in one file for each subject.
+//! The context of one create or update of a member. [`MemberApplyContext::run`] in `reconcile_backend/run.rs` is the
+//! entry point.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,21 +7,23 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::address_changes::AddressChanges;
+use super::DecodedMember;
 use super::binary::ExpectedBinary;
-use super::derived_settings::MemberModel;
-use super::errors::DesiredFilesError;
-use super::errors::MemberApplyError;
+use super::diagnosis::Diagnosis;
+use super::errors::{DesiredFilesError, MemberApplyError};
+use super::peers::address_changes::AddressChanges;
+use super::peers::member_list::MemberListEditor;
+use super::peers::reachability::PeerDialer;
+use super::peers::verify::PeerVerifier;
+use super::versions::change::VersionInspector;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
 use crate::core::reconcile::cluster_session::ClusterSession;
-use crate::core::topology::Topology;
-use crate::etcd::layout::Layout;
-use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
+use crate::host::Host;
 
 /// What Terraform's state had of a member before this change.
 #[derive(Default)]
@@ -35,12 +36,7 @@ pub(crate) struct PriorMember {
 /// The inputs and shared state of one create or update of a member.
 pub(crate) struct MemberApplyContext<'a> {
     pub connections: &'a Connections,
-    pub decoded_member: &'a super::DecodedMember,
-    /// The member's model. This field and the next three are the parts of `decoded_member`.
-    pub member: &'a MemberModel,
-    pub topology: &'a Topology,
-    pub layout: &'a Layout,
-    pub version: &'a Version,
+    pub decoded: &'a DecodedMember,
     pub ca_keys: &'a CaKeys,
     /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
@@ -72,12 +68,7 @@ pub(crate) struct MemberApplyContext<'a> {
 
 impl MemberApplyContext<'_> {
     pub(crate) fn cluster_session(&self) -> Arc<ClusterSession> {
-        self.connections.cluster_session(self.member.cluster.token())
-    }
-
-    pub(super) fn own_peer_url(&self) -> Result<String, MemberApplyError> {
-        let (name, _) = self.topology.find_server(&self.member.server)?;
-        Ok(self.topology.stable_peer_url(name)?)
+        self.connections.cluster_session(self.decoded.member.cluster.token())
     }
 
     /// Returns the etcd client, which uses one certificate and one connection to each member for the whole run.
@@ -85,13 +76,65 @@ impl MemberApplyContext<'_> {
         if let Some(etcd_client) = self.etcd_client.get() {
             return Ok(etcd_client);
         }
-        let cas = self.member.cluster.certificate_authorities.as_ref();
+        let cas = self.decoded.member.cluster.certificate_authorities.as_ref();
         let tls = cas
-            .map(|all| self.ca_keys.issue_provider_client_certificate(all))
+            .map(|cas| self.ca_keys.issue_provider_client_certificate(cas))
             .transpose()
             .map_err(DesiredFilesError::from)?;
-        let etcd_client = EtcdClient::new(self.connections, &self.member.cluster, self.topology, tls);
+        let etcd_client = EtcdClient::new(
+            self.connections,
+            &self.decoded.member.cluster,
+            &self.decoded.topology,
+            tls,
+        );
         Ok(self.etcd_client.get_or_init(|| etcd_client))
+    }
+
+    pub(super) fn member_list_editor(&self) -> Result<MemberListEditor<'_>, MemberApplyError> {
+        Ok(MemberListEditor {
+            connections: self.connections,
+            member: &self.decoded.member,
+            topology: &self.decoded.topology,
+            etcd_client: self.etcd_client()?,
+            deadline: self.deadline,
+        })
+    }
+
+    pub(super) fn peer_dialer(&self) -> PeerDialer<'_> {
+        PeerDialer {
+            connections: self.connections,
+            member: &self.decoded.member,
+            topology: &self.decoded.topology,
+        }
+    }
+
+    pub(super) fn diagnosis(&self) -> Diagnosis<'_> {
+        Diagnosis {
+            connections: self.connections,
+            member: &self.decoded.member,
+            layout: &self.decoded.layout,
+            etcd_client: self.etcd_client().ok(),
+            exists_in_terraform_state: self.exists_in_terraform_state,
+        }
+    }
+
+    pub(super) fn peer_verifier(&self) -> Result<PeerVerifier<'_>, MemberApplyError> {
+        Ok(PeerVerifier {
+            connections: self.connections,
+            member: &self.decoded.member,
+            topology: &self.decoded.topology,
+            layout: &self.decoded.layout,
+            etcd_client: self.etcd_client()?,
+            is_new_member: !self.exists_in_terraform_state,
+        })
+    }
+
+    pub(super) fn version_inspector<'s>(&'s self, host: &'s Host) -> VersionInspector<'s> {
+        VersionInspector {
+            etcd_client: self.etcd_client().ok(),
+            host,
+            decoded: self.decoded,
+        }
     }
 
     pub(super) fn time_remaining(&self) -> Duration {

@@ -138,16 +138,16 @@ pub(super) fn check_binary_is_safe_to_run(
     version: &Version,
     observed: &ObservedMemberServer,
 ) -> Result<(), BinaryError> {
-    match &observed.binary_path_writable_by_non_root {
-        None if observed.binary_is_script => Err(BinaryError::BinaryIsScript {
+    match &observed.binary.writable_by_non_root {
+        None if observed.binary.is_script => Err(BinaryError::BinaryIsScript {
             server: member.server.clone(),
             path: binary_location_on_server(member, version, observed),
         }),
         None => check_host_path_binary_checksum(member, version, observed),
-        Some(loose) => Err(BinaryError::WritableByNonRoot {
+        Some(writable_path) => Err(BinaryError::WritableByNonRoot {
             server: member.server.clone(),
             path: binary_location_on_server(member, version, observed),
-            writable_path: loose.clone(),
+            writable_path: writable_path.clone(),
         }),
     }
 }
@@ -161,12 +161,12 @@ fn check_host_path_binary_checksum(
     let binary = member.binary.as_ref().filter(|binary| binary.host_path.is_some());
     match (
         binary.and_then(|binary| binary.sha256.as_ref()),
-        &observed.binary_checksum,
+        &observed.binary.checksum,
     ) {
-        (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(BinaryError::ChecksumMismatch {
+        (Some(desired), Some(actual)) if !desired.eq_ignore_ascii_case(actual) => Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
             path: binary_location_on_server(member, version, observed),
-            actual_checksum: found.clone(),
+            actual_checksum: actual.clone(),
             expected_checksum: desired.clone(),
         }),
         _ => Ok(()),
@@ -209,19 +209,19 @@ impl ExpectedBinary {
     /// Whether the binary has to be installed on the server, because the one there has another version, source or
     /// checksum.
     pub(crate) fn needs_install(&self, version: &Version, observed: &ObservedMemberServer) -> bool {
-        let open = !self.was_installed_by_this_run.load(Ordering::Relaxed);
-        observed.binary_version.as_deref() != Some(&version.to_string())
-            || open && (self.source_has_changed || self.checksum_differs(&observed.binary_checksum))
+        let may_be_outdated = !self.was_installed_by_this_run.load(Ordering::Relaxed);
+        observed.binary.version.as_deref() != Some(&version.to_string())
+            || may_be_outdated && (self.source_has_changed || self.checksum_differs(&observed.binary.checksum))
     }
 
     /// Whether the member's process was started from the right path, but from a file with the wrong checksum.
     pub(crate) fn running_binary_has_wrong_checksum(&self, observed: &ObservedMemberServer) -> bool {
-        let open = !self.was_installed_by_this_run.load(Ordering::Relaxed) && self.checksum.is_some();
-        observed.running_binary_checksum.is_some()
-            && if open {
-                self.checksum_differs(&observed.running_binary_checksum)
+        let compares_with_expected = !self.was_installed_by_this_run.load(Ordering::Relaxed) && self.checksum.is_some();
+        observed.binary.running_checksum.is_some()
+            && if compares_with_expected {
+                self.checksum_differs(&observed.binary.running_checksum)
             } else {
-                observed.binary_checksum.is_some() && observed.running_binary_checksum != observed.binary_checksum
+                observed.binary.checksum.is_some() && observed.binary.running_checksum != observed.binary.checksum
             }
     }
 
@@ -229,15 +229,15 @@ impl ExpectedBinary {
         self.checksum
             .as_ref()
             .zip(checksum.as_ref())
-            .is_some_and(|(right, checksum)| right != checksum)
+            .is_some_and(|(expected, checksum)| expected != checksum)
     }
 }
 
 /// Returns the file or directory of the binaries on the server: `binary.host_path`, or else the default directory of
 /// this version.
 pub(crate) fn configured_binary_location(member: &MemberModel, version: &Version) -> String {
-    let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
-    chosen.unwrap_or_else(|| binaries_dir(version).to_string())
+    let location = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
+    location.unwrap_or_else(|| binaries_dir(version).to_string())
 }
 
 /// Returns the location of the binaries on this server: `binary.host_path`, or else the provider's directory, which is
@@ -247,12 +247,12 @@ pub(crate) fn binary_location_on_server(
     version: &Version,
     observed: &ObservedMemberServer,
 ) -> String {
-    let chosen = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
-    chosen.unwrap_or_else(|| install_dir(version, observed).to_string())
+    let location = member.binary.as_ref().and_then(|binary| binary.host_path.clone());
+    location.unwrap_or_else(|| install_dir(version, observed).to_string())
 }
 
 fn install_dir(version: &Version, observed: &ObservedMemberServer) -> ServerPath {
-    if observed.uses_fallback_binary_dir {
+    if observed.binary.uses_fallback_dir {
         fallback_binaries_dir(version)
     } else {
         binaries_dir(version)
@@ -269,11 +269,11 @@ pub(crate) fn executable_path(
     version: &Version,
     observed: &ObservedMemberServer,
 ) -> Result<ServerPath, PathError> {
-    let chosen = binary_location_on_server(member, version, observed);
-    let within = format!("{}/etcd", chosen.trim_end_matches('/'));
+    let location = binary_location_on_server(member, version, observed);
+    let file_in_dir = format!("{}/etcd", location.trim_end_matches('/'));
     // The executable is the chosen path or a file in it. A server can't report any other path.
-    let found = observed.binary_path.as_ref().filter(|found| **found == chosen);
-    ServerPath::parse(found.unwrap_or(&within))
+    let reported = observed.binary.path.as_ref().filter(|reported| **reported == location);
+    ServerPath::parse(reported.unwrap_or(&file_in_dir))
 }
 
 /// Installs the binaries on the server by upload or download. A binary at `binary.host_path` is never installed, so
@@ -287,67 +287,68 @@ pub(super) async fn install_binaries(
     member: &MemberModel,
     version: &Version,
     observed: &ObservedMemberServer,
-    known: &ExpectedBinary,
-    within: Duration,
+    expected: &ExpectedBinary,
+    time_limit: Duration,
 ) -> Result<(), BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
     // Binaries that were unpacked from an archive can change while the archive's stamp stays.
     let is_damaged = observed
-        .binary_version
+        .binary
+        .version
         .as_ref()
-        .is_some_and(|found| *found != version.to_string());
-    let again = is_damaged || known.checksum_differs(&observed.binary_checksum);
+        .is_some_and(|installed| *installed != version.to_string());
+    let force = is_damaged || expected.checksum_differs(&observed.binary.checksum);
     let directory = install_dir(version, observed);
-    let before = known.previously_uploaded_binaries.as_ref();
+    let previous_upload = expected.previously_uploaded_binaries.as_ref();
     match binary {
         BinarySourceModel {
             host_path: Some(path), ..
         } => {
             let server = member.server.clone();
-            Err(match &observed.binary_version {
+            Err(match &observed.binary.version {
                 None => BinaryError::MissingAtHostPath { server, path },
-                Some(found) => BinaryError::VersionMismatch {
+                Some(installed) => BinaryError::VersionMismatch {
                     server,
                     path,
-                    actual_version: found.clone(),
+                    actual_version: installed.clone(),
                     desired_version: version.clone(),
                 },
             })
         }
         BinarySourceModel {
             upload: Some(local), ..
-        } => upload_binaries(host, member, before, &local, &directory).await,
+        } => upload_binaries(host, member, previous_upload, &local, &directory).await,
         _ => {
-            file_ownership::check_no_user_file_is_replaced(host, member, before, &directory, &[]).await?;
-            download_on_server(host, member, version, observed, again, within).await
+            file_ownership::check_no_user_file_is_replaced(host, member, previous_upload, &directory, &[]).await?;
+            download_on_server(host, member, version, observed, force, time_limit).await
         }
     }?;
-    let label = Script::new("labelling the binaries").set("folder", install_dir(version, observed).as_str());
-    host.run_checked(&label.line("relabel -R \"${folder%/*}\"")).await?;
-    known.mark_installed_by_this_run();
+    let relabel = Script::new("labelling the binaries").set("folder", install_dir(version, observed).as_str());
+    host.run_checked(&relabel.line("relabel -R \"${folder%/*}\"")).await?;
+    expected.mark_installed_by_this_run();
     Ok(())
 }
 
 async fn upload_binaries(
     host: &Host,
     member: &MemberModel,
-    before: Option<&UploadedBinaries>,
+    previous_upload: Option<&UploadedBinaries>,
     local: &str,
     directory: &ServerPath,
 ) -> Result<(), BinaryError> {
     let mut files = Vec::new();
-    for (from, name) in local_binaries_to_upload(local)? {
-        let sha256 = sha256_of(&from).await?;
-        files.push((from, name, sha256));
+    for (local_path, name) in local_binaries_to_upload(local)? {
+        let sha256 = sha256_of(&local_path).await?;
+        files.push((local_path, name, sha256));
     }
     let desired = member.binary.as_ref().and_then(|binary| binary.sha256.as_ref());
-    if let (Some(desired), Some((from, _, found))) = (desired, files.iter().find(|(_, name, _)| *name == "etcd"))
-        && !desired.eq_ignore_ascii_case(found)
+    if let (Some(desired), Some((local_path, _, actual))) = (desired, files.iter().find(|(_, name, _)| *name == "etcd"))
+        && !desired.eq_ignore_ascii_case(actual)
     {
         return Err(BinaryError::ChecksumMismatch {
             server: member.server.clone(),
-            path: from.display().to_string(),
-            actual_checksum: found.clone(),
+            path: local_path.display().to_string(),
+            actual_checksum: actual.clone(),
             expected_checksum: desired.clone(),
         });
     }
@@ -355,7 +356,7 @@ async fn upload_binaries(
         .iter()
         .map(|(_, name, checksum)| (*name, checksum.as_str()))
         .collect();
-    file_ownership::check_no_user_file_is_replaced(host, member, before, directory, &uploads).await?;
+    file_ownership::check_no_user_file_is_replaced(host, member, previous_upload, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
     let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
@@ -389,10 +390,10 @@ fn local_binaries_to_upload(local: &str) -> Result<Vec<(PathBuf, &'static str)>,
     if !std::fs::metadata(&path).map_err(unreadable)?.is_dir() {
         return Ok(vec![(path, "etcd")]);
     }
-    let found = ["etcdctl", "etcdutl", "etcd"].map(|name| (path.join(name), name));
-    let found: Vec<_> = found.into_iter().filter(|(file, _)| file.is_file()).collect();
-    if found.iter().any(|(_, name)| *name == "etcd") {
-        return Ok(found);
+    let binaries = ["etcdctl", "etcdutl", "etcd"].map(|name| (path.join(name), name));
+    let binaries: Vec<_> = binaries.into_iter().filter(|(file, _)| file.is_file()).collect();
+    if binaries.iter().any(|(_, name)| *name == "etcd") {
+        return Ok(binaries);
     }
     Err(unreadable(std::io::Error::new(
         std::io::ErrorKind::NotFound,
@@ -421,8 +422,8 @@ async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
 /// Returns the URL of the archive that the server downloads, with the user's or the provider's checksum for it.
 fn release_archive(member: &MemberModel, version: &Version, arch: Arch) -> Result<Archive, BinaryError> {
     let binary = member.binary.clone().unwrap_or_default();
-    let given = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
-    let sha256 = given.or_else(|| built_in_checksum(version, arch));
+    let configured = binary.sha256.as_deref().map(Sha256Sum::parse).transpose()?;
+    let sha256 = configured.or_else(|| built_in_checksum(version, arch));
     if binary.url.is_some() && sha256.is_none() {
         return Err(BinaryError::NoKnownChecksum {
             server: member.server.clone(),
@@ -434,15 +435,15 @@ fn release_archive(member: &MemberModel, version: &Version, arch: Arch) -> Resul
     Ok(Archive { url, sha256 })
 }
 
-/// Has the server download and unpack the release archive. With `again`, it does so even if it has downloaded the same
+/// Has the server download and unpack the release archive. With `force`, it does so even if it has downloaded the same
 /// archive before.
 async fn download_on_server(
     host: &Host,
     member: &MemberModel,
     version: &Version,
     observed: &ObservedMemberServer,
-    again: bool,
-    within: Duration,
+    force: bool,
+    time_limit: Duration,
 ) -> Result<(), BinaryError> {
     let directory = install_dir(version, observed);
     let arguments = fetch_etcd_shell_arguments(
@@ -451,12 +452,12 @@ async fn download_on_server(
         &directory,
     );
     let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
-    let forget = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
+    let remove_stamps = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
     let script = Script::new("fetching etcd")
-        .with_fixed_timeout(within)
+        .with_fixed_timeout(time_limit)
         .include(PRIVILEGE_FUNCTIONS)
         .line(format!("only_roots {}", quote(directory.as_str())))
-        .line(if again { forget } else { String::new() })
+        .line(if force { remove_stamps } else { String::new() })
         .include(FETCH_ETCD_FUNCTION)
         .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));
     host.run_checked(&script)

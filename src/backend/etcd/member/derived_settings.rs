@@ -1,19 +1,21 @@
 //! The values that are derived from a member's configuration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::config::model::server::ServerModel;
 use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
-pub(crate) use crate::config::schema::member::{BinarySourceModel, MemberModel};
 use crate::config::schema::member::{MetricsListenAddress, MetricsModel, ScheduledSnapshotsModel};
-use crate::core::topology::{Server, Topology};
+use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
+use crate::core::topology::{PeerAddressError, Server, Topology};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::Layout;
 use crate::etcd::scheduled_snapshots;
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
+
+pub(crate) use crate::config::schema::member::{BinarySourceModel, MemberModel};
 
 /// The option of etcd that the attribute `metrics` sets.
 pub(crate) const METRICS_URLS_OPTION: &str = "listen-metrics-urls";
@@ -50,6 +52,40 @@ impl MemberModel {
         topology: &Topology,
     ) -> Option<Survey> {
         survey_cluster_for_member(etcd_client, &self.server, self.adopted_member_id(), topology).await
+    }
+
+    /// The cluster's servers, except the member's own.
+    pub(crate) fn other_servers(&self) -> BTreeMap<String, ServerModel> {
+        let mut servers = self.cluster.servers.clone();
+        servers.remove(&self.server);
+        servers
+    }
+
+    /// The peer URL that the member is to have in the member list.
+    pub(crate) fn desired_peer_url(&self, topology: &Topology) -> Result<String, PeerAddressError> {
+        let (name, _) = topology.find_server(&self.server)?;
+        topology.stable_peer_url(name)
+    }
+
+    /// Computes the member ID and the cluster ID that the bootstrap assigns. Both are `None` for an adopted cluster,
+    /// and the member ID is `None` unless this is an initial member.
+    pub(crate) fn bootstrap_ids(&self, topology: &Topology) -> (Option<MemberId>, Option<ClusterId>) {
+        let initial_members = self.initial_members();
+        if initial_members.is_empty() {
+            return (None, None);
+        }
+        let ids_by_server: BTreeMap<&str, MemberId> = topology
+            .servers()
+            .keys()
+            .filter(|server| initial_members.contains(server.as_str()))
+            .filter_map(|server| {
+                let url = topology.stable_peer_url(server).ok()?;
+                Some((server.as_str(), initial_member_id(&url, self.cluster.token())))
+            })
+            .collect();
+        let own_id = ids_by_server.get(self.server.as_str()).copied();
+        let member_ids: Vec<MemberId> = ids_by_server.into_values().collect();
+        (own_id, Some(initial_cluster_id(&member_ids)))
     }
 
     pub fn server_model(&self) -> Option<&ServerModel> {

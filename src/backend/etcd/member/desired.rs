@@ -1,17 +1,19 @@
 //! Converts the member's plan to the input of the decisions in `core`.
 
+use super::DecodedMember;
 use super::apply_context::MemberApplyContext;
 use crate::core::membership::member::DesiredMember;
 
 impl MemberApplyContext<'_> {
     pub(super) fn desired_member(&self) -> DesiredMember {
+        let DecodedMember { member, version, .. } = self.decoded;
         DesiredMember {
-            cluster_token: self.member.cluster.token().to_owned(),
-            initial_member_count: self.member.remaining_initial_members().len(),
-            is_initial_member: self.member.is_initial_member(),
+            cluster_token: member.cluster.token().to_owned(),
+            initial_member_count: member.remaining_initial_members().len(),
+            is_initial_member: member.is_initial_member(),
             verify_peer_connections: self.verify_peer_connections,
-            minor_version: self.version.major_minor().1,
-            allows_downgrade: self.member.allow_downgrade == Some(true),
+            minor_version: version.major_minor().1,
+            allows_downgrade: member.allow_downgrade == Some(true),
             peer_addresses_changed: !self.address_changes.is_empty(),
             listed_peer_url_may_differ: self.address_changes.listed_peer_url_may_differ,
             expected_cluster_and_member_id: self.expected_cluster_and_member_id(),
@@ -23,10 +25,11 @@ impl MemberApplyContext<'_> {
     /// Returns the server whose member starts the cluster after a rollback. `None` without a rollback, on that server
     /// itself, or once this member has been part of the restored cluster.
     pub(super) fn other_server_restoring_snapshot(&self) -> Option<String> {
-        let mut initial_members = self.member.initial_members();
-        let waits = initial_members.len() == 1 && !self.member.is_initial_member() && !self.was_ever_in_quorum;
+        let member = &self.decoded.member;
+        let mut initial_members = member.initial_members();
+        let waits = initial_members.len() == 1 && !member.is_initial_member() && !self.was_ever_in_quorum;
         initial_members
             .pop_first()
-            .filter(|_| waits && self.member.cluster.restored.is_some())
+            .filter(|_| waits && member.cluster.restored.is_some())
     }
 }

@@ -12,7 +12,7 @@ use crate::host::{FileToWrite, Script};
 
 /// A file that is to be on the server, owned by root and readable by the member.
 #[derive(Clone)]
-pub(super) struct DesiredFile {
+pub(crate) struct DesiredFile {
     pub path: String,
     pub mode: u32,
     pub contents: Vec<u8>,
@@ -20,14 +20,14 @@ pub(super) struct DesiredFile {
 
 impl DesiredFile {
     /// Whether the server has this file with these contents, by the checksum in the observation.
-    pub(super) fn is_up_to_date(&self, observed: &ObservedMemberServer) -> bool {
+    pub(crate) fn is_up_to_date(&self, observed: &ObservedMemberServer) -> bool {
         observed
             .file_checksums
             .get(&self.path)
             .is_some_and(|checksum| *checksum == sha256(&self.contents))
     }
 
-    pub(super) fn drift_kind(&self, observed: &ObservedMemberServer) -> Option<DriftKind> {
+    pub(crate) fn drift_kind(&self, observed: &ObservedMemberServer) -> Option<DriftKind> {
         let kind = if observed.file_checksums.contains_key(&self.path) {
             DriftKind::FileDiffers
         } else {
@@ -37,7 +37,7 @@ impl DesiredFile {
     }
 
     /// Extends a script so that it writes this file if it differs.
-    pub(super) fn add_write_steps(&self, script: Script, layout: &Layout) -> Script {
+    pub(crate) fn add_write_steps(&self, script: Script, layout: &Layout) -> Script {
         script.write_file(&FileToWrite {
             path: self.path.clone(),
             mode: self.mode,
@@ -48,20 +48,20 @@ impl DesiredFile {
 }
 
 /// The drift of those files that the server lacks, or has with other contents.
-pub(super) fn detect_file_drift(files: &[DesiredFile], observed: &ObservedMemberServer) -> Drift {
-    let mut found = Drift::default();
+pub(crate) fn detect_file_drift(files: &[DesiredFile], observed: &ObservedMemberServer) -> Drift {
+    let mut drift = Drift::default();
     for file in files {
         if let Some(kind) = file.drift_kind(observed) {
-            found.insert(&file.path, kind);
+            drift.insert(&file.path, kind);
         }
     }
-    found
+    drift
 }
 
 /// The desired certificate files of a member. Valid certificates on the server are kept, and the others are newly
 /// issued.
 #[derive(Default)]
-pub(super) struct CertificateFiles {
+pub(crate) struct CertificateFiles {
     pub files: Vec<DesiredFile>,
     /// The expiry time of each certificate, by its key in `certificate_expiry`.
     pub expiry_by_certificate_kind: BTreeMap<&'static str, OffsetDateTime>,

@@ -191,12 +191,12 @@ impl Drift {
     }
 
     pub(super) fn kinds(&self) -> impl Iterator<Item = (&str, DriftKind)> {
-        self.0.iter().map(|(part, one)| (part.as_str(), one.kind))
+        self.0.iter().map(|(part, entry)| (part.as_str(), entry.kind))
     }
 
     /// Returns the entries of the attribute `drift`: each file or part, with its code and text.
     pub(crate) fn into_attribute_entries(self) -> impl Iterator<Item = (String, String)> {
-        self.0.into_iter().map(|(part, one)| (part, one.to_string()))
+        self.0.into_iter().map(|(part, entry)| (part, entry.to_string()))
     }
 }
 
@@ -207,11 +207,11 @@ mod tests {
     #[test]
     fn every_drift_kind_is_parsed_back_from_its_text() {
         for kind in DriftKind::ALL {
-            for one in [
+            for entry in [
                 DriftEntry::from(kind),
                 DriftEntry::with_detail(kind, "is etcd 3.5.1: no, \"it\" is"),
             ] {
-                assert_eq!(DriftKind::from_drift_value(&one.to_string()), Some(kind), "{one}");
+                assert_eq!(DriftKind::from_drift_value(&entry.to_string()), Some(kind), "{entry}");
             }
         }
         assert_eq!(DriftEntry::from(DriftKind::FileDiffers).to_string(), "differs");

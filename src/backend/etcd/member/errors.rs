@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::binary::BinaryError;
-use super::observation::FaultySnapshotSetting;
+use super::observation::timers::FaultySnapshotSetting;
 use crate::config::model::ca_keys::CaKeyError;
 use crate::core::membership::join_checks::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;

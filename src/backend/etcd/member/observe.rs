@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::derived_settings::MemberModel;
-use super::observation::{ObservedMemberServer, ServiceProcess, parse_observation};
+use super::observation::service::ServiceProcess;
+use super::observation::{ObservedMemberServer, parse_observation};
 use super::parts::MEMBER_PARTS;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
@@ -76,10 +77,10 @@ pub(crate) async fn observe(
     host: &Host,
     member: &MemberModel,
     layout: &Layout,
-    look: ObserveOptions<'_>,
+    options: ObserveOptions<'_>,
 ) -> Result<ObservedMemberServer, RunError> {
     let script = Script::new("observing the member");
-    let script = add_observe_steps(script, member, layout, look);
+    let script = add_observe_steps(script, member, layout, options);
     Ok(parse_observation(&host.run_checked(&script).await?))
 }
 
@@ -89,30 +90,32 @@ pub(crate) fn add_observe_steps(
     script: Script,
     member: &MemberModel,
     layout: &Layout,
-    look: ObserveOptions<'_>,
+    options: ObserveOptions<'_>,
 ) -> Script {
     let ports = member
         .server_model()
-        .filter(|_| look.check_ports_in_use)
+        .filter(|_| options.check_ports_in_use)
         .map(|server| format!("{} {}", server.peer_port, server.client_port))
         .map(|ports| match member.metrics {
             Some(metrics) => format!("{ports} {}", metrics.port),
             None => ports,
         })
         .unwrap_or_default();
-    let dialed = member.server_model().filter(|_| look.check_incoming_peer_connections);
-    let hex_port = dialed.map(|server| format!("{:04X}", server.peer_port));
-    let is_given = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
-    let version = Version::parse(&member.version).ok().filter(|_| !is_given);
-    let former = member.cluster.adopted_from.as_deref();
-    let compared = MEMBER_PARTS.iter().filter(|_| look.checksum_files);
-    let files: Vec<String> = compared
+    let server_to_check = member
+        .server_model()
+        .filter(|_| options.check_incoming_peer_connections);
+    let hex_port = server_to_check.map(|server| format!("{:04X}", server.peer_port));
+    let has_host_path = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
+    let version = Version::parse(&member.version).ok().filter(|_| !has_host_path);
+    let old_service = member.cluster.adopted_from.as_deref();
+    let checksummed_parts = MEMBER_PARTS.iter().filter(|_| options.checksum_files);
+    let files: Vec<String> = checksummed_parts
         .flat_map(|part| part.file_paths_to_checksum(member, layout))
         .collect();
     MEMBER_PARTS
         .iter()
         .fold(script, |script, part| {
-            part.add_observe_steps(script, member, layout, look.check_install_blockers)
+            part.add_observe_steps(script, member, layout, options.check_install_blockers)
         })
         .set(
             "other_place",
@@ -120,20 +123,23 @@ pub(crate) fn add_observe_steps(
                 .map(|version| fallback_binaries_dir(&version).to_string())
                 .unwrap_or_default(),
         )
-        .set("obstacles", if look.check_install_blockers { "yes" } else { "" })
+        .set("obstacles", if options.check_install_blockers { "yes" } else { "" })
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
         .set("user", layout.system_user_name())
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
-        .set("read_log", if look.read_member_id_from_wal { "yes" } else { "" })
-        .set("former", former.unwrap_or_default())
+        .set("read_log", if options.read_member_id_from_wal { "yes" } else { "" })
+        .set("former", old_service.unwrap_or_default())
         .set("ports", ports)
         .set("hex_port", hex_port.unwrap_or_default())
-        .set("binary", look.binary_location)
-        .set("sum_can_wait", if look.may_skip_binary_checksum { "yes" } else { "" })
+        .set("binary", options.binary_location)
+        .set(
+            "sum_can_wait",
+            if options.may_skip_binary_checksum { "yes" } else { "" },
+        )
         .set("files", files.join(" "))
-        .set("with_key", if look.borrow_client_certificate { "yes" } else { "no" })
+        .set("with_key", if options.borrow_client_certificate { "yes" } else { "no" })
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .include(OBSERVE_SCRIPT)
 }
@@ -142,10 +148,10 @@ pub(crate) fn add_observe_steps(
 pub(crate) async fn observe_process(
     host: &Host,
     layout: &Layout,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<Option<ServiceProcess>, RunError> {
     let script = Script::new("checking that the member has not restarted")
-        .with_fixed_timeout(within)
+        .with_fixed_timeout(time_limit)
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
     Ok(ServiceProcess::from_output(&host.run_checked(&script).await?))

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use time::OffsetDateTime;
 
 use super::apply_context::MemberApplyContext;
-use super::data_ownership::DataAcceptedWithoutToken;
-use super::verify::PeerVerificationReport;
-use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
+use super::data::ownership::DataAcceptedWithoutToken;
+use super::peers::verify::PeerVerificationReport;
+use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId};
 use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnectService;
 use crate::etcd::release::Arch;
@@ -44,49 +44,24 @@ pub(crate) struct MemberApplyOutcome {
 }
 
 impl MemberApplyContext<'_> {
-    /// Computes the member ID and the cluster ID that the bootstrap assigns. Both are `None` for an adopted cluster,
-    /// and the member ID is `None` unless this is an initial member.
-    pub(super) fn compute_ids_from_bootstrap(&self) -> (Option<MemberId>, Option<ClusterId>) {
-        let initial_members = self.member.initial_members();
-        if initial_members.is_empty() {
-            // The provider can't compute the IDs of a cluster that was made by other means.
-            return (None, None);
-        }
-        let servers = self
-            .topology
-            .servers()
-            .keys()
-            .filter(|server| initial_members.iter().any(|name| name == server.as_str()));
-        let ids: BTreeMap<&str, MemberId> = servers
-            .filter_map(|server| {
-                let url = self.topology.stable_peer_url(server).ok()?;
-                Some((server.as_str(), initial_member_id(&url, self.member.cluster.token())))
-            })
-            .collect();
-        let all: Vec<MemberId> = ids.values().copied().collect();
-        (
-            ids.get(self.member.server.as_str()).copied(),
-            Some(initial_cluster_id(&all)),
-        )
-    }
-
     /// Stores in etcd which Terraform object owns the member, for times when its server can't be reached.
     pub(super) async fn record_owner_in_etcd(&self, status: Option<&Status>) {
+        let member = &self.decoded.member;
         let Ok(etcd_client) = self.etcd_client() else { return };
         let id = match status {
             Some(status) => Some(status.member_id),
             None => self
-                .query_status_requiring_health(etcd_client, false)
+                .query_status_requiring_leader(etcd_client)
                 .await
                 .ok()
-                .map(|now| now.member_id),
+                .map(|current| current.member_id),
         };
-        let in_cluster = OwnershipClaimInEtcd {
-            cluster: &self.member.cluster.name,
-            server: &self.member.server,
+        let claim = OwnershipClaimInEtcd {
+            cluster: &member.cluster.name,
+            server: &member.server,
         };
-        if let (Some(id), Ok(api)) = (id, etcd_client.member_api(&self.member.server, QUERY_TIMEOUT).await) {
-            in_cluster
+        if let (Some(id), Ok(api)) = (id, etcd_client.member_api(&member.server, QUERY_TIMEOUT).await) {
+            claim
                 .record_owner(&api, id, self.ownership_claim.terraform_object_id())
                 .await;
         }

@@ -1,16 +1,14 @@
 //! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
-use crate::fleet::servers::connections::ConnectMode;
 use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::close_stale_connections::close_connections_to_dead_member;
 use super::derived_settings::MemberModel;
 use super::member_key_in_process;
-use super::observation::ObservedMemberServer;
 use super::observe::{self, ObserveOptions};
 use super::parts::add_removal_shell_functions;
+use super::peers::dead_connections::close_connections_to_dead_member;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::leaving::LeaveDecision;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
@@ -22,7 +20,7 @@ use crate::fleet::members::member_removal::{DistributionRemovalSteps, LeavingMem
 use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
@@ -57,30 +55,25 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
 
     /// Returns an etcd client with a certificate from the member's own server, or else from any other server.
     async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>> {
-        let own = match host {
-            Some(host) => self
-                .observe_member_on_server(host, true)
-                .await
-                .ok()
-                .and_then(|observed| observed.borrowed_client_certificate),
+        let own_certificate = match host {
+            Some(host) => self.borrow_certificate(host).await,
             None => None,
         };
-        match self.etcd_client_with_certificate(own) {
+        match self.etcd_client_with_certificate(own_certificate) {
             Some(etcd_client) => Some(etcd_client),
             None => self.etcd_client_with_other_servers_cert().await,
         }
     }
 
     async fn observe_other_server(&self, host: &Host) -> Result<MemberPresenceOnOtherServer, RunError> {
-        let observed = self.observe_member_on_server(host, false).await?;
+        let observed = observe::observe(host, self.member, self.layout, ObserveOptions::default()).await?;
         // A stopped member still counts as a voter.
-        let has_data =
-            observed.data_dir_state == DataDirState::MemberData || observed.unmounted_data_mount_point.is_some();
-        let holds = observed.service_state == MemberServiceState::Running
-            || (has_data && !observed.was_stopped_by_delete_with_data);
+        let has_data = observed.data.state == DataDirState::MemberData || observed.data.missing_mount.is_some();
+        let has_member = observed.service.state == MemberServiceState::Running
+            || (has_data && !observed.claim.was_stopped_by_delete_with_data);
         Ok(MemberPresenceOnOtherServer {
-            has_terraform_owned_member: holds && !observed.was_left_running_by_delete,
-            has_stopped_member: observed.was_stopped_by_delete_with_data,
+            has_terraform_owned_member: has_member && !observed.claim.was_left_running_by_delete,
+            has_stopped_member: observed.claim.was_stopped_by_delete_with_data,
         })
     }
 
@@ -95,16 +88,18 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
             .line("has_log \"$data\" || tell_missing_mount \"$data/member\"")
             .line("has_disk_in \"$data\" || :");
         let output = host.run_checked(&script).await?;
-        if let Some(point) = missing_mount::reported_missing_mount_point(&output) {
-            return Err(RemovalStepError::DataDiskUnmounted(point));
+        if let Some(mount_point) = missing_mount::reported_missing_mount_point(&output) {
+            return Err(RemovalStepError::DataDiskUnmounted(mount_point));
         }
         let mounted = mounts::parse_blocking_mounts(&output);
-        let state = "This step changed nothing. The member is still in its cluster.";
-        if let Some(detail) = mounts::blocking_mounts_message(&self.member.server, &mounted, state) {
+        let what_changed = "This step changed nothing. The member is still in its cluster.";
+        if let Some(detail) = mounts::blocking_mounts_message(&self.member.server, &mounted, what_changed) {
             return Err(RemovalStepError::MountBlocksDeletion(detail));
         }
-        let disk = mounts::mount_point_inside_data(&output).filter(|_| must_rename);
-        disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
+        let inner_mount = mounts::mount_point_inside_data(&output).filter(|_| must_rename);
+        inner_mount.map_or(Ok(()), |mount_point| {
+            Err(RemovalStepError::MountPointInsideData(mount_point))
+        })
     }
 
     async fn disconnect_peers_from_silent_member(&self, survey: &Survey) {
@@ -115,18 +110,18 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
         stale_connections::close_in_cluster(self.connections, &self.member.cluster, self.topology, etcd_client).await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
+    async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let script = self
             .new_removal_script()
             .set("token", self.member.cluster.token())
             .include(CLUSTER_TOKEN_FILE_FUNCTIONS)
             .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
         if !matches!(
-            how,
+            decision,
             LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
         ) {
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
-            if *how == LeaveDecision::RemoveFromMemberListAndStop {
+            if *decision == LeaveDecision::RemoveFromMemberListAndStop {
                 // A quorum agreed to the removal. The members that remain may be too few to show that the cluster was
                 // bootstrapped.
                 let token = self.member.cluster.token();
@@ -137,7 +132,7 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
             }
             return Ok(RemovalOutcome::from_output(&host.run_checked(&script).await?));
         }
-        let step = match how {
+        let step = match decision {
             LeaveDecision::LeaveRunningForClusterDelete => "leave_running",
             _ => "rest_member",
         };
@@ -156,16 +151,13 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
 }
 
 impl MemberRemoval<'_> {
-    async fn observe_member_on_server(
-        &self,
-        host: &Host,
-        borrow_client_certificate: bool,
-    ) -> Result<ObservedMemberServer, RunError> {
-        let look = ObserveOptions {
-            borrow_client_certificate,
+    async fn borrow_certificate(&self, host: &Host) -> Option<BorrowedClientCertificate> {
+        let options = ObserveOptions {
+            borrow_client_certificate: true,
             ..ObserveOptions::default()
         };
-        observe::observe(host, self.member, self.layout, look).await
+        let observed = observe::observe(host, self.member, self.layout, options).await.ok()?;
+        observed.borrowed_client_certificate
     }
 
     fn etcd_client_with_certificate(&self, borrowed: Option<BorrowedClientCertificate>) -> Option<EtcdClient<'_>> {
@@ -181,21 +173,18 @@ impl MemberRemoval<'_> {
             .servers
             .iter()
             .filter(|(name, _)| **name != self.member.server);
-        let mut asked: FuturesUnordered<_> = others
+        let mut queries: FuturesUnordered<_> = others
             .map(|(_, server)| async move {
                 let host = self
                     .connections
                     .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
                     .await
                     .ok()?;
-                self.observe_member_on_server(&host, true)
-                    .await
-                    .ok()?
-                    .borrowed_client_certificate
+                self.borrow_certificate(&host).await
             })
             .collect();
-        while let Some(found) = asked.next().await {
-            if let Some(etcd_client) = self.etcd_client_with_certificate(found) {
+        while let Some(certificate) = queries.next().await {
+            if let Some(etcd_client) = self.etcd_client_with_certificate(certificate) {
                 return Some(etcd_client);
             }
         }

@@ -47,28 +47,28 @@ impl ScheduledSnapshotsStatus {
                 newest = Some(file);
             }
         }
-        let failed = output.value("snapshots.failed").map(|why| match why {
+        let run_error = output.value("snapshots.failed").map(|why| match why {
             "" => "the last run failed, and the snapshot service's log says why".to_owned(),
             why => format!("the last run took no snapshot: {why}"),
         });
-        let copier = output.value("snapshots.copier").filter(|result| *result != "success");
-        let uncopied = output
+        let copy_failure = output.value("snapshots.copier").filter(|result| *result != "success");
+        let copy_error = output
             .value("snapshots.uncopied")
-            .or(copier.map(|_| "the log of etcd-snapshot-copy says why"));
-        let undeleted = output
+            .or(copy_failure.map(|_| "the log of etcd-snapshot-copy says why"));
+        let delete_error = output
             .value("snapshots.undeleted")
             .map(|why| format!("old snapshots could not be deleted from the bucket: {why}"));
-        let uncopied = uncopied.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
+        let copy_error = copy_error.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
         let copied = output.value("snapshots.copied");
         let copied = copied.and_then(|name| SnapshotName::parse(cluster.as_str(), name));
         let timer = UnitProperties::for_snapshot_timer(output);
-        let idle = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
+        let timer_error = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         Some(Self {
             directory,
             snapshot_count,
             newest_snapshot: newest,
             newest_in_bucket_taken_at: copied.map(|name| name.taken_at_rfc3339()),
-            error: idle.or(failed).or(uncopied).or(undeleted),
+            error: timer_error.or(run_error).or(copy_error).or(delete_error),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The context of one create or update of a k3s server, and the explanations of its failures.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,40 +78,22 @@ impl K3sServerApplyContext<'_> {
     /// Returns the URL of a healthy server to join through, in this server's network if possible, and that server's
     /// join token. The token says which CA to trust.
     pub(super) async fn join_url_and_token(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
-        let own = self.topology.find_server(&self.server.server).ok();
-        let near = |name: &String| {
-            let other = self.topology.find_server(name).ok();
-            other
-                .zip(own)
-                .map(|((_, other), (_, own))| (other.outbound_only, other.network != own.network))
+        let own_name = &self.server.server;
+        let distance = |name: &String| {
+            let (_, own) = self.topology.find_server(own_name).ok()?;
+            let (_, peer) = self.topology.find_server(name).ok()?;
+            Some((peer.outbound_only, peer.network != own.network))
         };
-        let mut ways: Vec<String> = survey
-            .member_list
-            .healthy_servers()
-            .into_iter()
-            .filter(|name| *name != self.server.server)
-            .collect();
-        ways.sort_by_key(near);
-        for name in ways {
-            let Some(address) = self
-                .topology
-                .peer_endpoint_dialed_from(&self.server.server, &name)
-                .ok()
-                .and_then(|place| place.socket_addr())
-            else {
+        let mut peers = Vec::from_iter(survey.member_list.healthy_servers());
+        peers.retain(|name| name != own_name);
+        peers.sort_by_key(distance);
+        for peer in peers {
+            let Some(address) = self.join_address(&peer) else {
                 continue;
             };
-            let host = self.connect_to_server(&name).await?;
+            let host = self.connect_to_server(&peer).await?;
             if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
-                // The translation leads a member's address to the near end of its link.
-                let linked = self.member_address_translation.filter(|_| address.ip().is_loopback());
-                let member =
-                    linked.and_then(|all| all.member_addresses().get(self.topology.find_server(&name).ok()?.0));
-                let url = std::net::SocketAddr::new(
-                    member.map_or(address.ip(), |member| (*member).into()),
-                    KUBERNETES_API_PORT,
-                );
-                return Ok((format!("https://{url}"), token));
+                return Ok((format!("https://{address}"), token));
             }
         }
         Err(self.server_not_changed_error(
@@ -118,6 +101,24 @@ impl K3sServerApplyContext<'_> {
              and apply again"
                 .to_owned(),
         ))
+    }
+
+    /// The address at which this server reaches the API server of `peer`.
+    fn join_address(&self, peer: &str) -> Option<SocketAddr> {
+        let (name, _) = self.topology.find_server(peer).ok()?;
+        let endpoint = self
+            .topology
+            .peer_endpoint_dialed_from(&self.server.server, peer)
+            .ok()?;
+        let mut ip = endpoint.socket_addr()?.ip();
+        // The translation leads a member's address to the near end of its link.
+        if ip.is_loopback()
+            && let Some(translation) = self.member_address_translation
+            && let Some(member_address) = translation.member_addresses().get(name)
+        {
+            ip = (*member_address).into();
+        }
+        Some(SocketAddr::new(ip, KUBERNETES_API_PORT))
     }
 
     pub(crate) async fn connect_to_server(&self, name: &str) -> Result<Host, K3sApplyError> {
@@ -153,7 +154,7 @@ impl K3sServerApplyContext<'_> {
         observed: &ObservedK3sInstallation,
     ) -> Result<(), K3sApplyError> {
         let name = &self.server.server;
-        let Some(far_off) = SevereClockSkew::detect(host, name).await else {
+        let Some(skew) = SevereClockSkew::detect(host, name).await else {
             return Ok(());
         };
         let tls = etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, name).await;
@@ -164,7 +165,7 @@ impl K3sServerApplyContext<'_> {
         if works {
             Ok(())
         } else {
-            Err(K3sApplyError::ServerClockFarOff(far_off))
+            Err(K3sApplyError::ServerClockFarOff(skew))
         }
     }
 
@@ -194,20 +195,20 @@ impl K3sServerApplyContext<'_> {
         )
         .await
         .down_members;
-        down.retain(|one| one.server != self.server.server);
+        down.retain(|member| member.server != self.server.server);
         down
     }
 
-    pub(crate) async fn to_apply_error(&self, obstacle: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
+    pub(crate) async fn to_apply_error(&self, error: ReconcileMemberError<K3sApplyError>) -> K3sApplyError {
         let server = self.server.server.clone();
-        let refusal_code = obstacle.code();
-        let not_now = |why: String, members_down: Vec<DownMember>| K3sApplyError::ServerNotChanged {
+        let refusal_code = error.code();
+        let not_changed = |why: String, members_down: Vec<DownMember>| K3sApplyError::ServerNotChanged {
             server: self.server.server.clone(),
             why,
             members_down,
             reconcile_error_code: Some(refusal_code),
         };
-        match obstacle {
+        match error {
             ReconcileMemberError::StepFailed(error) => error,
             ReconcileMemberError::Interrupted { .. } => ConnectionError::Interrupted.into(),
             ReconcileMemberError::TimedOutWaitingForTurn(_) => K3sApplyError::ClusterTurnNotAcquired {
@@ -219,7 +220,7 @@ impl K3sServerApplyContext<'_> {
                     "the rolling restart stopped, because {failed} did not get its k3s binary, or did not become healthy after its restart. Fix the error that is reported for \
                         {failed}, and apply again"
                 );
-                not_now(why, Vec::new())
+                not_changed(why, Vec::new())
             }
             ReconcileMemberError::Refused(_, Some(damage)) => {
                 let tls = etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, &server).await;
@@ -245,25 +246,25 @@ impl K3sServerApplyContext<'_> {
                     .once_per_run
                     .record_refusal_and_get_earlier_member(&server)
                 {
-                    Some(first) => not_now(format!("the error for server {first} gives the reason"), Vec::new()),
+                    Some(first) => not_changed(format!("the error for server {first} gives the reason"), Vec::new()),
                     None => {
                         let down = self.other_members_down().await;
                         let cause = self
                             .private_network_down_error()
                             .await
                             .map(|error| format!(". {}", error.to_string().trim_end_matches('.')));
-                        not_now(k3s_refusal_message(&refusal, &down) + &cause.unwrap_or_default(), down)
+                        not_changed(k3s_refusal_message(&refusal, &down) + &cause.unwrap_or_default(), down)
                     }
                 }
             }
-            ReconcileMemberError::Refused(refusal, _) => not_now(refusal.to_string(), Vec::new()),
+            ReconcileMemberError::Refused(refusal, _) => not_changed(refusal.to_string(), Vec::new()),
         }
     }
 }
 
 /// Returns the message of a refusal in the terms of k3s, since some advice for `etcd_member` does not apply to it.
 fn k3s_refusal_message(refusal: &MemberRefusal, down: &[DownMember]) -> String {
-    let names: Vec<&str> = down.iter().map(|one| one.server.as_str()).collect();
+    let names: Vec<&str> = down.iter().map(|member| member.server.as_str()).collect();
     let names = if names.is_empty() {
         "the other servers".to_owned()
     } else {

@@ -39,13 +39,13 @@ pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(Stri
     let Some(install) = &server.install else {
         return Some((release::install_path(server.version.as_ref()?), None));
     };
-    let given = install.sha256.as_ref().map(|checksum| checksum.to_ascii_lowercase());
+    let configured = install.sha256.as_ref().map(|checksum| checksum.to_ascii_lowercase());
     if let Some(path) = &install.host_path {
-        return Some((path.clone(), given));
+        return Some((path.clone(), configured));
     }
     let checksum = match &install.upload {
         Some(local) => local_checksum(local).ok()?,
-        None => given?,
+        None => configured?,
     };
     Some((binary_path_for_checksum(&checksum), Some(checksum)))
 }
@@ -58,8 +58,44 @@ pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(Stri
 pub(super) async fn install_binary(
     host: &Host,
     server: &K3sServerModel,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<K3sBinary, K3sApplyError> {
+    let install = &server.install.clone().unwrap_or_default();
+    let failed = |why: String| K3sApplyError::BinaryInstallFailed {
+        server: server.server.clone(),
+        why,
+    };
+    let path = place_binary(host, server, time_limit).await?;
+    let ObservedK3sInstallation {
+        binary_version: actual,
+        binary_path_writable_by_non_root: writable_path,
+        binary_checksum: checksum,
+        ..
+    } = observe_installation(host, server, &path).await?;
+    if let Some(writable_path) = writable_path {
+        return Err(failed(format!(
+            "a user other than root can modify the binary at {path}, which runs as root ({writable_path}). Make the binary and its parent directories writable \
+             only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
+        )));
+    }
+    check_checksum(install, &path, checksum.as_deref()).map_err(&failed)?;
+    match (actual, &server.version) {
+        (None, _) => Err(failed(format!(
+            "there is no k3s binary at {path}. Correct `install`, and apply again"
+        ))),
+        (Some(actual), Some(desired)) if with_v_prefix(&actual) != with_v_prefix(desired) => Err(failed(format!(
+            "the binary at {path} is k3s {actual}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of the configured version"
+        ))),
+        (Some(version), _) => Ok(K3sBinary {
+            path,
+            version,
+            checksum,
+        }),
+    }
+}
+
+/// Uploads or downloads the binary, unless it is preinstalled. Returns its path as a plan knows it.
+async fn place_binary(host: &Host, server: &K3sServerModel, time_limit: Duration) -> Result<String, K3sApplyError> {
     let install = &server.install.clone().unwrap_or_default();
     let failed = |why: String| K3sApplyError::BinaryInstallFailed {
         server: server.server.clone(),
@@ -67,7 +103,7 @@ pub(super) async fn install_binary(
     };
     let fetch = async |command: String| {
         let script = Script::new("fetching k3s")
-            .with_fixed_timeout(within)
+            .with_fixed_timeout(time_limit)
             .include(DOWNLOAD_K3S_FUNCTIONS);
         host.run_checked(&script.line(command)).await
     };
@@ -80,75 +116,48 @@ pub(super) async fn install_binary(
         } => {
             let checksum = local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
             check_checksum(install, local, Some(&checksum)).map_err(&failed)?;
-            let to = binary_path_for_checksum(&checksum);
+            let path = binary_path_for_checksum(&checksum);
             let upload = Upload {
                 local_path: local.into(),
-                remote_path: create_dir_and_get_binary_path(host, &to).await?,
+                remote_path: prepare_binary_dir(host, &path).await?,
                 mode: 0o755,
                 sha256: checksum,
                 skip_if_present: true,
             };
             host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
-            to
+            path
         }
         K3sBinarySourceModel {
             url: Some(url),
             sha256: Some(checksum),
             ..
         } => {
-            let (checksum, to) = (
-                checksum.to_ascii_lowercase(),
-                binary_path_for_checksum(&checksum.to_ascii_lowercase()),
-            );
-            let place = create_dir_and_get_binary_path(host, &to).await?;
+            let checksum = checksum.to_ascii_lowercase();
+            let path = binary_path_for_checksum(&checksum);
+            let remote_path = prepare_binary_dir(host, &path).await?;
             fetch(format!(
                 "fetch_k3s {} {} {}",
                 quote(url),
                 quote(&checksum),
-                quote(&place)
+                quote(&remote_path)
             ))
             .await?;
-            to
+            path
         }
         _ => {
             let version = server.version.as_deref().unwrap_or_default();
-            let to = release::install_path(version);
-            let place = create_dir_and_get_binary_path(host, &to).await?;
+            let path = release::install_path(version);
+            let remote_path = prepare_binary_dir(host, &path).await?;
             fetch(format!(
                 "fetch_release {} {}",
                 quote(&release::download_base_url(version)),
-                quote(&place)
+                quote(&remote_path)
             ))
             .await?;
-            to
+            path
         }
     };
-    let ObservedK3sInstallation {
-        binary_version: found,
-        binary_path_writable_by_non_root: loose,
-        binary_checksum: checksum,
-        ..
-    } = observe_installation(host, server, &path).await?;
-    if let Some(loose) = loose {
-        return Err(failed(format!(
-            "a user other than root can modify the binary at {path}, which runs as root ({loose}). Make the binary and its parent directories writable \
-             only by root (`chown root:root`, `chmod go-w`), or use a different location. This step changed nothing on this server"
-        )));
-    }
-    check_checksum(install, &path, checksum.as_deref()).map_err(&failed)?;
-    match (found, &server.version) {
-        (None, _) => Err(failed(format!(
-            "there is no k3s binary at {path}. Correct `install`, and apply again"
-        ))),
-        (Some(found), Some(desired)) if with_v_prefix(&found) != with_v_prefix(desired) => Err(failed(format!(
-            "the binary at {path} is k3s {found}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of the configured version"
-        ))),
-        (Some(version), _) => Ok(K3sBinary {
-            path,
-            version,
-            checksum,
-        }),
-    }
+    Ok(path)
 }
 
 /// Uploads the k3s binary if the server lacks it. Returns the time that took, which does not count against `timeouts`.
@@ -169,21 +178,23 @@ pub(super) async fn upload_binary_and_measure_time(
     Ok(began.elapsed())
 }
 
-/// Creates the directory for a k3s binary, and returns the binary's path on this server: `usual`, or the fallback path.
-async fn create_dir_and_get_binary_path(host: &Host, usual: &str) -> Result<String, RunError> {
-    let script = Script::new("creating the directory for k3s").set("usual", usual).include(RESOLVE_BINARY_PATH_FUNCTION)
+/// Creates the directory for a k3s binary, and returns the binary's path on this server: `default_path`, or the fallback path.
+async fn prepare_binary_dir(host: &Host, default_path: &str) -> Result<String, RunError> {
+    let script = Script::new("creating the directory for k3s").set("usual", default_path).include(RESOLVE_BINARY_PATH_FUNCTION)
         .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
-    Ok(match host.run_checked(&script).await?.value("place") == Some(usual) {
-        true => usual.to_owned(),
-        false => usual.replacen("/usr/local/lib/", "/opt/terraform-", 1),
-    })
+    Ok(
+        match host.run_checked(&script).await?.value("place") == Some(default_path) {
+            true => default_path.to_owned(),
+            false => default_path.replacen("/usr/local/lib/", "/opt/terraform-", 1),
+        },
+    )
 }
 
 /// Checks that a binary's SHA-256 is the one in `install.sha256`, if that is set.
-fn check_checksum(install: &K3sBinarySourceModel, path: &str, found: Option<&str>) -> Result<(), String> {
-    match (&install.sha256, found) {
-        (Some(desired), Some(found)) if !desired.eq_ignore_ascii_case(found) => Err(format!(
-            "{path} has the SHA-256 {found}, but `sha256` is {desired}. This step changed nothing on this server. Check that the file is the build that you want. \
+fn check_checksum(install: &K3sBinarySourceModel, path: &str, actual: Option<&str>) -> Result<(), String> {
+    match (&install.sha256, actual) {
+        (Some(desired), Some(actual)) if !desired.eq_ignore_ascii_case(actual) => Err(format!(
+            "{path} has the SHA-256 {actual}, but `sha256` is {desired}. This step changed nothing on this server. Check that the file is the build that you want. \
              If it is, correct `sha256`, and apply again"
         )),
         _ => Ok(()),

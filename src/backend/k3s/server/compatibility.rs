@@ -26,19 +26,19 @@ impl K3sServerApplyContext<'_> {
         host: &Host,
         observed: &ObservedK3sInstallation,
     ) -> Result<(), K3sApplyError> {
-        let before = observed.config_file_contents.as_deref();
+        let installed = observed.config_file_contents.as_deref();
         // With an external datastore, the token file is the sign that k3s has run.
         let has_data = observed.has_etcd_wal || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
-        let is_as_wanted = observed.service_state().is_active() && before == Some(self.rendered_k3s_config);
+        let runs_as_desired = observed.service_state().is_active() && installed == Some(self.rendered_k3s_config);
         let desired = parse_cluster_wide_options(self.rendered_k3s_config);
-        let before = before.map(parse_cluster_wide_options);
+        let installed = installed.map(parse_cluster_wide_options);
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
         for requirement in requirements_to_check(
             &desired,
-            before.as_ref(),
+            installed.as_ref(),
             has_data,
             self.server.runs_agent(),
-            is_as_wanted,
+            runs_as_desired,
             interface.is_some(),
         ) {
             // The others take the file from the datastore when they restart.
@@ -50,7 +50,7 @@ impl K3sServerApplyContext<'_> {
             {
                 continue;
             }
-            let trial = match requirement {
+            let test_command = match requirement {
                 StartRequirement::SecretsEncryptionKeyFile => {
                     "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]"
                 }
@@ -60,15 +60,15 @@ impl K3sServerApplyContext<'_> {
             let script = Script::new("checking the requirements of k3s")
                 .set("interface", interface.map_or("", String::as_str))
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
-                .line(format!("if {trial}; then tell has yes; fi"));
+                .line(format!("if {test_command}; then tell has yes; fi"));
             if host.run_checked(&script).await?.value("has").is_none() {
                 let server = self.server.server.clone();
                 return Err(K3sApplyError::StartRequirementMissing { server, requirement });
             }
             if requirement == StartRequirement::WireGuardSupport
-                && before
+                && installed
                     .as_ref()
-                    .is_some_and(|before| before.has_value("flannel-backend", "vxlan"))
+                    .is_some_and(|installed| installed.has_value("flannel-backend", "vxlan"))
             {
                 self.check_all_have_wireguard().await?;
             }
@@ -83,19 +83,18 @@ impl K3sServerApplyContext<'_> {
             "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TEST_WIREGUARD_SCRIPT}; }}; then tell lacks yes; fi"
         ));
         let servers = &self.server.cluster.servers;
-        let within = std::time::Duration::from_secs(30);
-        let reported = run_on_each_server(
+        let time_limit = std::time::Duration::from_secs(30);
+        let outputs = run_on_each_server(
             self.connections,
             servers,
-            within,
+            time_limit,
             ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await },
         );
-        let lacking = reported.await.into_iter().find(|(_, reported)| {
-            reported
-                .as_ref()
-                .is_ok_and(|reported| reported.value("lacks").is_some())
-        });
+        let lacking = outputs
+            .await
+            .into_iter()
+            .find(|(_, output)| output.as_ref().is_ok_and(|output| output.value("lacks").is_some()));
         lacking.map_or(Ok(()), |(server, _)| {
             Err(K3sApplyError::StartRequirementMissing {
                 server,
@@ -109,14 +108,10 @@ impl K3sServerApplyContext<'_> {
     pub(super) async fn write_rotated_token(&self, host: &Host) -> Result<(), K3sApplyError> {
         let cluster = &self.server.cluster;
         let token = self.server_token.map(Secret::expose);
-        if let (true, Some(token)) = (
-            tokens::needs_token_update(
-                token,
-                &self.server.server,
-                &query_versions_and_tokens(self.connections, cluster).await,
-            )?,
-            token,
-        ) {
+        let tokens_by_server = query_versions_and_tokens(self.connections, cluster).await;
+        if tokens::needs_token_update(token, &self.server.server, &tokens_by_server)?
+            && let Some(token) = token
+        {
             host.run_checked(
                 &install::mark_restart_pending_script(&cluster.name)
                     .set("given", TOKEN_FILE)
@@ -152,11 +147,11 @@ impl K3sServerApplyContext<'_> {
         {
             // A server that is behind may catch up.
             Some((.., VersionRefusal::Downgrade)) if !observed.was_never_installed() => {}
-            Some((other, runs, refusal)) => {
+            Some((other, other_version, refusal)) => {
                 return Err(K3sApplyError::VersionSkew {
                     desired_version: version.to_owned(),
                     other_server: other.to_owned(),
-                    other_version: runs.to_owned(),
+                    other_version: other_version.to_owned(),
                     refusal,
                 });
             }
@@ -164,12 +159,12 @@ impl K3sServerApplyContext<'_> {
         }
         if is_new_node {
             // If no server can delete it, k3s' log says "Node password rejected", and the error shows that log.
-            let on = Vec::from_iter(running.keys());
+            let api_servers = Vec::from_iter(running.keys());
             let node = self.server.node_name();
             delete_node_object(
                 self.connections,
                 cluster,
-                &on,
+                &api_servers,
                 node,
                 KubernetesNodeObject::PasswordSecret,
             )
@@ -177,14 +172,14 @@ impl K3sServerApplyContext<'_> {
             .ok();
             // With a datastore, no member depends on the Node.
             if !self.server.has_embedded_etcd()
-                && let Some(own) = cluster.servers.get(&self.server.server)
+                && let Some(server) = cluster.servers.get(&self.server.server)
             {
                 delete_node_object(
                     self.connections,
                     cluster,
-                    &on,
+                    &api_servers,
                     node,
-                    KubernetesNodeObject::NodeUnlessCurrentAt(&own.private_address),
+                    KubernetesNodeObject::NodeUnlessCurrentAt(&server.private_address),
                 )
                 .await
                 .ok();
@@ -202,9 +197,10 @@ impl K3sServerApplyContext<'_> {
         let has_member = survey
             .members
             .iter()
-            .any(|one| one.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
-        let address = self.member_address_translation.and_then(|all| {
-            all.member_addresses()
+            .any(|member| member.name.rsplit_once('-').is_some_and(|(name, _)| name == node));
+        let address = self.member_address_translation.and_then(|translation| {
+            translation
+                .member_addresses()
                 .get(self.topology.find_server(&self.server.server).ok()?.0)
         });
         let Some(address) = address
@@ -219,10 +215,11 @@ impl K3sServerApplyContext<'_> {
                 .find_server(name)
                 .is_ok_and(|(_, server)| !server.outbound_only)
         };
-        let on: Vec<&String> = responding.iter().filter(has_api).collect();
+        let api_servers: Vec<&String> = responding.iter().filter(has_api).collect();
         loop {
             let stale = KubernetesNodeObject::NodeUnlessCurrentAt(&address);
-            let Err(why) = delete_node_object(self.connections, &self.server.cluster, &on, node, stale).await else {
+            let Err(why) = delete_node_object(self.connections, &self.server.cluster, &api_servers, node, stale).await
+            else {
                 return Ok(());
             };
             // An API server may still be starting, and a finalizer waits for k3s' lease.

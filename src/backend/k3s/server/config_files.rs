@@ -15,8 +15,8 @@ impl K3sServerModel {
     }
 
     pub fn runs_agent(&self) -> bool {
-        let off = self.config.as_ref().and_then(|config| config.get("disable-agent"));
-        off.is_none_or(|off| off != "true")
+        let disabled = self.config.as_ref().and_then(|config| config.get("disable-agent"));
+        disabled.is_none_or(|disabled| disabled != "true")
     }
 
     /// The file with the cluster's agent token. Its name changes with the token, so the options tell which token a
@@ -29,8 +29,8 @@ impl K3sServerModel {
 
     /// Returns the name of the server's Kubernetes node.
     pub fn node_name(&self) -> &str {
-        let named = self.config.as_ref().and_then(|config| config.get("node-name"));
-        named.map_or(self.server.as_str(), String::as_str)
+        let configured = self.config.as_ref().and_then(|config| config.get("node-name"));
+        configured.map_or(self.server.as_str(), String::as_str)
     }
 }
 
@@ -127,25 +127,79 @@ pub(crate) fn render_config(
     translation: Option<&K3sAddressTranslation>,
 ) -> Option<String> {
     let name = ServerName::parse(&server.server).ok()?;
-    let place = topology.servers().get(&name)?;
-    let own = match translation {
-        Some(all) => all.member_addresses().get(&name)?.to_string(),
-        None => place.private_address.to_string(),
+    let machine = topology.servers().get(&name)?;
+    let (node_ip, addresses): (String, Vec<IpAddr>) = match translation {
+        Some(translation) => (
+            translation.member_addresses().get(&name)?.to_string(),
+            translation.subject_alternative_names(&name),
+        ),
+        None => (
+            machine.private_address.to_string(),
+            std::iter::once(machine.private_address)
+                .chain(machine.public_ip())
+                .collect(),
+        ),
     };
+
+    let mut options = default_options(server, machine, topology, node_ip);
+    let mut tls_names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    for (option, value) in server.config.iter().flatten() {
+        let mut values = parse_json_array_or_single_value(value);
+        if option == "tls-san" {
+            values.retain(|value| !tls_names.contains(value));
+            tls_names.extend(values);
+        } else {
+            options.insert(option.clone(), values);
+        }
+    }
+    options.insert("tls-san".to_owned(), tls_names);
+
+    if machine.outbound_only {
+        let taints = options.entry("node-taint".to_owned()).or_default();
+        let etcd_taint = "node-role.kubernetes.io/etcd=true:NoExecute".to_owned();
+        if !taints.contains(&etcd_taint) {
+            taints.push(etcd_taint);
+        }
+    }
+    let needs_advertise_address = match machine.public_ip() {
+        // k3s would advertise the public address to pods and agents, which are all in this network.
+        Some(_) => !ClusterWideOptions::from_config(&options).has_value("flannel-external-ip", "true"),
+        // It would advertise the member address, which no network routes.
+        None => {
+            !machine.outbound_only
+                && translation.is_some_and(|translation| translation.virtual_member_address(&name).is_some())
+        }
+    };
+    if needs_advertise_address {
+        options.insert(
+            "advertise-address".to_owned(),
+            vec![machine.private_address.to_string()],
+        );
+    }
+    Some(render_yaml(&options))
+}
+
+/// The options that the provider sets before it adds the user's.
+fn default_options(
+    server: &K3sServerModel,
+    machine: &Server,
+    topology: &Topology,
+    node_ip: String,
+) -> BTreeMap<String, Vec<String>> {
     let mut options: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut set = |option: &str, value: String| {
         options.insert(option.to_owned(), vec![value]);
     };
     set("node-name", server.node_name().to_owned());
-    set("node-ip", own);
+    set("node-ip", node_ip);
     set("token-file", TOKEN_FILE.to_owned());
     if let Some(file) = server.agent_token_file() {
         set("agent-token-file", file);
     }
-    if let Some(public) = place.public_ip() {
+    if let Some(public) = machine.public_ip() {
         set("node-external-ip", public.to_string());
     }
-    if place.outbound_only {
+    if machine.outbound_only {
         // Pods and agents could not reach it. k3s calls this a dedicated etcd node
         // (https://docs.k3s.io/installation/server-roles).
         for part in ["disable-apiserver", "disable-controller-manager", "disable-scheduler"] {
@@ -170,59 +224,24 @@ pub(crate) fn render_config(
             }
         }
     }
-    let own = |place: &Server| {
-        [Some(place.private_address), place.public_ip()]
-            .into_iter()
-            .flatten()
-            .collect()
-    };
-    let names: Vec<IpAddr> = translation.map_or_else(|| own(place), |all| all.subject_alternative_names(&name));
-    let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    for (option, value) in server.config.iter().flatten() {
-        let values = parse_json_array_or_single_value(value);
-        if option == "tls-san" {
-            names.extend(
-                values
-                    .into_iter()
-                    .filter(|one| !names.contains(one))
-                    .collect::<Vec<_>>(),
-            );
-        } else {
-            options.insert(option.clone(), values);
-        }
-    }
-    if place.outbound_only {
-        let taints = options.entry("node-taint".to_owned()).or_default();
-        let own = "node-role.kubernetes.io/etcd=true:NoExecute".to_owned();
-        if !taints.contains(&own) {
-            taints.push(own);
-        }
-    }
-    options.insert("tls-san".to_owned(), names);
-    let advertises_another = match place.public_ip() {
-        // k3s would advertise the public address to pods and agents, which are all in this network.
-        Some(_) => !ClusterWideOptions::from_config(&options).has_value("flannel-external-ip", "true"),
-        // It would advertise the member address, which no network routes.
-        None => !place.outbound_only && translation.is_some_and(|all| all.virtual_member_address(&name).is_some()),
-    };
-    if advertises_another {
-        options.insert("advertise-address".to_owned(), vec![place.private_address.to_string()]);
-    }
+    options
+}
+
+fn render_yaml(options: &BTreeMap<String, Vec<String>>) -> String {
     let mut text = String::from("# Managed by Terraform.\n");
     for (option, values) in options {
-        match values.as_slice() {
-            [one] if option != "tls-san" => {
-                let _ = writeln!(text, "{option}: {}", quote_yaml(one));
-            }
-            all => {
-                let _ = writeln!(text, "{option}:");
-                for one in all {
-                    let _ = writeln!(text, "- {}", quote_yaml(one));
-                }
+        if let [value] = values.as_slice()
+            && option != "tls-san"
+        {
+            let _ = writeln!(text, "{option}: {}", quote_yaml(value));
+        } else {
+            let _ = writeln!(text, "{option}:");
+            for value in values {
+                let _ = writeln!(text, "- {}", quote_yaml(value));
             }
         }
     }
-    Some(text)
+    text
 }
 
 pub(super) const TOKEN_FILE: &str = "/etc/rancher/k3s/etcd-k3s.token";
@@ -245,54 +264,55 @@ pub(crate) fn changed_option_names(before: &str, after: &str) -> Vec<String> {
 
 fn parse_options(configuration: &str) -> BTreeMap<String, Vec<String>> {
     let options = yaml::parse_options(configuration).unwrap_or_default();
-    let text = |value: &serde_json::Value| match value {
-        serde_json::Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
     let options = options.iter().map(|(option, value)| {
         let values = match value {
-            serde_json::Value::Array(all) => all.iter().map(text).collect(),
-            one => vec![text(one)],
+            serde_json::Value::Array(items) => items.iter().map(value_text).collect(),
+            scalar => vec![value_text(scalar)],
         };
         (option.clone(), values)
     });
     options.collect()
 }
 
-/// Infers the attribute `config` of a server from its k3s configuration file. `plain` is the file that the server would
+/// Infers the attribute `config` of a server from its k3s configuration file. `defaults` is the file that the server would
 /// have without a `config`.
-pub(crate) fn infer_user_config(configuration: &str, plain: &str) -> BTreeMap<String, String> {
-    let plain = parse_options(plain);
-    let owned = |option: &str| RESERVED_OPTIONS_WITH_REASONS.iter().any(|(owned, _)| *owned == option);
-    let further = parse_options(configuration)
+pub(crate) fn infer_user_config(configuration: &str, defaults: &str) -> BTreeMap<String, String> {
+    let defaults = parse_options(defaults);
+    let is_reserved = |option: &str| {
+        RESERVED_OPTIONS_WITH_REASONS
+            .iter()
+            .any(|(reserved, _)| *reserved == option)
+    };
+    let user_options = parse_options(configuration)
         .into_iter()
         .filter_map(|(option, mut values)| {
-            let before = plain.get(&option);
+            let default = defaults.get(&option);
             if option == "tls-san" {
-                values.retain(|value| before.is_none_or(|before| !before.contains(value)));
+                values.retain(|value| default.is_none_or(|default| !default.contains(value)));
             }
-            if owned(&option) || values.is_empty() || before == Some(&values) {
+            if is_reserved(&option) || values.is_empty() || default == Some(&values) {
                 return None;
             }
             let text = match values.as_slice() {
-                [one] => one.clone(),
-                all => serde_json::Value::from(all).to_string(),
+                [single] => single.clone(),
+                several => serde_json::Value::from(several).to_string(),
             };
             Some((option, text))
         });
-    further.collect()
+    user_options.collect()
 }
 
 /// Returns the elements of `value` if it is a JSON array, or else `value` as the only element.
 fn parse_json_array_or_single_value(value: &str) -> Vec<String> {
-    let Ok(serde_json::Value::Array(all)) = serde_json::from_str(value) else {
-        return vec![value.to_owned()];
-    };
-    let text = |one: &serde_json::Value| match one {
-        serde_json::Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    all.iter().map(text).collect()
+    match serde_json::from_str(value) {
+        Ok(serde_json::Value::Array(items)) => items.iter().map(value_text).collect(),
+        _ => vec![value.to_owned()],
+    }
+}
+
+/// A value as an option's text: a string has no quotes.
+fn value_text(value: &serde_json::Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// Quotes a text for YAML, as a JSON string.

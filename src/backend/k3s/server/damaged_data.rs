@@ -42,8 +42,8 @@ impl K3sServerApplyContext<'_> {
             return damage.to_string();
         };
         let names = (self.embedded_etcd_as_cluster_model, self.server.cluster.name.as_str());
-        let of_cluster = cluster_health_checks(self.connections, names, &etcd_client);
-        of_cluster.data_repair_advice(&self.server.server, damage).await
+        let checks = cluster_health_checks(self.connections, names, &etcd_client);
+        checks.data_repair_advice(&self.server.server, damage).await
     }
 }
 

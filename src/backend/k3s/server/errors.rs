@@ -141,8 +141,8 @@ pub(crate) enum K3sApplyError {
 }
 
 fn format_option_differences(differences: &[OptionDifference]) -> String {
-    let all: Vec<String> = differences.iter().map(ToString::to_string).collect();
-    all.join(", ")
+    let descriptions: Vec<String> = differences.iter().map(ToString::to_string).collect();
+    descriptions.join(", ")
 }
 
 impl K3sApplyError {

@@ -10,9 +10,9 @@ const FLANNEL_CONFIG_FILE: &str = "/etc/rancher/k3s/config.yaml.d/52-etcd-k3s-fl
 const OBSERVE_INTERFACES_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("flannel.sh"), &[]);
 
 pub(super) fn add_observe_steps(script: Script, server: &K3sServerModel) -> Script {
-    let place = server.cluster.servers.get(&server.server);
+    let model = server.cluster.servers.get(&server.server);
     script
-        .set("private", place.map_or("", |place| place.private_address.as_str()))
+        .set("private", model.map_or("", |model| model.private_address.as_str()))
         .set("flannel_file", FLANNEL_CONFIG_FILE)
         .include(OBSERVE_INTERFACES_SCRIPT)
 }
@@ -40,8 +40,8 @@ pub(crate) fn needed_flannel_iface<'a>(
     configuration: &str,
     observed: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
-    let is_chosen = server.config.iter().any(|config| config.contains_key("flannel-iface"));
-    desired_flannel_iface(&parse_cluster_wide_options(configuration), is_chosen, observed)
+    let is_set_by_user = server.config.iter().any(|config| config.contains_key("flannel-iface"));
+    desired_flannel_iface(&parse_cluster_wide_options(configuration), is_set_by_user, observed)
         .filter(|_| server.runs_agent())
 }
 
@@ -66,10 +66,14 @@ pub(super) fn add_write_interface_steps(script: Script, interface: Option<&str>)
 
 /// Extends a script so that it deletes the interfaces of the previous flannel backend, if the backend changes. k3s has
 /// to be stopped.
-pub(super) fn add_delete_old_interfaces_steps(script: Script, configuration: &str, before: Option<&str>) -> Script {
+pub(super) fn add_delete_old_interfaces_steps(
+    script: Script,
+    configuration: &str,
+    old_configuration: Option<&str>,
+) -> Script {
     let outdated = interfaces_of_previous_backend(
         &parse_cluster_wide_options(configuration),
-        before.map(parse_cluster_wide_options).as_ref(),
+        old_configuration.map(parse_cluster_wide_options).as_ref(),
     );
     outdated.into_iter().fold(script, |script, name| {
         script.line(format!(

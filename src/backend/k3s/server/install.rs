@@ -17,9 +17,8 @@ use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, fi
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
 use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::etcd::certificates::{expiry_of_expired_by_purpose, parse};
-use crate::etcd::wal;
-use crate::etcd::wal::{HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
-use crate::fleet::servers::parallel::file_name_timestamp;
+use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
+use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::shell_fragments::AWAIT_FIRST_START_FUNCTIONS;
 use crate::host::{
     FileToWrite, Host, PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ScriptOutput, Secret,
@@ -30,6 +29,8 @@ pub(super) const RESOLVE_BINARY_PATH_FUNCTION: ShellFragment = ShellFragment::fu
     include_str!("place.sh"),
     &[PATH_USABILITY_SHELL_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS],
 );
+/// The number of restarts by systemd from which k3s counts as failed.
+const CRASH_LOOP_RESTARTS: u32 = 4;
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("look.sh"),
     &[
@@ -50,8 +51,9 @@ const REMOVE_JOIN_PERMIT_SCRIPT: ShellFragment =
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ObservedK3sInstallation {
     pub config_file_contents: Option<String>,
-    /// The contents of k3s' service unit, and of the guard script that it starts.
-    pub unit_and_guard_file_contents: (Option<String>, Option<String>),
+    pub unit_file_contents: Option<String>,
+    /// The guard script that the unit starts.
+    pub guard_file_contents: Option<String>,
     pub binary_path: Option<String>,
     /// The version that the requested k3s binary reports.
     pub binary_version: Option<String>,
@@ -110,7 +112,7 @@ impl ObservedK3sInstallation {
         let unit = service_units::render_k3s_unit(&server.cluster.name, server.has_embedded_etcd());
         self.config_file_contents.as_deref() == Some(configuration)
             && self.binary_path.as_deref() == Some(binary)
-            && self.unit_and_guard_file_contents.0.as_ref() == Some(&unit)
+            && self.unit_file_contents.as_ref() == Some(&unit)
             && self.network_interfaces.flannel_iface_set_by_provider.as_deref()
                 == flannel::flannel_iface_to_write(server, configuration, &self.network_interfaces)
     }
@@ -133,18 +135,18 @@ impl ObservedK3sInstallation {
     }
 
     /// Whether the binary's SHA-256 differs from the expected one. `false` if either is unknown.
-    pub(crate) fn binary_checksum_differs(&self, left: Option<&str>) -> bool {
-        self.binary_checksum.is_some() && left.is_some() && self.binary_checksum.as_deref() != left
+    pub(crate) fn binary_checksum_differs(&self, expected: Option<&str>) -> bool {
+        self.binary_checksum.is_some() && expected.is_some() && self.binary_checksum.as_deref() != expected
     }
 
     /// Whether the server has a guard script that differs from the one that this provider version writes.
     pub(super) fn has_outdated_guard_script(&self, cluster: &str) -> bool {
-        self.unit_and_guard_file_contents.1.is_some()
-            && self.unit_and_guard_file_contents.1 != Some(service_units::render_start_guard_script(cluster))
+        self.guard_file_contents.is_some()
+            && self.guard_file_contents != Some(service_units::render_start_guard_script(cluster))
     }
 }
 
-/// Observes k3s on one server. `desired` is the path of the binary whose version and checksum are read, or empty.
+/// Observes k3s on one server. `binary_path` is the path of the binary whose version and checksum are read, or empty.
 ///
 /// # Errors
 ///
@@ -152,11 +154,11 @@ impl ObservedK3sInstallation {
 pub(crate) async fn observe_installation(
     host: &Host,
     server: &K3sServerModel,
-    desired: &str,
+    binary_path: &str,
 ) -> Result<ObservedK3sInstallation, RunError> {
     let script = Script::new("looking for k3s")
         .set("cluster", &server.cluster.name)
-        .set("wanted", desired)
+        .set("wanted", binary_path)
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
         .include(OBSERVE_SCRIPT);
     Ok(parse_installation(
@@ -172,31 +174,29 @@ fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
         ("k3s itself", output.multiline_value("certificate-client")),
     ];
     let service = UnitProperties::for_main_unit(output);
-    let of_kubernetes = [
+    let kubernetes_pems = [
         output.multiline_value("certificate-api"),
         output.multiline_value("certificate-admin"),
     ];
-    let all = certificates.iter().map(|(_, pem)| *pem).chain(of_kubernetes);
-    let ends = all.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
+    let pems = certificates.iter().map(|(_, pem)| *pem).chain(kubernetes_pems);
+    let expiries = pems.filter_map(|pem| Some(parse(pem?).ok()?.not_after.unix_timestamp()));
     let restarted_with = output.value("restarted-with").and_then(|time| time.parse().ok());
     ObservedK3sInstallation {
-        expiring_certificates: find_expiring_certificates(ends, restarted_with, clock::now().unix_timestamp()),
+        expiring_certificates: find_expiring_certificates(expiries, restarted_with, clock::now().unix_timestamp()),
         expired_certificates: expiry_of_expired_by_purpose(certificates, clock::now()),
         runs_without_wal: output.value("wal-deleted").is_some(),
         has_etcd_wal: output.value("log-head").is_some(),
         member_id_in_data: output.value("log-head").and_then(wal::member_id_from_hex),
         config_file_contents: text("options"),
-        unit_and_guard_file_contents: (text("unit"), text("guard")),
+        unit_file_contents: text("unit"),
+        guard_file_contents: text("guard"),
         binary_path: output.value("binary").map(str::to_owned),
         binary_version: output.value("version").map(str::to_owned),
         binary_checksum: output
             .value("sum")
             .filter(|checksum| !checksum.is_empty())
             .map(str::to_owned),
-        binary_path_writable_by_non_root: output
-            .value("loose")
-            .filter(|loose| !loose.is_empty())
-            .map(str::to_owned),
+        binary_path_writable_by_non_root: output.value("loose").filter(|path| !path.is_empty()).map(str::to_owned),
         service_active_state: service.active_state().map(str::to_owned),
         is_crash_looping: service.is_starting() && service.was_restarted_often(),
         owning_terraform_object: output.value("object").and_then(TerraformObjectId::parse),
@@ -214,7 +214,11 @@ fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
 /// Whether k3s failed, or systemd keeps restarting it. `output` has `ActiveState` and `NRestarts`.
 pub(crate) fn service_has_failed(output: &ScriptOutput) -> bool {
     let service = UnitProperties::for_main_unit(output);
-    service.has_failed() || (!service.is_active() && service.restart_count().is_some_and(|count| count >= 4))
+    service.has_failed()
+        || (!service.is_active()
+            && service
+                .restart_count()
+                .is_some_and(|count| count >= CRASH_LOOP_RESTARTS))
 }
 
 /// Returns a script that marks k3s for a restart, so that the next apply restarts it even if this one fails.
@@ -279,7 +283,7 @@ pub(super) fn install_and_start_script(
     binary: &str,
     tokens: TokensToWrite<'_>,
     permit: &StartPermit,
-    object: Option<FileToWrite>,
+    claim_file: Option<FileToWrite>,
 ) -> Script {
     let cluster = &server.cluster.name;
     let etc = cluster_config_dir(cluster);
@@ -301,7 +305,8 @@ pub(super) fn install_and_start_script(
             format!("{}\n", token.expose()),
         ));
     }
-    script = flannel::add_write_interface_steps(script, flannel::flannel_iface_to_write(server, configuration, &observed.network_interfaces))
+    let interface = flannel::flannel_iface_to_write(server, configuration, &observed.network_interfaces);
+    script = flannel::add_write_interface_steps(script, interface)
         .write_file(&FileToWrite::owned_by_root(CONFIG_FILE, 0o600, configuration))
         .write_file(&FileToWrite::owned_by_root(
             crate::host::unit_file_builder::unit_path("k3s.service"),
@@ -315,21 +320,9 @@ pub(super) fn install_and_start_script(
         .line(format!(
             "for file in {AGENT_TOKEN_FILE_PREFIX}*; do if [ -f \"$file\" ] && [ \"$file\" != \"$agent_file\" ]; then remove_files \"$file\"; fi; done"
         ));
-    if let Some(token) = tokens.server_token {
-        script = script.write_file(&FileToWrite::owned_by_root(
-            TOKEN_FILE,
-            0o600,
-            format!("{}\n", token.expose()),
-        ));
-    } else {
-        // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
-        script = script
-            .set("given", TOKEN_FILE)
-            .set("stored", format!("{DEFAULT_DATA_DIR}/server/token"))
-            .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#);
-    }
-    if let Some(object) = object {
-        script = script.write_file(&object);
+    script = add_token_steps(script, tokens.server_token);
+    if let Some(claim_file) = claim_file {
+        script = script.write_file(&claim_file);
     }
     if let Some(expiring) = observed.expiring_certificates {
         script = script.write_file(&FileToWrite::owned_by_root(
@@ -341,27 +334,8 @@ pub(super) fn install_and_start_script(
     if !server.has_embedded_etcd() {
         script = script.write_file(&FileToWrite::owned_by_root(format!("{etc}/external"), 0o644, ""));
     }
-    script = match permit {
-        StartPermit::None => script,
-        StartPermit::Bootstrap => {
-            script
-                .line("remove_files \"$etc/joining-permit\"")
-                .write_file(&FileToWrite::owned_by_root(
-                    format!("{etc}/founding-permit"),
-                    0o600,
-                    format!("{}\n", server.cluster.id()),
-                ))
-        }
-        StartPermit::Join(url) => {
-            script
-                .line("remove_files \"$etc/founding-permit\"")
-                .write_file(&FileToWrite::owned_by_root(
-                    format!("{etc}/joining-permit"),
-                    0o600,
-                    format!("server: {url}\n"),
-                ))
-        }
-    };
+    script = add_permit_steps(script, server, permit);
+
     script = script
         .line("umask 022; mkdir -p /usr/local/bin 2>/dev/null || true")
         .line("case $binary in /usr/local/lib/etcd-k3s/*) if is_installed_k3s \"$binary\" && { [ ! -e /usr/local/bin/k3s ] || is_installed_k3s \"$(readlink /usr/local/bin/k3s)\"; }; then ln -sfn \"$binary\" /usr/local/bin/k3s; sync_names /usr/local/bin/k3s; fi ;; esac")
@@ -374,6 +348,33 @@ pub(super) fn install_and_start_script(
     }
     flannel::add_delete_old_interfaces_steps(script, configuration, observed.config_file_contents.as_deref())
         .line("service_begin start k3s.service")
+}
+
+fn add_token_steps(script: Script, server_token: Option<&Secret>) -> Script {
+    if let Some(token) = server_token {
+        return script.write_file(&root_only_one_line_file(TOKEN_FILE.to_owned(), token.expose()));
+    }
+    // If a power cut has emptied the file, k3s' own copy has the token that its data is encrypted with.
+    script
+        .set("given", TOKEN_FILE)
+        .set("stored", format!("{DEFAULT_DATA_DIR}/server/token"))
+        .line(r#"if [ -f "$given" ] && [ ! -s "$given" ] && [ -s "$stored" ]; then write_text "$given" "$(cat "$stored")"; fi"#)
+}
+
+/// Writes the permit, and removes one of the other kind.
+fn add_permit_steps(script: Script, server: &K3sServerModel, permit: &StartPermit) -> Script {
+    let etc = cluster_config_dir(&server.cluster.name);
+    match permit {
+        StartPermit::None => script,
+        StartPermit::Bootstrap => {
+            let file = root_only_one_line_file(format!("{etc}/founding-permit"), server.cluster.id());
+            script.line("remove_files \"$etc/joining-permit\"").write_file(&file)
+        }
+        StartPermit::Join(url) => {
+            let file = root_only_one_line_file(format!("{etc}/joining-permit"), &format!("server: {url}"));
+            script.line("remove_files \"$etc/founding-permit\"").write_file(&file)
+        }
+    }
 }
 
 /// Reads the administrator's kubeconfig from the server. `None` if k3s has not run.

@@ -2,6 +2,7 @@
 //! and when.
 
 mod k3s_only_steps;
+mod run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,8 +11,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::OnceCell;
 
-use super::apply_context::{K3sServerApplyContext, K3sServerApplyOutcome};
-use super::binary::{K3sBinary, install_binary, upload_binary_and_measure_time};
+use super::apply_context::K3sServerApplyContext;
+use super::binary::{K3sBinary, install_binary};
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit};
 use crate::backend::k3s::{cluster_config_dir, etcd_client};
@@ -19,8 +20,7 @@ use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data_consistency::DataDivergence;
 use crate::core::membership::data_damage::DataDamage;
 use crate::core::membership::member::{
-    DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember, ReportedRole,
-    StartMode,
+    DataDirState, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember, ReportedRole, StartMode,
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::peer_connectivity;
@@ -28,19 +28,16 @@ use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cluster_session::BinaryFetchGuard;
-use crate::core::reconcile::member::k3s::reconcile_member;
-use crate::core::reconcile::member::{Backend, DesiredMemberOnServer, PeerConnectivity};
+use crate::core::reconcile::member::{Backend, PeerConnectivity};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
-use crate::fleet::members::closed_peer_ports;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
-use crate::fleet::members::cuts;
-use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
+use crate::fleet::members::{closed_peer_ports, cuts, data_comparison};
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not respond. Each survey connects to all members.
@@ -48,7 +45,7 @@ const SURVEY_POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The backend of the member loop: one k3s server's apply, with the connection to that server.
 struct K3sServerBackend<'a, 'b> {
-    apply_context: &'a K3sServerApplyContext<'b>,
+    context: &'a K3sServerApplyContext<'b>,
     host: &'a Host,
     binary_fetch_guard: BinaryFetchGuard,
     installed_binary: OnceCell<K3sBinary>,
@@ -67,58 +64,13 @@ struct LastSurveyFindings {
     healthy_servers: BTreeSet<String>,
 }
 
-impl K3sServerApplyContext<'_> {
-    /// Creates or updates the k3s server, until it runs as desired.
-    ///
-    /// # Errors
-    ///
-    /// If a step fails, or the change is refused.
-    pub(crate) async fn run(&mut self) -> Result<K3sServerApplyOutcome, K3sApplyError> {
-        let session = self.cluster_session();
-        session.member_changes.announce_create_or_update(&self.server.server);
-        let binary_fetch_guard = session.pending_restarts.begin_binary_fetch(&self.server.server);
-        let host = self.connect_to_own_server().await?;
-        self.deadline += upload_binary_and_measure_time(&host, self.server)
-            .await
-            .inspect_err(|_| binary_fetch_guard.finish(true))?;
-        let host = host.with_deadline(self.deadline);
-        let backend = K3sServerBackend {
-            binary_fetch_guard,
-            apply_context: self,
-            host: &host,
-            installed_binary: OnceCell::new(),
-            clock_skew_was_checked: OnceCell::new(),
-            last_survey: Mutex::default(),
-        };
-        let desired = DesiredMemberOnServer {
-            server: self.server.server.clone(),
-            member: DesiredMember {
-                cluster_token: self.server.cluster.id().to_owned(),
-                prior_and_planned_cluster_size: self.prior_and_planned_cluster_size,
-                ..DesiredMember::default()
-            },
-        };
-        let limits = self.connections.deadline_and_cancellation(self.deadline)?;
-        let servers_with_unverified_connections =
-            match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
-                Ok(up) => up.peer_connection_verification.unwrap_or_default(),
-                Err(error) => return Err(self.to_apply_error(error).await),
-            };
-        Ok(K3sServerApplyOutcome {
-            servers_with_unverified_connections,
-            installation: backend.observe_server().await?,
-            binary: backend.ensure_binary_installed().await?.clone(),
-        })
-    }
-}
-
 impl<'b> K3sServerBackend<'_, 'b> {
     fn server_name(&self) -> &str {
-        &self.apply_context.server.server
+        &self.context.server.server
     }
 
     fn config_dir(&self) -> String {
-        cluster_config_dir(&self.apply_context.server.cluster.name)
+        cluster_config_dir(&self.context.server.cluster.name)
     }
 
     fn lock_last_survey(&self) -> MutexGuard<'_, LastSurveyFindings> {
@@ -128,13 +80,7 @@ impl<'b> K3sServerBackend<'_, 'b> {
     /// Returns the server's k3s binary. The first call installs it.
     async fn ensure_binary_installed(&self) -> Result<&K3sBinary, K3sApplyError> {
         self.installed_binary
-            .get_or_try_init(|| {
-                install_binary(
-                    self.host,
-                    self.apply_context.server,
-                    self.apply_context.time_remaining(),
-                )
-            })
+            .get_or_try_init(|| install_binary(self.host, self.context.server, self.context.time_remaining()))
             .await
     }
 
@@ -144,43 +90,42 @@ impl<'b> K3sServerBackend<'_, 'b> {
         &self,
         observed: &ObservedK3sInstallation,
     ) -> Result<&K3sBinary, K3sApplyError> {
-        let program = self.ensure_binary_installed().await;
-        self.binary_fetch_guard
-            .finish(program.is_err() && observed.is_running());
-        let program = program?;
-        let is_new = observed.is_running() && observed.binary_path.as_ref() != Some(&program.path);
+        let binary = self.ensure_binary_installed().await;
+        self.binary_fetch_guard.finish(binary.is_err() && observed.is_running());
+        let binary = binary?;
+        let is_new = observed.is_running() && observed.binary_path.as_ref() != Some(&binary.path);
         while is_new
             && self.binary_fetch_guard.others_are_fetching_binaries()
-            && self.apply_context.time_remaining() > SURVEY_POLL_INTERVAL
+            && self.context.time_remaining() > SURVEY_POLL_INTERVAL
         {
-            self.apply_context
+            self.context
                 .connections
                 .sleep_unless_stopped(SURVEY_POLL_INTERVAL)
                 .await?;
         }
-        Ok(program)
+        Ok(binary)
     }
 
     async fn etcd_client(&self) -> Option<EtcdClient<'b>> {
-        self.apply_context.member_address_translation?;
+        self.context.member_address_translation?;
         let lender = self.lock_last_survey().server_to_borrow_certificate_from.clone();
         let tls = etcd_client::borrow_client_certificate(
-            self.apply_context.connections,
-            &self.apply_context.server.cluster,
+            self.context.connections,
+            &self.context.server.cluster,
             lender.as_deref().unwrap_or(self.server_name()),
         )
         .await;
-        self.apply_context.etcd_client(tls.as_ref())
+        self.context.etcd_client(tls.as_ref())
     }
 
-    /// Returns the error with k3s' log if k3s does not become ready, and else an error with the message `otherwise`.
-    async fn not_ready_error_or_fallback(&self, otherwise: &str) -> K3sApplyError {
+    /// Returns the error with k3s' log if k3s does not become ready, and else an error with the message `fallback`.
+    async fn not_ready_error_or_fallback(&self, fallback: &str) -> K3sApplyError {
         let error = self
-            .apply_context
+            .context
             .wait_until_ready_and_mark_bootstrapped(self.host)
             .await
             .err();
-        error.unwrap_or_else(|| self.apply_context.server_not_changed_error(otherwise.to_owned()))
+        error.unwrap_or_else(|| self.context.server_not_changed_error(fallback.to_owned()))
     }
 }
 
@@ -190,20 +135,23 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
     type Lock = Lock;
     type Error = K3sApplyError;
 
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, K3sApplyError> {
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Survey>, K3sApplyError> {
         self.lock_last_survey().member_list_lacks_majority = false;
         let Some(etcd_client) = self.etcd_client().await else {
             return Ok(None);
         };
-        let survey =
-            survey_cluster_for_member(&etcd_client, own.unwrap_or_default(), None, self.apply_context.topology).await;
+        let survey = survey_cluster_for_member(
+            &etcd_client,
+            own_server.unwrap_or_default(),
+            None,
+            self.context.topology,
+        )
+        .await;
         let mut last = self.lock_last_survey();
         last.member_list_lacks_majority = etcd_client.member_list_lacks_majority();
         if let Some(survey) = &survey {
-            (last.server_names_by_member_id, last.healthy_servers) = (
-                survey.servers_by_member_id.clone(),
-                survey.member_list.healthy_servers(),
-            );
+            last.server_names_by_member_id = survey.servers_by_member_id.clone();
+            last.healthy_servers = survey.member_list.healthy_servers();
         }
         Ok(survey)
     }
@@ -211,7 +159,7 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
     /// Returns the member list without etcd versions: these follow the version of k3s, which has its own rules.
     fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.member_list.clone();
-        list.entries.iter_mut().for_each(|one| one.minor_version = None);
+        list.entries.iter_mut().for_each(|member| member.minor_version = None);
         list
     }
 
@@ -246,14 +194,14 @@ impl RemoveMember for K3sServerBackend<'_, '_> {
     /// Removes the server's own previous member from the member list, and moves its leftover files aside. No other
     /// member is ever removed here.
     async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
-        let script = install::script_to_remove_join_permit(&self.apply_context.server.cluster.name);
+        let script = install::script_to_remove_join_permit(&self.context.server.cluster.name);
         self.host.run_checked(&script).await?;
-        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let is_removed = |members: &[Member]| members.iter().all(|member| member.id != id);
         let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
-        self.apply_context
-            .retry_member_change_until_confirmed("removing the old member", survey, gone, remove)
+        self.context
+            .retry_member_change_until_confirmed("removing the old member", survey, is_removed, remove)
             .await?;
-        self.apply_context.move_lost_members_files_aside(self.host).await
+        self.context.move_lost_members_files_aside(self.host).await
     }
 }
 
@@ -264,7 +212,7 @@ impl ClusterServerScripts for K3sServerBackend<'_, '_> {
             || self.lock_last_survey().server_names_by_member_id.clone(),
             |survey| survey.servers_by_member_id.clone(),
         );
-        self.apply_context.close_stale_connections(&names).await;
+        self.context.close_stale_connections(&names).await;
     }
 
     async fn unhealthy_members_will_stay_down(
@@ -273,8 +221,8 @@ impl ClusterServerScripts for K3sServerBackend<'_, '_> {
         incoming_servers: &BTreeSet<String>,
     ) -> bool {
         tracing::debug!(server = self.server_name(), ?refusal, "waiting for other servers");
-        let down = self.apply_context.other_members_down().await;
-        !down.is_empty() && down.iter().all(|one| one.will_stay_down(incoming_servers))
+        let down = self.context.other_members_down().await;
+        !down.is_empty() && down.iter().all(|member| member.will_stay_down(incoming_servers))
     }
 }
 
@@ -289,17 +237,13 @@ impl Backend for K3sServerBackend<'_, '_> {
 
     async fn observe_server(&self) -> Result<ObservedK3sInstallation, K3sApplyError> {
         // The checksum of the binary is needed only before it may be replaced.
-        let program = self
-            .apply_context
+        let binary = self
+            .context
             .expected_binary_path_and_checksum
             .filter(|_| !self.installed_binary.initialized());
-        let observed = install::observe_installation(
-            self.host,
-            self.apply_context.server,
-            program.map_or("", |(path, _)| path),
-        )
-        .await?;
-        let check = || Box::pin(self.apply_context.check_clock_skew(self.host, &observed));
+        let observed =
+            install::observe_installation(self.host, self.context.server, binary.map_or("", |(path, _)| path)).await?;
+        let check = || Box::pin(self.context.check_clock_skew(self.host, &observed));
         self.clock_skew_was_checked.get_or_try_init(check).await?;
         Ok(observed)
     }
@@ -309,9 +253,9 @@ impl Backend for K3sServerBackend<'_, '_> {
             server,
             rendered_k3s_config,
             ..
-        } = self.apply_context;
+        } = self.context;
         let has_another_agent_token =
-            observed.agent_token.as_ref().map(Secret::expose) != self.apply_context.agent_token.map(Secret::expose);
+            observed.agent_token.as_ref().map(Secret::expose) != self.context.agent_token.map(Secret::expose);
         ObservedMember {
             mount_point_inside_data_dir: None,
             was_never_installed: observed.was_never_installed(),
@@ -329,8 +273,8 @@ impl Backend for K3sServerBackend<'_, '_> {
             } else {
                 MemberServiceState::Stopped
             },
-            restart_needed: self.installed_binary.get().is_some_and(|program| {
-                observed.needs_restart(server, rendered_k3s_config, &program.path)
+            restart_needed: self.installed_binary.get().is_some_and(|binary| {
+                observed.needs_restart(server, rendered_k3s_config, &binary.path)
                     || (observed.is_running() && has_another_agent_token)
             }),
             certificate_has_expired: !observed.expired_certificates.is_empty(),
@@ -342,11 +286,11 @@ impl Backend for K3sServerBackend<'_, '_> {
         observed.owning_terraform_object.clone()
     }
 
-    async fn record_owner_on_server(&self, now: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
+    async fn record_owner_on_server(&self, current_owner: Option<&TerraformObjectId>) -> Result<bool, K3sApplyError> {
         Ok(self
-            .apply_context
+            .context
             .ownership_claim
-            .take_ownership(self.host, &self.config_dir(), now)
+            .take_ownership(self.host, &self.config_dir(), current_owner)
             .await?)
     }
 
@@ -354,24 +298,24 @@ impl Backend for K3sServerBackend<'_, '_> {
         if let Ok(Some(survey)) = self.survey_members(Some(self.server_name())).await
             && let Some(id) = survey.member_list.own_id
         {
-            let in_cluster = OwnershipClaimInEtcd {
-                cluster: &self.apply_context.server.cluster.name,
+            let claim = OwnershipClaimInEtcd {
+                cluster: &self.context.server.cluster.name,
                 server: self.server_name(),
             };
-            in_cluster
+            claim
                 .record_owner(
                     &survey.responding_voter_api,
                     id,
-                    self.apply_context.ownership_claim.terraform_object_id(),
+                    self.context.ownership_claim.terraform_object_id(),
                 )
                 .await;
         }
     }
 
-    async fn restore_previous_owner_on_server(&self, before: Option<&TerraformObjectId>) {
-        self.apply_context
+    async fn restore_previous_owner_on_server(&self, previous_owner: Option<&TerraformObjectId>) {
+        self.context
             .ownership_claim
-            .restore_previous_owner(self.host, &self.config_dir(), before)
+            .restore_previous_owner(self.host, &self.config_dir(), previous_owner)
             .await;
     }
 
@@ -392,7 +336,7 @@ impl Backend for K3sServerBackend<'_, '_> {
     }
 
     fn persistent_drift_error(&self, _: &ObservedK3sInstallation) -> K3sApplyError {
-        self.apply_context.server_not_changed_error(
+        self.context.server_not_changed_error(
             "its files still differ from the configuration after each time that the provider writes them. Check whether another program changes the files, \
              and apply again".to_owned(),
         )
@@ -404,38 +348,38 @@ impl Backend for K3sServerBackend<'_, '_> {
         start: StartMode,
         survey: Option<&Survey>,
     ) -> Result<ObservedK3sInstallation, K3sApplyError> {
-        let program = self.ensure_binary_installed().await?;
+        let binary = self.ensure_binary_installed().await?;
         let (token, permit) = match (start, survey) {
-            (StartMode::Bootstrap, _) if self.apply_context.server.has_embedded_etcd() => {
-                (self.apply_context.server_token.cloned(), StartPermit::Bootstrap)
+            (StartMode::Bootstrap, _) if self.context.server.has_embedded_etcd() => {
+                (self.context.server_token.cloned(), StartPermit::Bootstrap)
             }
-            (StartMode::Bootstrap, _) => (self.apply_context.server_token.cloned(), StartPermit::None),
+            (StartMode::Bootstrap, _) => (self.context.server_token.cloned(), StartPermit::None),
             (StartMode::Join, Some(survey)) => {
-                self.apply_context.delete_stale_kubernetes_node(survey).await?;
-                let (url, token) = self.apply_context.join_url_and_token(survey).await?;
+                self.context.delete_stale_kubernetes_node(survey).await?;
+                let (url, token) = self.context.join_url_and_token(survey).await?;
                 (Some(token), StartPermit::Join(url))
             }
             // A new machine has the old data volume.
             (StartMode::ResumeWithData, _) if observed.was_never_installed() => {
-                (self.apply_context.server_token.cloned(), StartPermit::None)
+                (self.context.server_token.cloned(), StartPermit::None)
             }
             _ => (None, StartPermit::None),
         };
-        self.apply_context
-            .install_and_start(self.host, observed, &program.path, token.as_ref(), &permit)
+        self.context
+            .install_and_start(self.host, observed, &binary.path, token.as_ref(), &permit)
             .await?;
         self.observe_server().await
     }
 
     async fn stop_and_move_data_aside(&self) -> Result<(), K3sApplyError> {
-        self.apply_context.stop_and_move_data_aside(self.host).await
+        self.context.stop_and_move_data_aside(self.host).await
     }
 
     /// Promotes a learner to a voter. k3s promotes learners too, every 15 seconds.
     async fn promote_to_voter(&self, survey: &Survey, id: u64) -> Result<(), K3sApplyError> {
-        let votes = |members: &[Member]| members.iter().any(|one| one.id == id && !one.is_learner);
-        self.apply_context
-            .retry_member_change_until_confirmed("promoting a learner", survey, votes, || {
+        let is_voter = |members: &[Member]| members.iter().any(|member| member.id == id && !member.is_learner);
+        self.context
+            .retry_member_change_until_confirmed("promoting a learner", survey, is_voter, || {
                 survey.responding_voter_api.member_promote(id, QUERY_TIMEOUT)
             })
             .await
@@ -446,14 +390,15 @@ impl Backend for K3sServerBackend<'_, '_> {
     async fn query_status(&self, _: bool) -> Result<Result<ReportedRole, ()>, K3sApplyError> {
         let survey = self.survey_members(Some(self.server_name())).await?;
         match survey.and_then(|survey| survey.member_list.own_entry().cloned()) {
-            Some(own) if own.is_voter && own.is_healthy => Ok(Ok(ReportedRole::Voter)),
-            Some(own) if !own.is_voter && own.has_started => Ok(Ok(ReportedRole::Learner)),
-            _ => Ok(self
-                .apply_context
-                .connections
-                .sleep_unless_stopped(SURVEY_POLL_INTERVAL)
-                .await
-                .map(Err)?),
+            Some(entry) if entry.is_voter && entry.is_healthy => Ok(Ok(ReportedRole::Voter)),
+            Some(entry) if !entry.is_voter && entry.has_started => Ok(Ok(ReportedRole::Learner)),
+            _ => {
+                self.context
+                    .connections
+                    .sleep_unless_stopped(SURVEY_POLL_INTERVAL)
+                    .await?;
+                Ok(Err(()))
+            }
         }
     }
 
@@ -481,7 +426,7 @@ impl Backend for K3sServerBackend<'_, '_> {
     }
 
     async fn no_response_error(&self, _: Duration, (): ()) -> K3sApplyError {
-        if let Some(error) = self.apply_context.private_network_down_error().await {
+        if let Some(error) = self.context.private_network_down_error().await {
             return error;
         }
         self.not_ready_error_or_fallback("k3s is running on this server, but its etcd member did not become a voter in time. Check that the servers reach each other on their \
@@ -496,16 +441,13 @@ impl Backend for K3sServerBackend<'_, '_> {
         _: Option<Vec<String>>,
     ) -> Result<PeerConnectivity<Vec<String>, Vec<String>>, K3sApplyError> {
         let servers: Vec<String> = self.lock_last_survey().healthy_servers.iter().cloned().collect();
-        let connected = active_peers_by_member(
-            &etcd_client::query_etcd_metrics(
-                self.apply_context.connections,
-                &self.apply_context.server.cluster,
-                &servers,
-            )
-            .await,
+        let active_peers = active_peers_by_member(
+            &etcd_client::query_etcd_metrics(self.context.connections, &self.context.server.cluster, &servers).await,
         );
-        let reached =
-            peer_connectivity::connected_peers_by_name(&connected, &self.lock_last_survey().server_names_by_member_id);
+        let reached = peer_connectivity::connected_peers_by_name(
+            &active_peers,
+            &self.lock_last_survey().server_names_by_member_id,
+        );
         let missing = peer_connectivity::disconnected_pairs(&servers, &reached)
             .into_iter()
             .filter(|(from, _)| reached.contains_key(from));
@@ -514,13 +456,13 @@ impl Backend for K3sServerBackend<'_, '_> {
             .collect();
         // All connections of an `outbound_only` server go through its links, and meet no firewall.
         let is_direct = |name: &str| {
-            self.apply_context
+            self.context
                 .topology
                 .find_server(name)
-                .is_ok_and(|(_, one)| !one.outbound_only)
+                .is_ok_and(|(_, server)| !server.outbound_only)
         };
         if missing.is_empty()
-            && self.apply_context.prior_version.is_some()
+            && self.context.prior_version.is_some()
             && is_direct(self.server_name())
             && let Some(etcd_client) = self.etcd_client().await
         {
@@ -540,7 +482,7 @@ impl Backend for K3sServerBackend<'_, '_> {
     }
 
     async fn peers_not_connected_error(&self, _: Duration, missing: Vec<String>) -> K3sApplyError {
-        if let Some(error) = self.apply_context.private_network_down_error().await {
+        if let Some(error) = self.context.private_network_down_error().await {
             return error;
         }
         let servers = self.lock_last_survey().healthy_servers.clone();

@@ -9,10 +9,15 @@ const RELEASES_BASE_URL: &str = "https://github.com/k3s-io/k3s/releases/download
 
 /// Whether the text has the form of a release's name, such as `v1.36.3+k3s1` or `v1.37.0-rc1+k3s1`.
 pub(crate) fn is_release_name(text: &str) -> bool {
-    let is_word = |word: &str| !word.is_empty() && word.chars().all(|one| one.is_ascii_alphanumeric() || one == '-');
+    let is_identifier = |part: &str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|letter| letter.is_ascii_alphanumeric() || letter == '-')
+    };
     let text = with_v_prefix(text);
     text.split_once('+')
-        .is_some_and(|(number, build)| number.split('.').map(is_word).eq([true; 3]) && is_word(build))
+        .is_some_and(|(number, build)| number.split('.').map(is_identifier).eq([true; 3]) && is_identifier(build))
 }
 
 /// The URL below which the files of a release are.

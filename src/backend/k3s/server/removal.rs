@@ -54,7 +54,7 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
 
     /// Returns an etcd client with a certificate borrowed from any server.
     async fn etcd_client<'s>(&'s self, _: Option<&Host>) -> Option<EtcdClient<'s>> {
-        let all = self.member_address_translation?;
+        let translation = self.member_address_translation?;
         let tls =
             etcd_client::borrow_client_certificate(self.connections, &self.server.cluster, &self.server.server).await?;
         Some(
@@ -64,7 +64,7 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
                 self.topology,
                 Some(tls),
             )
-            .with_address_translation(all),
+            .with_address_translation(translation),
         )
     }
 
@@ -74,9 +74,10 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
         let ready = self.member_address_translation.is_some() || observed.k3s_state.has_bootstrapped_marker;
         let has_data = observed.k3s_state.datastore_state != DatastoreState::Empty
             || observed.k3s_state.unmounted_mount_point.is_some();
-        let holds = (observed.k3s_state.is_running && ready) || (has_data && !observed.was_stopped_by_delete_with_data);
+        let has_member =
+            (observed.k3s_state.is_running && ready) || (has_data && !observed.was_stopped_by_delete_with_data);
         Ok(MemberPresenceOnOtherServer {
-            has_terraform_owned_member: holds && !observed.was_left_running_by_delete,
+            has_terraform_owned_member: has_member && !observed.was_left_running_by_delete,
             has_stopped_member: observed.was_stopped_by_delete_with_data,
         })
     }
@@ -86,8 +87,8 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
     async fn check_removable_from_server(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError> {
         // The member of a broken server has to leave all the same.
         let observed = observe::observe(host, &self.server.cluster).await.ok();
-        if let Some(point) = observed.and_then(|observed| observed.k3s_state.unmounted_mount_point) {
-            return Err(RemovalStepError::DataDiskUnmounted(point));
+        if let Some(mount_point) = observed.and_then(|observed| observed.k3s_state.unmounted_mount_point) {
+            return Err(RemovalStepError::DataDiskUnmounted(mount_point));
         }
         let script = Script::new("looking for mounts in the data")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
@@ -98,11 +99,13 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
             false => None,
         };
         let disk = disk.as_ref().and_then(mounts::mount_point_inside_data);
-        disk.map_or(Ok(()), |point| Err(RemovalStepError::MountPointInsideData(point)))
+        disk.map_or(Ok(()), |mount_point| {
+            Err(RemovalStepError::MountPointInsideData(mount_point))
+        })
     }
 
     async fn disconnect_peers_from_silent_member(&self, survey: &Survey) {
-        if survey.member_list.own_entry().is_some_and(|own| !own.is_healthy) {
+        if survey.member_list.own_entry().is_some_and(|entry| !entry.is_healthy) {
             self.close_stale_connections(Some(survey), None).await;
         }
     }
@@ -130,14 +133,14 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
         .await;
     }
 
-    async fn remove_from_server(&self, host: &Host, how: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
+    async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
         let script = Script::new("taking k3s off the server")
             .set("cluster", &self.server.cluster.name)
             .set("stamp", file_name_timestamp())
             .set("mode", mode)
             .include(REMOVE_K3S_FUNCTIONS);
-        let script = match how {
+        let script = match decision {
             LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
             LeaveDecision::LeaveRunningForClusterDelete => script.line("leave_running \"$cluster\" \"$mode\""),
             // The cluster lives on, perhaps only on servers that its state does not have. It must not look as if it was
@@ -156,9 +159,9 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
     }
 
     /// Deletes the node from Kubernetes, since nothing else does. If that fails, the server still leaves.
-    async fn after_member_has_left(&self, how: &LeaveDecision) {
+    async fn after_member_has_left(&self, decision: &LeaveDecision) {
         if matches!(
-            how,
+            decision,
             LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
         ) || !self.server.runs_agent()
         {

@@ -1,6 +1,7 @@
 //! The individual steps of a k3s server's create or update.
 
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::time::Duration;
 
 use super::apply_context::K3sServerApplyContext;
@@ -33,8 +34,8 @@ impl<'a> K3sServerApplyContext<'a> {
     }
 
     /// Takes the bootstrap permit away from another server. Returns whether that server still had it.
-    pub(super) async fn remove_bootstrap_permit_from(&self, other: &str) -> Result<bool, K3sApplyError> {
-        let host = self.connect_to_server(other).await?;
+    pub(super) async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, K3sApplyError> {
+        let host = self.connect_to_server(holder).await?;
         // The rename is atomic, so only one caller gets the permit. Starting k3s there removes the permit too.
         let script = Script::new("removing the bootstrap permit")
             .set("etc", cluster_config_dir(&self.server.cluster.name))
@@ -51,7 +52,7 @@ impl<'a> K3sServerApplyContext<'a> {
         token: Option<&Secret>,
         permit: &StartPermit,
     ) -> Result<(), K3sApplyError> {
-        let object = self
+        let claim_file = self
             .ownership_claim
             .claim_file_and_mark_written(&cluster_config_dir(&self.server.cluster.name));
         let tokens = TokensToWrite {
@@ -65,7 +66,7 @@ impl<'a> K3sServerApplyContext<'a> {
             binary,
             tokens,
             permit,
-            object,
+            claim_file,
         );
         host.run_checked(&script).await?;
         Ok(())
@@ -89,7 +90,7 @@ impl<'a> K3sServerApplyContext<'a> {
     pub(super) async fn wait_until_ready_and_mark_bootstrapped(&self, host: &Host) -> Result<(), K3sApplyError> {
         let etc = cluster_config_dir(&self.server.cluster.name);
         // This marker records that the cluster was bootstrapped, even if the data is lost later.
-        let done = Script::new("noting that k3s runs")
+        let write_marker = Script::new("noting that k3s runs")
             .set("etc", &etc)
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
@@ -97,17 +98,17 @@ impl<'a> K3sServerApplyContext<'a> {
                 format!("{etc}/founded"),
                 self.server.cluster.id(),
             ));
-        let settle = if self.server.runs_agent() { "10" } else { "0" };
+        let settle_seconds = if self.server.runs_agent() { "10" } else { "0" };
         loop {
             let output = host
                 .run_checked(
                     &Script::new("waiting for k3s")
-                        .set("settle", settle)
+                        .set("settle", settle_seconds)
                         .line(include_str!("ready.sh")),
                 )
                 .await?;
             if UnitProperties::for_main_unit(&output).is_active() {
-                host.run_checked(&done).await?;
+                host.run_checked(&write_marker).await?;
                 return Ok(());
             }
             let failed = install::service_has_failed(&output);
@@ -120,7 +121,7 @@ impl<'a> K3sServerApplyContext<'a> {
                 lines.extend(
                     self.repair_advice_from_log(host)
                         .await
-                        .map(|way_out| format!("\n{way_out}")),
+                        .map(|advice| format!("\n{advice}")),
                 );
                 // A member that can't reach the leader keeps k3s from becoming ready.
                 if !failed && self.server.has_embedded_etcd() {
@@ -142,26 +143,26 @@ impl<'a> K3sServerApplyContext<'a> {
 
     pub(super) async fn retry_member_change_until_confirmed<F: Future<Output = Result<(), ApiError>>>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         survey: &Survey,
-        done: impl Fn(&[Member]) -> bool,
-        ask: impl Fn() -> F,
+        is_done: impl Fn(&[Member]) -> bool,
+        request: impl Fn() -> F,
     ) -> Result<(), K3sApplyError> {
         let outcome = retry_member_change_until_confirmed(
             self.connections,
             self.deadline,
             &survey.responding_voter_apis,
-            done,
-            ask,
+            is_done,
+            request,
             || self.close_stale_connections(&survey.servers_by_member_id),
         )
         .await;
-        outcome.map_err(|unlisted| match unlisted {
+        outcome.map_err(|unconfirmed| match unconfirmed {
             UnconfirmedMemberListChange::Interrupted => ConnectionError::Interrupted.into(),
-            UnconfirmedMemberListChange::TimedOut(last) => K3sApplyError::MembershipChangeFailed {
+            UnconfirmedMemberListChange::TimedOut(last_error) => K3sApplyError::MembershipChangeFailed {
                 server: self.server.server.clone(),
-                operation: what,
-                last_error: Box::new(EtcdClientError::EtcdApiFailed(last.unwrap_or_else(|| {
+                operation,
+                last_error: Box::new(EtcdClientError::EtcdApiFailed(last_error.unwrap_or_else(|| {
                     ApiError::NoLeader {
                         member: self.server.server.clone(),
                     }
@@ -184,7 +185,7 @@ impl<'a> K3sServerApplyContext<'a> {
     /// `None` if there is no such server.
     pub(super) async fn private_network_down_error(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
-        let asked = run_on_each_server(
+        let checks = run_on_each_server(
             self.connections,
             servers,
             QUERY_TIMEOUT,
@@ -199,10 +200,10 @@ impl<'a> K3sServerApplyContext<'a> {
                 Ok(host.run_checked(&script).await?.value("unplugged").is_some())
             },
         );
-        let unplugged = asked
+        let unplugged = checks
             .await
             .into_iter()
-            .filter(|(_, reported)| matches!(reported, Ok(true)));
+            .filter(|(_, is_down)| matches!(is_down, Ok(true)));
         let servers: Vec<String> = unplugged.map(|(name, _)| name).collect();
         (!servers.is_empty()).then_some(K3sApplyError::PrivateNetworkDown(servers))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use tokio::time::timeout;
 
-use crate::backend::etcd::member::reboot::{observe_before_reboot, reboot};
+use crate::backend::etcd::member::service::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::ActionInvocation;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::reboot::{

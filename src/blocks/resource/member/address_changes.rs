@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::drift;
 use super::schema::MemberModel;
-use crate::backend::etcd::member::address_changes::{AddressChanges, peer_endpoints};
+use crate::backend::etcd::member::peers::address_changes::{AddressChanges, peer_endpoints};
 use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
@@ -14,48 +14,61 @@ use crate::plugin::value::Value;
 /// Compares the planned topology with the prior state, and returns which peers have moved, whether the member itself
 /// has, and which peer ports change.
 pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, prior: &Value) -> AddressChanges {
-    let before = prior.known(MEMBER.initial_cluster()).unwrap_or_default();
-    let before: BTreeMap<&str, &str> = before.split(',').filter_map(|one| one.split_once('=')).collect();
-    let changed = |server: &str, name: Field<String>, now: Option<&str>| {
-        let before = prior.get(MEMBER.cluster().servers()).entry(server);
-        !before.is_null() && before.known(name) != now
+    let new_initial_cluster = topology
+        .find_server(&member.server)
+        .and_then(|(name, _)| topology.peer_addresses_used_by(name))
+        .map(|view| view.initial_cluster_with_addresses)
+        .unwrap_or_default();
+    let new_peers = parse_peers(&new_initial_cluster);
+    let old_peers = parse_peers(prior.known(MEMBER.initial_cluster()).unwrap_or_default());
+    let address_changed = |name: &str, field: Field<String>, new_address: Option<&str>| {
+        let old_server = prior.get(MEMBER.cluster().servers()).entry(name);
+        !old_server.is_null() && old_server.known(field) != new_address
     };
-    let private_changed = |server: &str| {
-        let now = member.cluster.servers.get(server);
-        now.is_some_and(|now| changed(server, SERVER.private_address(), Some(&now.private_address)))
+    let private_changed = |name: &str| {
+        member
+            .cluster
+            .servers
+            .get(name)
+            .is_some_and(|server| address_changed(name, SERVER.private_address(), Some(&server.private_address)))
     };
-    let own = topology.find_server(&member.server).ok();
-    let now = own
-        .and_then(|(name, _)| topology.peer_addresses_used_by(name).ok())
-        .map(|view| view.initial_cluster_with_addresses);
-    let now: BTreeMap<&str, &str> = now
-        .as_deref()
-        .unwrap_or_default()
-        .split(',')
-        .filter_map(|one| one.split_once('='))
-        .collect();
+
     let mut new_peer_endpoints = peer_endpoints(&member.server, topology);
     new_peer_endpoints.retain(|name, _| {
-        let host = |all: &BTreeMap<&str, &str>| Some(host_and_port(all.get(name.as_str())?)?.0.to_owned());
+        let [old_host, new_host] = [&old_peers, &new_peers].map(|peers| peers.get(name.as_str()).map(|(host, _)| host));
         // Behind a NAT whose address stays, the machine's private address may have changed. A changed port is not a
         // move: etcd learns of it from the member list.
-        host(&before).is_some_and(|before| Some(before) != host(&now) || private_changed(name))
+        old_host.is_some() && (old_host != new_host || private_changed(name))
     });
-    let previous_ports = before.iter().filter_map(|(name, url)| {
-        let server = member.cluster.servers.get(*name)?;
-        let port = host_and_port(url)?.1;
-        (server.peer_port != port).then(|| ((*name).to_owned(), port))
-    });
-    let previous_ports: BTreeMap<String, u16> = previous_ports.collect();
-    let public = member.server_model().and_then(|own| own.public_address.as_deref());
-    let own_address_changed =
-        private_changed(&member.server) || changed(&member.server, SERVER.public_address(), public);
+    let previous_ports_by_peer: BTreeMap<String, u16> = old_peers
+        .into_iter()
+        .filter_map(|(name, (_, port))| {
+            let server = member.cluster.servers.get(name)?;
+            (server.peer_port != port).then(|| (name.to_owned(), port))
+        })
+        .collect();
+    let public_address = member
+        .server_model()
+        .and_then(|server| server.public_address.as_deref());
     AddressChanges {
         new_peer_endpoints,
-        own_address_changed,
-        listed_peer_url_may_differ: previous_ports.contains_key(&member.server) || drift::has_peer_url_mismatch(prior),
-        previous_ports_by_peer: previous_ports,
+        own_address_changed: private_changed(&member.server)
+            || address_changed(&member.server, SERVER.public_address(), public_address),
+        listed_peer_url_may_differ: previous_ports_by_peer.contains_key(&member.server)
+            || drift::has_peer_url_mismatch(prior),
+        previous_ports_by_peer,
     }
+}
+
+/// The host and port of each member in an `initial-cluster`, by name.
+fn parse_peers(initial_cluster: &str) -> BTreeMap<&str, (&str, u16)> {
+    initial_cluster
+        .split(',')
+        .filter_map(|entry| {
+            let (name, url) = entry.split_once('=')?;
+            Some((name, host_and_port(url)?))
+        })
+        .collect()
 }
 
 /// Splits a peer URL of `initial-cluster` into its host and port.

@@ -31,12 +31,13 @@ impl MemberResource {
     /// If the old service can't be adopted, the apply reports why.
     pub(super) async fn plan_adoption(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
         let cluster = planned.get(MEMBER.cluster()).clone();
-        let desired = config.get(MEMBER.data_dir());
-        let is_new = prior.is_null() && desired.is_null();
-        let Some((name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from())) else {
+        let configured_dir = config.get(MEMBER.data_dir());
+        let needs_data_dir = prior.is_null() && configured_dir.is_null();
+        let Some((cluster_name, service)) = cluster.known(CLUSTER.name()).zip(cluster.known(CLUSTER.adopted_from()))
+        else {
             return Diagnostics::new();
         };
-        if !(is_new || drift::is_adoption_not_begun(prior)) {
+        if !(needs_data_dir || drift::is_adoption_not_begun(prior)) {
             return Diagnostics::new();
         }
         // Both plans have to choose the same directory, so the first plan queries the imported server if the planned
@@ -44,25 +45,36 @@ impl MemberResource {
         let Some((server, host)) = self.connect_to_first_known_server([planned, prior]).await else {
             return Diagnostics::new();
         };
-        if is_new {
-            if let Ok(place) = data_dir_after_adopted_member(&host, name).await {
-                planned.set(MEMBER.data_dir(), place.unwrap_or_else(|| default_data_dir(name)));
+        if needs_data_dir {
+            if let Ok(data_dir) = data_dir_after_adopted_member(&host, cluster_name).await {
+                planned.set(
+                    MEMBER.data_dir(),
+                    data_dir.unwrap_or_else(|| default_data_dir(cluster_name)),
+                );
             }
             return Diagnostics::new();
         }
         let Ok(observation) =
-            pre_adoption_service::observe_pre_adoption_service(&host, name, service, desired.as_str()).await
+            pre_adoption_service::observe_pre_adoption_service(&host, cluster_name, service, configured_dir.as_str())
+                .await
         else {
             return Diagnostics::new();
         };
         match (
             &observation.data_dir_chosen_by_adoption,
             observation.member_and_version_if_adoptable(service, &server),
-            ClusterName::parse(name),
+            ClusterName::parse(cluster_name),
         ) {
-            (Some(chosen), ..) if desired.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
-            (None, Ok((old, _)), Ok(name)) => {
-                return plan_takeover_from_old_service(&server.name, &name, observation, &old, planned, desired);
+            (Some(chosen), ..) if configured_dir.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
+            (None, Ok((old_member, _)), Ok(cluster_name)) => {
+                return plan_takeover_from_old_service(
+                    &server.name,
+                    &cluster_name,
+                    observation,
+                    &old_member,
+                    planned,
+                    configured_dir,
+                );
             }
             _ => {}
         }
@@ -86,28 +98,28 @@ impl MemberResource {
 }
 
 /// Plans a hand-over from the old service that has not begun: chooses the data directory, and returns the adoption's
-/// refusals and warnings. `desired` is the configuration's `data_dir`.
+/// refusals and warnings. `configured_dir` is the configuration's `data_dir`.
 fn plan_takeover_from_old_service(
     server: &str,
     cluster: &ClusterName,
     observation: ObservedPreAdoptionService,
-    old: &AdoptableMember,
+    old_member: &AdoptableMember,
     planned: &mut Value,
-    desired: &Value,
+    configured_dir: &Value,
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
     match observation
         .data_dir
-        .choose_data_dir_after_adoption(cluster, desired.as_str())
+        .choose_data_dir_after_adoption(cluster, configured_dir.as_str())
     {
         Err(reason) => findings.push(MemberBlockRefusal::AdoptionDataDirUnusable { server, reason }.into()),
-        Ok(place) if desired.is_null() => planned.set(MEMBER.data_dir(), place),
+        Ok(data_dir) if configured_dir.is_null() => planned.set(MEMBER.data_dir(), data_dir),
         Ok(_) => {}
     }
     let commands = observation
         .etc_dir_permissions
         .as_ref()
-        .and_then(|etc| etc.commands_to_fix_permissions(cluster.as_str()));
+        .and_then(|permissions| permissions.commands_to_fix_permissions(cluster.as_str()));
     findings.extend(commands.map(|commands| {
         MemberBlockRefusal::AdoptionEtcDirHasWrongPermissions {
             server,
@@ -117,10 +129,10 @@ fn plan_takeover_from_old_service(
     }));
     findings.extend(check_options_dropped_by_adoption(
         server,
-        &old.config_attribute_options,
+        &old_member.config_attribute_options,
         planned,
     ));
-    findings.extend(dropped_revocation_lists_error(server, old, planned));
+    findings.extend(dropped_revocation_lists_error(server, old_member, planned));
     let paths = observation
         .data_dir
         .resolved_path_if_has_data
@@ -136,16 +148,24 @@ fn plan_takeover_from_old_service(
         }
         .into(),
     );
-    let now = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
-    if let Some((now, (_, own))) = now.as_ref().and_then(|now| Some((now, now.find_server(server).ok()?))) {
-        findings.extend(check_new_plaintext_listeners(old, now, own));
-        findings.extend(dropped_client_listeners_warning(old, own));
+    let topology = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
+    if let Some((topology, (_, own_server))) = topology
+        .as_ref()
+        .and_then(|topology| Some((topology, topology.find_server(server).ok()?)))
+    {
+        findings.extend(check_new_plaintext_listeners(old_member, topology, own_server));
+        findings.extend(dropped_client_listeners_warning(old_member, own_server));
     }
     let installation = OtherInstallation {
         has_os_package: observation.has_etcd_os_package,
         pre_adoption_service_data_dir: observation.data_dir.resolved_path_if_has_data,
     };
-    findings.extend(other_etcd_installation_warnings(&installation, planned, false));
+    let data_is_already_in_dir = false;
+    findings.extend(other_etcd_installation_warnings(
+        &installation,
+        planned,
+        data_is_already_in_dir,
+    ));
     findings.into_iter().collect()
 }
 
@@ -153,7 +173,7 @@ fn plan_takeover_from_old_service(
 /// it is not, since the user has not decided about them yet.
 fn check_options_dropped_by_adoption(
     server: &str,
-    old: &BTreeMap<String, String>,
+    old_options: &BTreeMap<String, String>,
     planned: &Value,
 ) -> Option<Diagnostic> {
     let config = planned.get(MEMBER.config());
@@ -162,7 +182,7 @@ fn check_options_dropped_by_adoption(
     };
     let line =
         |(key, value): (&String, &String)| format!("\n    {} = {}", hcl_string_literal(key), hcl_string_literal(value));
-    let suggested_config_lines: String = old.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
+    let suggested_config_lines: String = old_options.iter().filter(|(key, _)| !is_kept(key)).map(line).collect();
     match config {
         _ if suggested_config_lines.is_empty() => None,
         Value::Unknown => None,
@@ -193,40 +213,47 @@ fn hcl_string_literal(text: &str) -> String {
 
 /// Warns or refuses if a member without TLS would listen on more addresses after its adoption. Without TLS, anyone who
 /// reaches a port has access to all data.
-fn check_new_plaintext_listeners(old: &AdoptableMember, topology: &Topology, server: &Server) -> Option<Diagnostic> {
-    let listened = |urls: &[ListenUrl], at: Option<IpAddr>| {
+fn check_new_plaintext_listeners(
+    old_member: &AdoptableMember,
+    topology: &Topology,
+    server: &Server,
+) -> Option<Diagnostic> {
+    let already_listens = |urls: &[ListenUrl], address: Option<IpAddr>| {
         urls.iter()
             .filter_map(ListenUrl::ip_address)
-            .any(|old| old.is_unspecified() || Some(old) == at)
+            .any(|bound| bound.is_unspecified() || Some(bound) == address)
     };
-    let peers = server.peer_listen_address();
+    let peer_listener = server.peer_listen_address();
     let name = server.name.as_str();
-    let everywhere = peers.ip().is_unspecified();
-    let peers_open = !listened(
-        &old.listen_peer_urls,
+    let everywhere = peer_listener.ip().is_unspecified();
+    let opens_peer_port = !already_listens(
+        &old_member.listen_peer_urls,
         if everywhere {
             server.public_ip()
         } else {
-            Some(peers.ip())
+            Some(peer_listener.ip())
         },
     );
-    let clients_open = !listened(&old.listen_client_urls, Some(server.private_address));
-    if old.uses_tls || !(peers_open || clients_open) {
+    let opens_client_port = !already_listens(&old_member.listen_client_urls, Some(server.private_address));
+    if old_member.uses_tls || !(opens_peer_port || opens_client_port) {
         return None;
     }
-    if peers_open && everywhere && !topology.has_several_networks() {
+    if opens_peer_port && everywhere && !topology.has_several_networks() {
         let public_address = server.public_address.as_ref()?.to_string();
         return Some(
             MemberBlockRefusal::AdoptionWouldExposePeerPort {
                 server: name,
-                listener: peers,
+                listener: peer_listener,
                 public_address,
             }
             .into(),
         );
     }
-    let clients = (server.private_address, server.client_port).into();
-    let listeners = [peers_open.then_some(peers), clients_open.then_some(clients)];
+    let client_listener = (server.private_address, server.client_port).into();
+    let listeners = [
+        opens_peer_port.then_some(peer_listener),
+        opens_client_port.then_some(client_listener),
+    ];
     let listeners = listeners.into_iter().flatten().collect();
     Some(
         Warning::AdoptionOpensPorts {
@@ -238,20 +265,20 @@ fn check_new_plaintext_listeners(old: &AdoptableMember, topology: &Topology, ser
 }
 
 /// A warning about the addresses on which the old service listens for clients, and the adopted member will not.
-fn dropped_client_listeners_warning(old: &AdoptableMember, server: &Server) -> Option<Diagnostic> {
-    let new = client_listen_addresses(server, old.uses_tls);
+fn dropped_client_listeners_warning(old_member: &AdoptableMember, server: &Server) -> Option<Diagnostic> {
+    let new_addresses = client_listen_addresses(server, old_member.uses_tls);
     let stays = |url: &&ListenUrl| {
         let address = url.ip_address().unwrap_or(server.loopback_address());
-        url.port == server.client_port && new.iter().any(|new| new.is_unspecified() || *new == address)
+        url.port == server.client_port && new_addresses.iter().any(|new| new.is_unspecified() || *new == address)
     };
     let socket = |url: &ListenUrl| SocketAddr::new(url.ip_address().unwrap_or(server.loopback_address()), url.port);
-    let closed_listeners: Vec<SocketAddr> = old
+    let closed_listeners: Vec<SocketAddr> = old_member
         .listen_client_urls
         .iter()
         .filter(|url| !stays(url))
         .map(socket)
         .collect();
-    let remaining_listeners = new
+    let remaining_listeners = new_addresses
         .iter()
         .map(|address| (*address, server.client_port).into())
         .collect();
@@ -268,10 +295,10 @@ fn dropped_client_listeners_warning(old: &AdoptableMember, server: &Server) -> O
 
 /// An error if the old service has certificate revocation lists, and `tls.revoked` is not set. The old lists apply
 /// until the hand-over, and only `tls.revoked` afterward.
-fn dropped_revocation_lists_error(server: &str, old: &AdoptableMember, planned: &Value) -> Option<Diagnostic> {
+fn dropped_revocation_lists_error(server: &str, old_member: &AdoptableMember, planned: &Value) -> Option<Diagnostic> {
     let tls = planned.get(MEMBER.cluster().tls());
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
-    let revocation_list_files = &old.crl_files;
+    let revocation_list_files = &old_member.crl_files;
     (!revocation_list_files.is_empty() && !is_decided).then(|| {
         MemberBlockRefusal::AdoptionWouldDropRevocationLists {
             server,
@@ -293,7 +320,7 @@ pub(super) fn other_etcd_installation_warnings(
     let dir = block
         .known(MEMBER.data_dir())
         .and_then(|data_dir| installation.own_data_dir_containing(data_dir));
-    let of_data = dir.map(|dir| Warning::DataInOtherInstallationDir {
+    let data_warning = dir.map(|dir| Warning::DataInOtherInstallationDir {
         server,
         cluster,
         directory: dir,
@@ -301,10 +328,14 @@ pub(super) fn other_etcd_installation_warnings(
         data_is_already_in_dir,
     });
     let path = block.known(MEMBER.binary().host_path());
-    let of_binary = path
+    let binary_warning = path
         .filter(|path| installation.package_owns_binary_at(path))
         .map(|_| Warning::BinaryBelongsToOsPackage { server });
-    of_data.into_iter().chain(of_binary).map(Diagnostic::from).collect()
+    data_warning
+        .into_iter()
+        .chain(binary_warning)
+        .map(Diagnostic::from)
+        .collect()
 }
 
 #[cfg(test)]
@@ -315,9 +346,9 @@ mod tests {
 
     #[test]
     fn lost_options_are_refused_unless_config_is_set() {
-        let old = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
+        let old_member = BTreeMap::from([("quota-backend-bytes".to_owned(), "${8}".to_owned())]);
         let reported =
-            |config: Value| check_options_dropped_by_adoption("a1", &old, &Value::object([("config", config)]));
+            |config: Value| check_options_dropped_by_adoption("a1", &old_member, &Value::object([("config", config)]));
         let refused = reported(Value::Null).unwrap();
         assert_eq!(refused.code, Some("adoption-options-lost"));
         assert!(
@@ -335,9 +366,13 @@ mod tests {
     #[test]
     fn revoked_certificates_are_not_accepted_again() {
         let options = [("client-crl-file".to_owned(), "/etc/crl.der".to_owned())];
-        let old = AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+        let old_member = AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
         let reported = |tls: Value| {
-            dropped_revocation_lists_error("a1", &old, &Value::object([("cluster", Value::object([("tls", tls)]))]))
+            dropped_revocation_lists_error(
+                "a1",
+                &old_member,
+                &Value::object([("cluster", Value::object([("tls", tls)]))]),
+            )
         };
         assert_eq!(reported(Value::Null).unwrap().code, Some("adoption-revocations-lost"));
         assert!(reported(Value::object([("revoked", Value::List(vec!["0a".into()]))])).is_none());
@@ -368,8 +403,9 @@ mod tests {
             .unwrap();
             let urls = [("listen-peer-urls", 2380), ("listen-client-urls", 2379)];
             let options = urls.map(|(key, port)| (key.to_owned(), format!("http://{listens}:{port}")));
-            let old = AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
-            check_new_plaintext_listeners(&old, &topology, &servers[0]).and_then(|found| found.code)
+            let old_member =
+                AdoptableMember::from_options(&options.into(), &Version::parse("3.6.16").unwrap()).unwrap();
+            check_new_plaintext_listeners(&old_member, &topology, &servers[0]).and_then(|found| found.code)
         };
         assert_eq!(code("10.0.0.11", ["a", "a"], true), Some("adoption-opens-peer-port"));
         assert_eq!(code("10.0.0.11", ["a", "b"], true), Some("adoption-opens-ports"));

@@ -39,14 +39,14 @@ impl MemberResource {
         };
         change.record_incoming_member_in_session();
         let keys = self.ca_keys(&change.request.config, change.member());
-        let mut member_apply = change.build_apply_context(&keys);
-        match change.run_apply_as_owner(&mut member_apply).await {
-            Ok(up) => {
-                let alarms = self.alarm_warnings_after_apply(&change, &member_apply, &up).await;
+        let mut context = change.build_apply_context(&keys);
+        match change.run_apply_as_owner(&mut context).await {
+            Ok(outcome) => {
+                let alarms = self.alarm_warnings_after_apply(&change, &context, &outcome).await;
                 if alarms.has_errors() {
                     return change.request.failure_response(alarms);
                 }
-                change.success_response(&member_apply, &up, alarms)
+                change.success_response(&context, &outcome, alarms)
             }
             Err(
                 error @ MemberApplyError::Interrupted {
@@ -58,11 +58,11 @@ impl MemberResource {
                 let member = change.member();
                 let prior = &change.request.prior_state;
                 let session = self.connections.cluster_session(member.cluster.token());
-                let servers = member.cluster.servers.len();
+                let server_count = member.cluster.servers.len();
                 let errors = cluster_shrink_warnings::add_voter_count_to_errors(
                     apply_error_diagnostic(member, prior, &error).into(),
                     &session,
-                    servers,
+                    server_count,
                 );
                 change.request.failure_response(errors)
             }
@@ -72,16 +72,16 @@ impl MemberResource {
     async fn alarm_warnings_after_apply(
         &self,
         change: &DecodedApplyRequest<'_>,
-        member_apply: &MemberApplyContext<'_>,
-        up: &MemberApplyOutcome,
+        context: &MemberApplyContext<'_>,
+        outcome: &MemberApplyOutcome,
     ) -> Diagnostics {
-        match member_apply.etcd_client() {
+        match context.etcd_client() {
             // An initial member without a quorum can't report alarms yet.
-            Ok(etcd_client) if up.responded_with_quorum || !member_apply.verify_peer_connections => {
+            Ok(etcd_client) if outcome.responded_with_quorum || !context.verify_peer_connections => {
                 Box::pin(self.disarm_stale_alarms_and_warn(
                     &change.decoded_member,
                     etcd_client,
-                    up.status.as_ref(),
+                    outcome.status.as_ref(),
                     change.starts_from_old_data(),
                 ))
                 .await
@@ -142,11 +142,7 @@ impl<'a> DecodedApplyRequest<'a> {
         let decoded_member = &self.decoded_member;
         MemberApplyContext {
             connections: self.request.connections,
-            decoded_member,
-            member: &decoded_member.member,
-            topology: &decoded_member.topology,
-            layout: &decoded_member.layout,
-            version: &decoded_member.version,
+            decoded: decoded_member,
             ca_keys,
             verify_peer_connections: self.must_verify_peer_connections(),
             exists_in_terraform_state: !prior.is_null(),
@@ -198,11 +194,11 @@ impl<'a> DecodedApplyRequest<'a> {
 
     async fn run_apply_as_owner(
         &self,
-        member_apply: &mut MemberApplyContext<'_>,
+        context: &mut MemberApplyContext<'_>,
     ) -> Result<MemberApplyOutcome, MemberApplyError> {
-        let entity = member_key_in_process(self.member().cluster.token(), &self.member().server);
+        let member_key = member_key_in_process(self.member().cluster.token(), &self.member().server);
         self.request
-            .run_while_recorded_as_owner(entity, Box::pin(member_apply.run()), |outcome| {
+            .run_while_recorded_as_owner(member_key, Box::pin(context.run()), |outcome| {
                 matches!(
                     outcome,
                     Ok(_)
@@ -216,12 +212,12 @@ impl<'a> DecodedApplyRequest<'a> {
 
     fn success_response(
         &self,
-        member_apply: &MemberApplyContext<'_>,
-        up: &MemberApplyOutcome,
+        context: &MemberApplyContext<'_>,
+        outcome: &MemberApplyOutcome,
         mut diagnostics: Diagnostics,
     ) -> ApplyResponse {
         let member = self.member();
-        if let Some(snapshot_file) = member_apply.earlier_cluster_snapshot_url.get()
+        if let Some(snapshot_file) = context.earlier_cluster_snapshot_url.get()
             && self.is_first_report_of_message("earlier snapshots")
         {
             let cluster = &member.cluster.name;
@@ -229,27 +225,27 @@ impl<'a> DecodedApplyRequest<'a> {
         }
         diagnostics.append(other_members_not_verified_warning(
             &member.server,
-            &up.peer_verification.unverified_members,
+            &outcome.peer_verification.unverified_members,
         ));
         diagnostics.append(degraded_health_warning(
             &member.server,
-            &up.peer_verification.health_warnings,
+            &outcome.peer_verification.health_warnings,
         ));
         // Otherwise the refresh or the plan of this run has warned already.
         if self.request.prior_state.is_null() || drift::has_reconnect_service_drift(&self.request.prior_state) {
             diagnostics.append(auxiliary_services::auxiliary_service_warnings(
                 &self.decoded_member,
-                &up.reconnect_service_state,
-                up.lacks_etcdctl,
-                up.unmounted_snapshot_mount_point.as_deref(),
+                &outcome.reconnect_service_state,
+                outcome.lacks_etcdctl,
+                outcome.unmounted_snapshot_mount_point.as_deref(),
             ));
         }
-        diagnostics.append(moved_peers_not_dialed_warning(member, &up.peer_redial_warnings));
+        diagnostics.append(moved_peers_not_dialed_warning(member, &outcome.peer_redial_warnings));
         diagnostics.append(data_without_token::possibly_stale_data_warning(
             &member.server,
-            up.data_accepted_without_token,
+            outcome.data_accepted_without_token,
         ));
-        if let Some(arch) = up.arch.filter(|arch| *arch != Arch::Amd64) {
+        if let Some(arch) = outcome.arch.filter(|arch| *arch != Arch::Amd64) {
             diagnostics.extend(plan::unpinned_checksum_warning(
                 &self.request.prior_state,
                 &self.request.planned_state,
@@ -257,8 +253,8 @@ impl<'a> DecodedApplyRequest<'a> {
             ));
         }
         ApplyResponse {
-            state: state_after_apply(&self.request.prior_state, self.request.planned_state.clone(), up),
-            private: self.private_state_after_apply(up.responded_with_quorum).encode(),
+            state: state_after_apply(&self.request.prior_state, self.request.planned_state.clone(), outcome),
+            private: self.private_state_after_apply(outcome.responded_with_quorum).encode(),
             diagnostics,
         }
     }

@@ -15,34 +15,35 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 /// The warnings of a refresh or an apply about the services next to a member: the one for silent connections, the
-/// leader timer, and scheduled snapshots. `unmounted` is the mount point for snapshots, if nothing is mounted there.
+/// leader timer, and scheduled snapshots. `snapshot_mount_point` is the mount point for snapshots, if nothing is mounted there.
 pub(super) fn auxiliary_service_warnings(
     decoded: &DecodedMember,
     observed: &ObservedReconnectService,
     lacks_etcdctl: bool,
-    unmounted: Option<&str>,
+    snapshot_mount_point: Option<&str>,
 ) -> Diagnostics {
     let member = &decoded.member;
     let server = decoded.member.server.as_str();
     let service = reconnect_service::desired_reconnect_service(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
-    let fault = service
+    let failure = service
         .failure_that_apply_cannot_fix(observed)
         .filter(|_| member.tcp_retries2.is_none());
-    let not_closed = fault.map(|fault| MemberWarning::SilentConnectionsNotClosed {
+    let reconnect_warning = failure.map(|failure| MemberWarning::SilentConnectionsNotClosed {
         server,
         reconnect_unit_name: unit_name(&service.unit_instance_name),
-        reconnect_service_failure: fault,
+        reconnect_service_failure: failure,
         distribution: crate::config::distribution_wording::Distribution::Etcd,
     });
     let missing = MissingTimerTools {
         lacks_ss_command: observed.lacks_ss_command,
         lacks_etcdctl,
     };
-    let of_timer =
+    let timer_warning =
         missing_leader_timer_tools_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
-    let of_snapshots = unmounted.map(|mount_point| Warning::SnapshotDiskNotMounted { server, mount_point }.into());
-    [not_closed.map(Diagnostic::from), of_timer, of_snapshots]
+    let snapshot_warning =
+        snapshot_mount_point.map(|mount_point| Warning::SnapshotDiskNotMounted { server, mount_point }.into());
+    [reconnect_warning.map(Diagnostic::from), timer_warning, snapshot_warning]
         .into_iter()
         .flatten()
         .collect()

@@ -22,19 +22,19 @@ impl MemberResource {
     /// Whether the private keys of both the peer CA and the client CA are available. `None` if that depends on a value
     /// that is not known yet.
     pub(super) fn has_both_ca_keys(&self, config: &Value, cluster: &str) -> Option<bool> {
-        let both = self.ca_key_candidates(config, cluster);
-        if both.iter().any(|sources| sources.iter().all(Value::is_null)) {
+        let candidates = self.ca_key_candidates(config, cluster);
+        if candidates.iter().any(|sources| sources.iter().all(Value::is_null)) {
             return Some(false);
         }
         let is_given = |sources: &[Value; 3]| sources.iter().any(|key| key.as_str().is_some());
-        both.iter().all(is_given).then_some(true)
+        candidates.iter().all(is_given).then_some(true)
     }
 
     /// The possible values of the peer CA's key and of the client CA's key, each in order of precedence: from the
     /// member, from its cluster, and from the provider's configuration.
     fn ca_key_candidates(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
         let [peer, client] = match self.connections.ca_keys_if_known(cluster) {
-            Some(given) => [given.peer_private_key, given.client_private_key].map(Value::from),
+            Some(keys) => [keys.peer_private_key, keys.client_private_key].map(Value::from),
             None => [Value::Unknown, Value::Unknown],
         };
         let cas = config.get(MEMBER.cluster().certificate_authorities());
@@ -42,12 +42,12 @@ impl MemberResource {
             (MEMBER.peer_ca_private_key_wo(), CLUSTER_CAS.peer(), peer),
             (MEMBER.client_ca_private_key_wo(), CLUSTER_CAS.client(), client),
         ]
-        .map(|(own, kind, of_provider)| {
-            let of_cluster = match cas.is_unknown() || cas.get(kind).is_unknown() {
+        .map(|(argument, kind, provider_key)| {
+            let cluster_key = match cas.is_unknown() || cas.get(kind).is_unknown() {
                 true => Value::Unknown,
                 false => cas.get(kind).get(CA.private_key()).clone(),
             };
-            [config.get(own).clone(), of_cluster, of_provider]
+            [config.get(argument).clone(), cluster_key, provider_key]
         })
     }
 }

@@ -30,13 +30,13 @@ pub(super) fn expiry_contradicts_planned_lifetime(prior: &Value, planned: &Value
     kinds.into_iter().any(|(kind, ca)| {
         let ca = planned.get(MEMBER.cluster().certificate_authorities()).get(ca);
         let ca = ca.known(CA.certificate()).and_then(|pem| parse(pem).ok());
-        let end = prior
+        let expiry = prior
             .get(MEMBER.certificate_expiry())
             .known(kind)
             .and_then(parse_rfc3339);
-        end.zip(ca).is_some_and(|(end, ca)| match desired {
-            Some(lifetime) => end > clock::now() + lifetime + CLOCK_SKEW_ALLOWANCE,
-            None => end < ca.not_after,
+        expiry.zip(ca).is_some_and(|(expiry, ca)| match desired {
+            Some(lifetime) => expiry > clock::now() + lifetime + CLOCK_SKEW_ALLOWANCE,
+            None => expiry < ca.not_after,
         })
     })
 }
@@ -55,23 +55,32 @@ pub(super) fn lifetime_extended_warning(prior: &Value, planned: &Value) -> Optio
     (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
 }
 
-/// The new value of `certificates_issued`: the entries of the state `before` and the given PEM `certificates`, without
+/// The new value of `certificates_issued`: the entries of the state `prior` and the given PEM `certificates`, without
 /// those that have expired.
-pub(super) fn updated_certificates_issued(before: &Value, certificates: &BTreeMap<String, String>) -> Value {
-    let mut all = before.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
+pub(super) fn updated_certificates_issued(prior: &Value, certificates: &BTreeMap<String, String>) -> Value {
+    let mut issued = prior.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
     let leaves = certificates
         .values()
         .filter_map(|pem| parse(pem).ok())
-        .filter(|one| !one.is_ca);
-    if all.len() < MAX_RECORDED_CERTIFICATES {
-        all.extend(leaves.map(|one| {
+        .filter(|certificate| !certificate.is_ca);
+    if issued.len() < MAX_RECORDED_CERTIFICATES {
+        issued.extend(leaves.map(|certificate| {
             (
-                one.serial.to_string(),
-                one.not_after.format(&Rfc3339).unwrap_or_default().into(),
+                certificate.serial.to_string(),
+                certificate.not_after.format(&Rfc3339).unwrap_or_default().into(),
             )
         }));
     }
     let now = clock::now();
-    all.retain(|_, end| end.as_str().and_then(parse_rfc3339).is_some_and(|end| end > now));
-    if all.is_empty() { Value::Null } else { Value::Map(all) }
+    issued.retain(|_, expiry| {
+        expiry
+            .as_str()
+            .and_then(parse_rfc3339)
+            .is_some_and(|expiry| expiry > now)
+    });
+    if issued.is_empty() {
+        Value::Null
+    } else {
+        Value::Map(issued)
+    }
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::warnings::Warning;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, REFRESH_TIMEOUT, decode_member};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
-use crate::backend::etcd::member::version_change::version_report_from_status;
+use crate::backend::etcd::member::versions::change::version_report_from_status;
 use crate::blocks::ownership::change_order_refusals::{
     refuse_join_with_blocking_change, refuse_server_swap_with_restart, too_few_members_stay_to_restart,
 };
@@ -26,12 +26,12 @@ pub(super) async fn check_plan_against_cluster_change(
     prior: &Value,
     planned: &Value,
 ) -> Diagnostics {
-    let found = [
+    let diagnostics = [
         check_restart_and_join_order(connections, prior, planned).await,
         no_compaction_warning(connections, prior, planned),
         rollback_revision_not_bumped_warning(connections, planned),
     ];
-    found.into_iter().flatten().collect()
+    diagnostics.into_iter().flatten().collect()
 }
 
 async fn check_restart_and_join_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
@@ -58,8 +58,8 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             return Some(refusal);
         }
     }
-    let desired = minor(planned, MEMBER.version())?;
-    match desired.cmp(&minor(prior, MEMBER.running_version())?) {
+    let desired_minor = minor(planned, MEMBER.version())?;
+    match desired_minor.cmp(&minor(prior, MEMBER.running_version())?) {
         Ordering::Equal => None,
         Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
             refuse_join_with_blocking_change(&session, prior, planned, "`version`")
@@ -69,7 +69,7 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             let staying = query_versions_of_staying_members(connections, prior, planned)
                 .await
                 .unwrap_or_default();
-            match can_join_before_others_restart(desired, &staying) {
+            match can_join_before_others_restart(desired_minor, &staying) {
                 true => None,
                 false => refuse_server_swap_with_restart(&session, prior, planned, "`version`"),
             }
@@ -107,7 +107,7 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
     let options = planned.get(MEMBER.config());
     let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
         && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
-    let is_set = options.is_unknown()
+    let has_compaction_option = options.is_unknown()
         || DEFAULT_COMPACTION_OPTIONS
             .iter()
             .any(|(option, _)| !options.entry(option).is_null());
@@ -118,7 +118,7 @@ fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Val
             .once_per_run
             .mark_reported_if_first_in_run("no compaction")
     };
-    (prior.is_null() && is_restored && !is_set && is_first())
+    (prior.is_null() && is_restored && !has_compaction_option && is_first())
         .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
 }
 

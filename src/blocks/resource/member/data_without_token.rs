@@ -3,7 +3,7 @@
 use super::schema::MemberModel;
 use super::warnings::Warning;
 use crate::backend::etcd::member::apply_context::PriorMember;
-use crate::backend::etcd::member::data_ownership::DataAcceptedWithoutToken;
+use crate::backend::etcd::member::data::ownership::DataAcceptedWithoutToken;
 use crate::config::field::Field;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;
@@ -24,10 +24,10 @@ pub(super) fn prior_member_from_state(prior: &Value, member: &MemberModel) -> Pr
             cluster_id,
             member_id: member,
         }),
-        server_at_old_address: server.filter(|before| {
-            member
-                .server_model()
-                .is_some_and(|now| before.default_ssh_address() != now.default_ssh_address() || before.ssh != now.ssh)
+        server_at_old_address: server.filter(|old| {
+            member.server_model().is_some_and(|planned| {
+                old.default_ssh_address() != planned.default_ssh_address() || old.ssh != planned.ssh
+            })
         }),
     }
 }

@@ -3,9 +3,8 @@
 use super::drift;
 use super::schema::MemberModel;
 use super::warnings::Warning;
-use crate::backend::etcd::member::errors::DesiredFilesError;
-use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::observation::FaultySnapshotSetting;
+use crate::backend::etcd::member::errors::{DesiredFilesError, MemberApplyError};
+use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::join_checks::ADVICE_BEFORE_CA_ROTATION;
 use crate::core::membership::member::MemberRefusal;
@@ -51,9 +50,9 @@ pub(super) fn moved_peers_not_dialed_warning(
 /// says "is not up" only if there is no `prior` state, since an existing member may still be running.
 pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error: &MemberApplyError) -> Diagnostic {
     let existed = !prior.is_null();
-    let at = match error {
+    let path = match error {
         MemberApplyError::BinaryInstallOrCheckFailed(_) => MEMBER.binary().to_path(),
-        MemberApplyError::SnapshotScheduleBlocked { setting: at, .. } => match at {
+        MemberApplyError::SnapshotScheduleBlocked { setting, .. } => match setting {
             FaultySnapshotSetting::WholeAttribute => MEMBER.snapshots().to_path(),
             FaultySnapshotSetting::Schedule => MEMBER.snapshots().schedule().to_path(),
             FaultySnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
@@ -78,7 +77,7 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
         },
         _ => MEMBER.server().to_path(),
     };
-    let what = if matches!(error, MemberApplyError::AdoptionReverted { .. }) {
+    let outcome = if matches!(error, MemberApplyError::AdoptionReverted { .. }) {
         "was not adopted"
     } else if existed && error.left_member_unchanged() {
         "was not changed"
@@ -102,8 +101,8 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
         }
         _ => error.to_string(),
     };
-    Diagnostic::error(format!("Member {} {what}", member.server), detail)
-        .at(at)
+    Diagnostic::error(format!("Member {} {outcome}", member.server), detail)
+        .at(path)
         .with_default_code(Some(error.code()))
 }
 
@@ -111,11 +110,11 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
 /// for Terraform's state. Empty if there is nothing to add.
 fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) -> String {
     let cluster = &member.cluster.name;
-    let data = member.data_dir();
+    let data_dir = member.data_dir();
     match refusal {
-        MemberRefusal::ForeignFilesInDataDir => format!(" The data directory is {data}."),
+        MemberRefusal::ForeignFilesInDataDir => format!(" The data directory is {data_dir}."),
         MemberRefusal::TokenAndIdsUnreadable | MemberRefusal::DataIdsDifferAndNoQuorum => {
-            format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data}.")
+            format!(" The file is /etc/etcd/{cluster}/token. The data directory is {data_dir}.")
         }
         MemberRefusal::DataInOtherDirectory(_) if existed => {
             " Before that, remove this member from the state (`terraform state rm`), because the state has a different data directory too."
@@ -123,7 +122,7 @@ fn refusal_advice(member: &MemberModel, existed: bool, refusal: &MemberRefusal) 
         }
         MemberRefusal::BelongsToOtherCluster(_) => {
             let layout = ClusterName::parse(cluster).ok();
-            let layout = layout.and_then(|name| Layout::new(&name, Some(&data)).ok());
+            let layout = layout.and_then(|name| Layout::new(&name, Some(&data_dir)).ok());
             layout.map_or_else(String::new, |layout| {
                 let command = manual_cleanup::cleanup_command(&layout);
                 format!("\nTo move that data aside, run as root on the server:\n\n  {command}")

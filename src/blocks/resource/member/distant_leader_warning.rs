@@ -22,7 +22,7 @@ pub(super) fn leader_far_from_majority_warning(
         .leader_preference()
         .unwrap_or_else(|| cluster.leader_preference());
     let leader = names.get(&status.leader_id).filter(|_| !status.is_learner)?;
-    let (far, near) = preference.round_trips_if_other_leads_faster(leader, &member.server)?;
+    let (leader_ms, own_ms) = preference.round_trips_if_other_leads_faster(leader, &member.server)?;
     let near_servers = cluster
         .servers
         .iter()
@@ -30,8 +30,8 @@ pub(super) fn leader_far_from_majority_warning(
     let networks: BTreeSet<&str> = near_servers.map(|(_, server)| server.network.as_str()).collect();
     let warning = Warning::LeaderFarFromMajority {
         cluster: &cluster.name,
-        leader_name_and_round_trip_ms: (leader, far),
-        nearer_member_name_and_round_trip_ms: (&member.server, near),
+        leader_name_and_round_trip_ms: (leader, leader_ms),
+        nearer_member_name_and_round_trip_ms: (&member.server, own_ms),
         nearer_member_id: status.member_id,
         suggested_leader_networks: preference.is_indifferent().then_some(networks),
     };

@@ -24,7 +24,7 @@ const UNREACHABLE_SERVER_DRIFT_KEY: &str = "server";
 pub(super) fn awaits_adoption(state: &Value, observed: &ObservedMemberServer) -> bool {
     observed.cluster_token.is_none()
         && (observed.pre_adoption_service_is_running()
-            || (is_adoption_pending(state) && observed.pre_adoption_service.is_some()))
+            || (is_adoption_pending(state) && observed.adoption.old_service.is_some()))
 }
 
 /// Adds an entry to `drift` if `damage` is data that was copied from another server, which no other attribute shows.
@@ -179,7 +179,7 @@ fn drift_kinds(state: &Value) -> impl Iterator<Item = Option<DriftKind>> {
     drift.map(|(_, value)| value.as_str().and_then(DriftKind::from_drift_value))
 }
 
-/// Whether the state's `drift` has an entry of one of the kinds in `any`.
-fn has_drift_of_any_kind(state: &Value, any: &[DriftKind]) -> bool {
-    drift_kinds(state).flatten().any(|kind| any.contains(&kind))
+/// Whether the state's `drift` has an entry of one of the kinds in `kinds`.
+fn has_drift_of_any_kind(state: &Value, kinds: &[DriftKind]) -> bool {
+    drift_kinds(state).flatten().any(|kind| kinds.contains(&kind))
 }

@@ -49,21 +49,21 @@ fn refuse_ssh_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics
     let version = planned.known(MEMBER.version()).map(Version::parse);
     let servers = planned.get(MEMBER.cluster().servers());
     let is_name = |address: &str| matches!(address.parse(), Ok(IpOrDnsName::Name(_)));
-    let why = |server: &Value| {
+    let reason = |server: &Value| {
         let name = server.known(SERVER.public_address()).is_some_and(is_name);
         let linked = server.known(SERVER.outbound_only()) == Some(true);
         linked
             .then_some("is outbound_only")
             .or(name.then_some("has a DNS name as public_address"))
     };
-    let found = servers
+    let unsupported = servers
         .as_map()
         .into_iter()
         .flatten()
-        .find_map(|(name, server)| Some((name, why(server)?)));
-    if let (Some(Ok(version)), Some((server, why))) = (version, found)
+        .find_map(|(name, server)| Some((name, reason(server)?)));
+    if let (Some(Ok(version)), Some((server, reason))) = (version, unsupported)
         && version.nearest_known_minor() == MinorVersion::V3_4
     {
-        diagnostics.push(MemberBlockRefusal::ServerSetupNeedsEtcd35OrLater { server, reason: why }.into());
+        diagnostics.push(MemberBlockRefusal::ServerSetupNeedsEtcd35OrLater { server, reason }.into());
     }
 }

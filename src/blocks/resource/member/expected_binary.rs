@@ -2,7 +2,6 @@
 
 use crate::backend::etcd::member::binary::ExpectedBinary;
 use crate::backend::etcd::member::binary::file_ownership::UploadedBinaries;
-use crate::config::field::Field;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::plugin::value::Value;
 
@@ -10,19 +9,26 @@ use crate::plugin::value::Value;
 /// whether its source has changed, and the previous upload.
 pub(super) fn from_state_and_plan(prior: &Value, planned: &Value) -> ExpectedBinary {
     let binary = planned.get(MEMBER.binary());
-    let on_server = binary.known(BINARY.host_path()).is_some();
-    let of_program = on_server || binary.known(BINARY.upload()).is_some();
-    let same = |name: Field| prior.get(name) == planned.get(name);
-    let given = binary.known(BINARY.sha256()).filter(|_| of_program);
+    let is_preinstalled = binary.known(BINARY.host_path()).is_some();
+    let is_uploaded = binary.known(BINARY.upload()).is_some();
+    let same_version = prior.get(MEMBER.version()) == planned.get(MEMBER.version());
+    let same_source = prior.get(MEMBER.binary()) == binary;
+
+    // The checksum of a download is that of its archive.
+    let configured = binary.known(BINARY.sha256()).filter(|_| is_preinstalled || is_uploaded);
     // The user manages a preinstalled binary, so another build of the same version is accepted.
-    let left = prior.known(MEMBER.binary_sha256());
-    let left = left.filter(|_| !on_server && same(MEMBER.version().untyped()) && same(MEMBER.binary().untyped()));
-    let elsewhere =
-        !prior.is_null() && same(MEMBER.version().untyped()) && !same(MEMBER.binary().untyped()) && !on_server;
-    let mut known = ExpectedBinary::new(given.or(left).map(str::to_ascii_lowercase), elsewhere);
-    let uploaded = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
-    known.previously_uploaded_binaries = uploaded.map(|(version, local)| UploadedBinaries::new(version, local));
-    known
+    let last_applied = prior
+        .known(MEMBER.binary_sha256())
+        .filter(|_| !is_preinstalled && same_version && same_source);
+    let source_has_changed = !prior.is_null() && same_version && !same_source && !is_preinstalled;
+
+    let mut expected = ExpectedBinary::new(
+        configured.or(last_applied).map(str::to_ascii_lowercase),
+        source_has_changed,
+    );
+    let last_upload = prior.known(MEMBER.version()).zip(prior.known(MEMBER.binary().upload()));
+    expected.previously_uploaded_binaries = last_upload.map(|(version, local)| UploadedBinaries::new(version, local));
+    expected
 }
 
 #[cfg(test)]

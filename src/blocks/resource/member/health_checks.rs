@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::DecodedMember;
 use super::warnings::Warning;
+use crate::backend::etcd::member::data::{copies, transfer};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::{copied_data_detection, database_transfer};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::service_attribute::ServiceState;
 use crate::core::membership::data_damage::DataDamage;
@@ -45,10 +45,10 @@ impl MemberHealthChecks<'_> {
     /// A warning if certificates of the member have expired.
     pub(super) fn expired_certificates_warning(
         &self,
-        ended: &BTreeMap<&'static str, OffsetDateTime>,
+        expired: &BTreeMap<&'static str, OffsetDateTime>,
     ) -> Option<Diagnostic> {
         self.cluster_health_checks()
-            .expired_certificates_warning(&self.decoded_member.member.server, ended)
+            .expired_certificates_warning(&self.decoded_member.member.server, expired)
     }
 
     /// The warnings for a member whose service is not running: that the cluster has no quorum, if so.
@@ -65,18 +65,18 @@ impl MemberHealthChecks<'_> {
     /// Examines a running member that does not respond. Returns the warnings, and the service state to record if the
     /// other members have a quorum.
     pub(super) async fn diagnose_unresponsive(&self, host: &Host) -> (Option<ServiceState>, Diagnostics) {
-        let of_cluster = self.cluster_health_checks();
-        let member_states = of_cluster.observe_member_states().await;
+        let checks = self.cluster_health_checks();
+        let member_states = checks.observe_member_states().await;
         let has_quorum = member_states.has_quorum();
         if has_quorum == Some(false) {
             return (
                 None,
-                of_cluster.no_quorum_warning(&member_states).await.into_iter().collect(),
+                checks.no_quorum_warning(&member_states).await.into_iter().collect(),
             );
         }
         let server = &self.decoded_member.member.server;
         let warning = Diagnostic::from(
-            match database_transfer::received_database_bytes(host, &self.decoded_member.member.cluster.name).await {
+            match transfer::received_database_bytes(host, &self.decoded_member.member.cluster.name).await {
                 Some(received_bytes) => Warning::MemberReceivingDatabase { server, received_bytes },
                 None => Warning::MemberUnresponsive {
                     server,
@@ -100,14 +100,14 @@ impl MemberHealthChecks<'_> {
             layout,
             ..
         } = self.decoded_member;
-        let probe = ObserveOptions {
+        let options = ObserveOptions {
             read_member_id_from_wal: true,
             ..ObserveOptions::default()
         };
-        let observed = observe::observe(host, member, layout, probe).await.ok()?;
+        let observed = observe::observe(host, member, layout, options).await.ok()?;
         // A survey would wait for this member again. If the others have a quorum, the plan shows it as unresponsive
         // anyway.
-        copied_data_detection::detect_copied_member_data(member, topology, &observed, None)
+        copies::detect_copied_member_data(member, topology, &observed, None)
     }
 
     /// Queries the member for its status and member list. `None` if it does not respond. Connecting and querying may
@@ -131,18 +131,18 @@ impl MemberHealthChecks<'_> {
         host: &Host,
         observed: &ObservedMemberServer,
     ) -> StartupOutcome {
-        let until = Instant::now() + STARTUP_TIMEOUT;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             if let Some(response) = self.query_status_and_member_list(QUERY_TIMEOUT).await {
                 return StartupOutcome::Responded(response);
             }
             if let Ok(process) = observe::observe_process(host, &self.decoded_member.layout, QUERY_TIMEOUT).await
-                && process != observed.process
+                && process != observed.service.process
             {
                 return StartupOutcome::Exited;
             }
-            if !observed.started_recently
-                || Instant::now() >= until
+            if !observed.service.started_recently
+                || Instant::now() >= deadline
                 || self
                     .connections
                     .sleep_unless_stopped(Duration::from_millis(300))
@@ -169,7 +169,7 @@ impl MemberHealthChecks<'_> {
     /// A warning if the member's process keeps exiting, and the member does not respond with a leader.
     pub(super) async fn detect_crash_loop(&self, host: &Host, observed: &ObservedMemberServer) -> Option<Diagnostic> {
         let server = &self.decoded_member.member.server;
-        if !observed.is_crash_looping || self.responds_with_leader(server).await {
+        if !observed.service.is_crash_looping || self.responds_with_leader(server).await {
             return None;
         }
         Some(self.crash_loop_warning(host).await)

@@ -40,24 +40,24 @@ impl MemberResource {
         &self,
         request: &ImportRequest,
     ) -> Result<(Value, Option<TerraformObjectId>), Diagnostics> {
-        let given = import_id::parse_member_import(request, "etcd_member")?;
-        let found = read_cluster(&self.connections, &given).await?;
-        let what = format!("The member on server {}", given.member_server_name);
-        let member = found
+        let import = import_id::parse_member_import(request, "etcd_member")?;
+        let cluster = read_cluster(&self.connections, &import).await?;
+        let subject = format!("The member on server {}", import.member_server_name);
+        let member = cluster
             .members
-            .get(&given.member_server_name)
+            .get(&import.member_server_name)
             .cloned()
             .unwrap_or_default();
-        let state = match &given.pre_adoption_service {
+        let state = match &import.pre_adoption_service {
             Some(_) => Ok(state_of_member_to_adopt(
-                &given.member_server_name,
-                found.cluster_attributes,
+                &import.member_server_name,
+                cluster.cluster_attributes,
                 &member,
             )),
-            None => state_of_provider_made_member(&given.member_server_name, found.cluster_attributes, &member),
+            None => state_of_provider_made_member(&import.member_server_name, cluster.cluster_attributes, &member),
         };
         let state = with_schema_defaults(
-            state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &what, &problem))?,
+            state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &subject, &problem))?,
         );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::plan_computed_attributes(&Value::Null, state);
@@ -65,7 +65,7 @@ impl MemberResource {
             return Err(diagnostics);
         }
         let mut state = state.unknown_as_null();
-        if let Some(service) = &given.pre_adoption_service {
+        if let Some(service) = &import.pre_adoption_service {
             set_pre_adoption_attributes(&mut state, &member, service);
         }
         Ok((state, member.owning_terraform_object))
@@ -98,7 +98,9 @@ fn set_pre_adoption_attributes(state: &mut Value, member: &ImportedMember, servi
 /// a server.
 fn with_schema_defaults(mut state: Value) -> Value {
     for attribute in schema::schema().attributes {
-        if let (Some(default), true) = (attribute.default, state.entry(attribute.name).is_null()) {
+        if let Some(default) = attribute.default
+            && state.entry(attribute.name).is_null()
+        {
             state.set_entry(attribute.name, default);
         }
     }
@@ -106,19 +108,19 @@ fn with_schema_defaults(mut state: Value) -> Value {
 }
 
 /// The imported state of a member that this provider did not create.
-fn state_of_member_to_adopt(server: &str, cluster: Value, found: &ImportedMember) -> Value {
-    let version = found
+fn state_of_member_to_adopt(server: &str, cluster: Value, member: &ImportedMember) -> Value {
+    let version = member
         .version
         .as_deref()
         .and_then(|version| Version::parse(version).ok());
-    let executable = found.executable_path.as_deref().unwrap_or_default();
+    let executable = member.executable_path.as_deref().unwrap_or_default();
     object!(MEMBER {
         cluster,
         server,
-        version: found.version.clone(),
+        version: member.version.clone(),
         binary: version.map_or(Value::Null, |version| binary_attribute(executable, &version)),
-        data_dir: found.data_dir_if_adopted.clone(),
-        config: config_attribute(found.extra_options_if_adopted.clone())
+        data_dir: member.data_dir_if_adopted.clone(),
+        config: config_attribute(member.extra_options_if_adopted.clone())
     })
 }
 
@@ -143,13 +145,13 @@ fn config_attribute(extra: BTreeMap<String, String>) -> Value {
 
 /// The imported state of a member that this provider created, from the files on its server. The error explains why the
 /// member can't be imported.
-fn state_of_provider_made_member(server: &str, cluster: Value, found: &ImportedMember) -> Result<Value, String> {
-    let (Some(configuration), Some(executable)) = (&found.config_file_contents, &found.executable_path) else {
+fn state_of_provider_made_member(server: &str, cluster: Value, member: &ImportedMember) -> Result<Value, String> {
+    let (Some(configuration), Some(executable)) = (&member.config_file_contents, &member.executable_path) else {
         return Err(
             "The member's configuration or service is missing on the server. Run `terraform apply` without an import to create the member.".into(),
         );
     };
-    let version = found
+    let version = member
         .version
         .as_deref()
         .and_then(|version| Version::parse(version).ok());
@@ -173,18 +175,21 @@ fn state_of_provider_made_member(server: &str, cluster: Value, found: &ImportedM
         data_dir,
         config: config_attribute(without_default_compaction(
             user_options_in_config_file(configuration, &version),
-            found
+            member
         )),
-        snapshots: found.snapshots_attribute.clone()
+        snapshots: member.snapshots_attribute.clone()
     }))
 }
 
-/// Removes the compaction options from `all` if they are the defaults of a cluster that was bootstrapped empty. Such a
+/// Removes the compaction options from `options` if they are the defaults of a cluster that was bootstrapped empty. Such a
 /// cluster compacts without any option in `config`.
-fn without_default_compaction(mut all: BTreeMap<String, String>, found: &ImportedMember) -> BTreeMap<String, String> {
-    let is_default = |(option, value): &(&str, &str)| all.get(*option).is_some_and(|given| given == value);
-    if found.empty_bootstrap_time.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
-        all.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));
+fn without_default_compaction(
+    mut options: BTreeMap<String, String>,
+    member: &ImportedMember,
+) -> BTreeMap<String, String> {
+    let is_default = |(option, value): &(&str, &str)| options.get(*option).is_some_and(|given| given == value);
+    if member.empty_bootstrap_time.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
+        options.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));
     }
-    all
+    options
 }

@@ -3,7 +3,7 @@
 
 use super::quota::quota_bytes;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
-use crate::backend::etcd::member::join_preconditions;
+use crate::backend::etcd::member::peers::join_preconditions;
 use crate::blocks::ownership::change_order_refusals::refuse_replace_with_new_minor_version;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::join_checks::{JoinPreconditions, JoinRefusal, join_refusal};
@@ -48,14 +48,14 @@ impl MemberResource {
         if !replaces && !refresh_found_no_data_on_server(&session, server) {
             return None;
         }
-        let (mut facts, minors) = self
+        let (mut preconditions, minors) = self
             .query_join_preconditions_and_versions(planned)
             .await
             .unwrap_or_default();
         if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
-            facts.has_ca_keys = self.has_both_ca_keys(config, planned.known(MEMBER.cluster().name())?);
+            preconditions.has_ca_keys = self.has_both_ca_keys(config, planned.known(MEMBER.cluster().name())?);
         }
-        match join_refusal(&facts) {
+        match join_refusal(&preconditions) {
             Some(refusal) => Some(join_refused_error(server, replaces, refusal)),
             None if replaces => refuse_replace_with_new_minor_version(planned, &minors),
             None => None,
@@ -70,8 +70,8 @@ impl MemberResource {
         } = decode_member(planned).ok()?;
         // A server that this plan changes may be another machine afterward.
         let servers = planned.get(MEMBER.cluster().servers());
-        let is_asked = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
-        member.cluster.servers.retain(|name, _| is_asked(name));
+        let is_stable_peer = |name: &String| *name != member.server && servers.entry(name).is_wholly_known();
+        member.cluster.servers.retain(|name, _| is_stable_peer(name));
         let others: Vec<String> = member.cluster.servers.keys().cloned().collect();
         let etcd_client =
             client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, REFRESH_TIMEOUT)
@@ -92,22 +92,22 @@ impl MemberResource {
 /// Whether this run's refresh of a bootstrapped cluster found no data on the server, or did not have the server yet. A
 /// member with data continues with it, and does not join.
 fn refresh_found_no_data_on_server(session: &ClusterSession, server: &str) -> bool {
-    let absent = session
+    let unavailable = session
         .cluster_observations
         .unavailable_servers()
         .filter(|_| session.cluster_observations.is_bootstrapped() == Some(true));
-    absent.is_some_and(|absent| {
-        let is_new = !absent.unreachable.contains(server)
+    unavailable.is_some_and(|unavailable| {
+        let is_new = !unavailable.unreachable.contains(server)
             && !session
                 .cluster_observations
                 .tokens_and_cas_by_server()
                 .contains_key(server);
-        is_new || absent.without_data.contains(server)
+        is_new || unavailable.without_data.contains(server)
     })
 }
 
 fn join_refused_error(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
-    let (at, until_then) = match refusal {
+    let (path, interim_advice) = match refusal {
         JoinRefusal::QuotaTooSmall { .. } => (MEMBER.config().to_path(), ""),
         JoinRefusal::NoCaKeys if replaces => (
             MEMBER.server().to_path(),
@@ -115,8 +115,8 @@ fn join_refused_error(server: &str, replaces: bool, refusal: JoinRefusal) -> Dia
         ),
         JoinRefusal::NoCaKeys => (MEMBER.server().to_path(), ""),
     };
-    let detail = format!("This step changed nothing. {refusal}{until_then}");
+    let detail = format!("This step changed nothing. {refusal}{interim_advice}");
     Diagnostic::error(format!("A new member on {server} could not join"), detail)
-        .at(at)
+        .at(path)
         .with_default_code(Some(refusal.into()))
 }

@@ -22,7 +22,8 @@ impl MemberResource {
     pub(super) async fn leave_cluster(
         &self,
         mut decoded: DecodedMember,
-        (private, planned_cluster_outcome): (&PrivateState, PlannedClusterOutcome),
+        private: &PrivateState,
+        planned_cluster_outcome: PlannedClusterOutcome,
         timeout: Duration,
     ) -> Diagnostics {
         let (reason, owner) = match private.has_flag(PrivateFlag::PlanCreatesResource) {
@@ -68,18 +69,16 @@ impl MemberResource {
             terraform_object_id: private.terraform_object_id.clone(),
             timeout,
         };
-        delete
-            .run(&steps, |departed| removal_diagnostic(&steps, departed))
-            .await
+        delete.run(&steps, |outcome| removal_diagnostic(&steps, outcome)).await
     }
 }
 
-fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Option<Diagnostic> {
-    let member = leave.member;
-    let data_dir = leave.layout.data_dir().to_string();
+fn removal_diagnostic(removal: &MemberRemoval<'_>, outcome: RemovalOutcome) -> Option<Diagnostic> {
+    let member = removal.member;
+    let data_dir = removal.layout.data_dir().to_string();
     let server = &member.server;
     let cluster = &member.cluster.name;
-    match departed {
+    match outcome {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
         RemovalOutcome::ServerUnreachable {
             is_still_in_member_list: was_last,
@@ -88,7 +87,7 @@ fn removal_diagnostic(leave: &MemberRemoval<'_>, departed: RemovalOutcome) -> Op
             server,
             was_last_member: was_last,
             suggested_tls_config_lines: revocations::hcl_to_revoke_member_certificates(member),
-            cleanup_command: manual_cleanup::cleanup_command(leave.layout),
+            cleanup_command: manual_cleanup::cleanup_command(removal.layout),
             data_dir,
             error,
         })),

@@ -51,12 +51,12 @@ pub(super) fn plan_scrape_target(planned: &mut Value, topology: Option<&Topology
     });
     let targets = vec![metrics.listen_address(server).to_string().into()];
     planned.set(MEMBER.scrape_target(), object!(SCRAPE_TARGET { targets, labels }));
-    let taken = [
+    let ports_in_use = [
         (server.peer_port, "peers"),
         (server.client_port, "clients"),
         (SSH_LINK_PORT, "links"),
     ];
-    let (port, purpose) = taken.into_iter().find(|(port, _)| *port == metrics.port)?;
+    let (port, purpose) = ports_in_use.into_iter().find(|(port, _)| *port == metrics.port)?;
     Some(invalid_metrics_error(
         METRICS.port(),
         format!("On server {name}, port {port} is already used for {purpose}. Choose a different port."),

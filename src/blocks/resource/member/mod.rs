@@ -39,12 +39,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::backend::etcd::member::DecodedMember;
+use crate::config::distribution_wording::Distribution;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
+use crate::fleet::members::removal_outcome::with_delete_timeout;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{
@@ -54,6 +56,9 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
+use auxiliary_services::check_server_has_leader_timer_tools;
+use cluster_change_checks::check_plan_against_cluster_change;
+use download_checks::check_download_tools;
 use ownership::RESOURCE_TYPE;
 use refusals::MemberBlockRefusal;
 use schema::MemberModel;
@@ -73,10 +78,22 @@ impl MemberResource {
         Self { connections }
     }
 
+    /// The checks of a plan that may query servers. The large futures are boxed, to fit a thread's stack.
+    async fn check_against_servers(&self, prior: &Value, planned: &Value, config: &Value) -> Diagnostics {
+        let connections = &self.connections;
+        let mut diagnostics = self.check_minor_version_change(prior, planned).await;
+        diagnostics.append(Box::pin(check_plan_against_cluster_change(connections, prior, planned)).await);
+        diagnostics.extend(Box::pin(check_download_tools(connections, prior, planned)).await);
+        diagnostics.extend(Box::pin(check_server_has_leader_timer_tools(connections, prior, planned)).await);
+        diagnostics.append(self.check_quota_and_version_fit_data(prior, planned, config).await);
+        diagnostics.append(Box::pin(self.check_join_or_record_existing_member(prior, planned, config)).await);
+        diagnostics
+    }
+
     /// Plans new certificates if the current ones do not match the configured lifetime, and the CA keys to issue them
     /// are available. Also plans `certificates_issued`.
     fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
-        let mut reported = Diagnostics::new();
+        let mut warnings = Diagnostics::new();
         if certificate_lifetime::expiry_contradicts_planned_lifetime(prior, planned)
             && let Ok(DecodedMember { member, .. }) = decode_member(prior)
             && let CaKeys {
@@ -92,7 +109,7 @@ impl MemberResource {
                     .once_per_run
                     .mark_reported_if_first_in_run("lifetime")
             };
-            reported = certificate_lifetime::lifetime_extended_warning(prior, planned)
+            warnings = certificate_lifetime::lifetime_extended_warning(prior, planned)
                 .filter(is_first)
                 .into_iter()
                 .collect();
@@ -102,13 +119,13 @@ impl MemberResource {
             _ => prior.get(MEMBER.certificates_issued()).clone(),
         };
         planned.set(MEMBER.certificates_issued(), issued);
-        reported
+        warnings
     }
 }
 
 fn decode_member(block: &Value) -> Result<DecodedMember, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
-    let unreadable = |what: String| Diagnostics::from(Diagnostic::error("The member can't be read", what));
+    let unreadable = |detail: String| Diagnostics::from(Diagnostic::error("The member can't be read", detail));
     let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut diagnostics);
     let Some(topology) = topology else {
         return Err(if diagnostics.has_errors() {
@@ -160,7 +177,8 @@ impl Resource for MemberResource {
     }
 
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
-        let of_adoption = Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
+        let adoption_diagnostics =
+            Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
         let (mut planned, mut diagnostics) = plan::plan_computed_attributes(&request.prior, request.planned);
         // A planned member means that its cluster stays.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
@@ -170,30 +188,9 @@ impl Resource for MemberResource {
                 .record_plan_keeps_cluster();
         }
         if !diagnostics.has_errors() {
-            diagnostics.append(self.check_minor_version_change(&request.prior, &planned).await);
             diagnostics.append(
-                Box::pin(cluster_change_checks::check_plan_against_cluster_change(
-                    &self.connections,
-                    &request.prior,
-                    &planned,
-                ))
-                .await,
-            );
-            let download = Box::pin(download_checks::check_download_tools(
-                &self.connections,
-                &request.prior,
-                &planned,
-            ));
-            diagnostics.extend(download.await);
-            let timer =
-                auxiliary_services::check_server_has_leader_timer_tools(&self.connections, &request.prior, &planned);
-            diagnostics.extend(Box::pin(timer).await);
-            diagnostics.append(
-                self.check_quota_and_version_fit_data(&request.prior, &planned, &request.config)
+                self.check_against_servers(&request.prior, &planned, &request.config)
                     .await,
-            );
-            diagnostics.append(
-                Box::pin(self.check_join_or_record_existing_member(&request.prior, &planned, &request.config)).await,
             );
         }
         diagnostics.extend(v2_api::v2_keys_lost_warning(
@@ -201,7 +198,7 @@ impl Resource for MemberResource {
             &request.prior,
             &planned,
         ));
-        diagnostics.append(of_adoption);
+        diagnostics.append(adoption_diagnostics);
         diagnostics.extend(cipher_suites::check_cipher_suites(&planned));
         diagnostics.append(plan::check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
@@ -214,25 +211,25 @@ impl Resource for MemberResource {
         let mut private = PrivateState::decode(&request.private);
         restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::restart_warning(&request.prior, &planned));
-        let (private, twice) =
+        let (private, ownership_diagnostics) =
             RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, &request.prior, private.encode());
-        diagnostics.append(twice);
-        let moves = plan::changes_data_dir(&request.prior, &planned);
+        diagnostics.append(ownership_diagnostics);
+        let moves_data = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {
             planned,
-            requires_replace: moves.then(|| MEMBER.data_dir().to_path()).into_iter().collect(),
+            requires_replace: moves_data.then(|| MEMBER.data_dir().to_path()).into_iter().collect(),
             private,
             diagnostics,
         }
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let (private, twice) = RESOURCE_TYPE
+        let (private, ownership_diagnostics) = RESOURCE_TYPE
             .check_ownership_for_delete(&self.connections, prior, &private)
             .await;
         let token = prior.known(MEMBER.cluster().token());
         let server = prior.known(MEMBER.server());
-        let lost = token.zip(server).is_some_and(|(token, server)| {
+        let is_declared_lost = token.zip(server).is_some_and(|(token, server)| {
             self.connections
                 .cluster_session(token)
                 .shared_plan_info
@@ -240,9 +237,9 @@ impl Resource for MemberResource {
         });
         (
             private
-                .with_flag_set_to(lost, PrivateFlag::PlannedRecoveryDropsServer)
+                .with_flag_set_to(is_declared_lost, PrivateFlag::PlannedRecoveryDropsServer)
                 .encode(),
-            twice,
+            ownership_diagnostics,
         )
     }
 
@@ -286,11 +283,12 @@ impl Resource for MemberResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let timeout =
             timeouts::valid_timeout_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
-        let (plan, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
+        let (cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let replaced = private.has_flag(PrivateFlag::PlanCreatesResource);
         let cluster = request.prior.get(MEMBER.cluster());
-        let allowed = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
-        let unreachable = unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allowed).await;
+        let allows_unreachable = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
+        let unreachable =
+            unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allows_unreachable).await;
         let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
         {
             Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
@@ -303,14 +301,8 @@ impl Resource for MemberResource {
             }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
-                let leave = Box::pin(self.leave_cluster(decoded, (&private, plan), timeout));
-                crate::fleet::members::removal_outcome::with_delete_timeout(
-                    crate::config::distribution_wording::Distribution::Etcd,
-                    &server,
-                    timeout,
-                    leave,
-                )
-                .await
+                let leave = Box::pin(self.leave_cluster(decoded, &private, cluster_outcome, timeout));
+                with_delete_timeout(Distribution::Etcd, &server, timeout, leave).await
             }
             Err(diagnostics) => diagnostics,
         };

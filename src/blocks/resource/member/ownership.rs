@@ -35,7 +35,7 @@ impl DecodedMember {
 impl MemberResource {
     pub(super) async fn determine_owner(&self, decoded: &DecodedMember, private: &PrivateState) -> MemberOwner {
         match decoded.ownership_claim_on_server() {
-            Some(on_server) => on_server.determine_owner(&self.connections, private).await,
+            Some(claim) => claim.determine_owner(&self.connections, private).await,
             None => MemberOwner::ThisTerraformObject,
         }
     }

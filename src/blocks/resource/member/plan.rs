@@ -67,46 +67,50 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
         etcd_3_4::check_compatibility(&planned, &mut diagnostics);
     } else {
         check_update_is_possible(prior, &planned, &mut diagnostics);
-        let elsewhere = may_be_on_another_machine(prior, &planned);
-        let [version, binary] =
-            [MEMBER.version().untyped(), MEMBER.binary().untyped()].map(|name| prior.get(name) != planned.get(name));
-        let adopts = drift::is_adoption_pending(prior);
-        let secured = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
-        if adopts
-            || elsewhere
-            || drift::needs_new_certificates(prior)
-            || plan_changes_certificates(prior, &planned)
-            || cert_renewal_window_may_grow(prior, &planned)
-        {
-            let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && secured) {
-                Value::Null
-            } else {
-                Value::Unknown
-            };
-            planned.set(MEMBER.certificate_expiry(), certificates.clone());
-            planned.set(MEMBER.certificate_serials(), certificates);
-        }
-        if elsewhere || drift::repair_may_need_rejoin(prior) {
-            planned.set(MEMBER.member_id(), Value::Unknown);
-        }
-        if elsewhere || adopts || drift::needs_binary_reinstall(prior) || version || binary {
-            planned.set(MEMBER.binary_sha256(), Value::Unknown);
-        }
-        // A recovered cluster is a new cluster, with other members.
-        if prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
-            planned.set(MEMBER.member_id(), Value::Unknown);
-            planned.set(MEMBER.cluster_id(), Value::Unknown);
-        }
+        mark_changing_results_unknown(prior, &mut planned);
     }
     (planned, diagnostics)
 }
 
+/// Makes the certificates, IDs and checksum unknown that this update may change.
+fn mark_changing_results_unknown(prior: &Value, planned: &mut Value) {
+    let may_move = may_be_on_another_machine(prior, planned);
+    let [version_changes, source_changes] =
+        [MEMBER.version().untyped(), MEMBER.binary().untyped()].map(|name| prior.get(name) != planned.get(name));
+    let adopts = drift::is_adoption_pending(prior);
+    let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
+    if adopts
+        || may_move
+        || drift::needs_new_certificates(prior)
+        || plan_changes_certificates(prior, planned)
+        || cert_renewal_window_may_grow(prior, planned)
+    {
+        let certificates = if prior.get(MEMBER.certificate_expiry()).is_null() && !(adopts && has_tls) {
+            Value::Null
+        } else {
+            Value::Unknown
+        };
+        planned.set(MEMBER.certificate_expiry(), certificates.clone());
+        planned.set(MEMBER.certificate_serials(), certificates);
+    }
+    if may_move || drift::repair_may_need_rejoin(prior) {
+        planned.set(MEMBER.member_id(), Value::Unknown);
+    }
+    if may_move || adopts || drift::needs_binary_reinstall(prior) || version_changes || source_changes {
+        planned.set(MEMBER.binary_sha256(), Value::Unknown);
+    }
+    // A recovered cluster is a new cluster, with other members.
+    if prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
+        planned.set(MEMBER.member_id(), Value::Unknown);
+        planned.set(MEMBER.cluster_id(), Value::Unknown);
+    }
+}
+
 /// Gives a member the default data directory, if nothing has chosen another one.
 pub(super) fn set_default_data_dir(planned: &mut Value) {
-    if let (Some(cluster), true) = (
-        planned.known(MEMBER.cluster().name()),
-        planned.get(MEMBER.data_dir()).is_unknown(),
-    ) {
+    if let Some(cluster) = planned.known(MEMBER.cluster().name())
+        && planned.get(MEMBER.data_dir()).is_unknown()
+    {
         planned.set(MEMBER.data_dir(), default_data_dir(cluster));
     }
 }
@@ -148,14 +152,18 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
             .ok()
             .map(|view| view.initial_cluster_with_addresses),
     );
+    plan_configuration(planned, topology, diagnostics);
+}
+
+fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
-    let measured = [
+    let cluster_inputs = [
         CLUSTER.heartbeat_interval().untyped(),
         CLUSTER.election_timeout().untyped(),
         CLUSTER.advertise_to_clients().untyped(),
     ]
     .map(|name| planned.get(MEMBER.cluster()).get(name));
-    let written = [
+    let member_inputs = [
         MEMBER.version().untyped(),
         MEMBER.config().untyped(),
         MEMBER.data_dir().untyped(),
@@ -163,18 +171,17 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
     ]
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
-    let compacts = planned.get(MEMBER.cluster().founded_empty_at());
-    if measured
+    let bootstrap_time = planned.get(MEMBER.cluster().founded_empty_at());
+    if cluster_inputs
         .iter()
-        .chain(&written)
-        .chain([&revoked, &compacts])
+        .chain(&member_inputs)
+        .chain([&revoked, &bootstrap_time])
         .any(|value| !value.is_wholly_known())
     {
         planned.set(MEMBER.configuration(), Value::Unknown);
         return;
     }
-    let layout = member_file_layout(planned, topology.cluster_name());
-    let layout = match layout {
+    let layout = match member_file_layout(planned, topology.cluster_name()) {
         Ok(layout) => layout,
         Err(diagnostic) => {
             diagnostics.push(diagnostic);
@@ -204,7 +211,7 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
         layout,
         version,
     }) {
-        Ok(texts) => planned.set(MEMBER.configuration(), texts.for_normal_start),
+        Ok(configs) => planned.set(MEMBER.configuration(), configs.for_normal_start),
         Err(error) => diagnostics
             .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
     }
@@ -214,13 +221,13 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
 /// release's own checksum list verifies it. A plan does not know the CPU architecture and assumes `Amd64`, so the apply
 /// checks again for any other.
 pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Arch) -> Option<Diagnostic> {
-    let comes = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
+    let installs_version = prior.is_null() || prior.get(MEMBER.version()) != planned.get(MEMBER.version());
     let binary = planned.get(MEMBER.binary());
-    let fetched = [BINARY.host_path(), BINARY.upload(), BINARY.url(), BINARY.sha256()]
+    let is_official_release = [BINARY.host_path(), BINARY.upload(), BINARY.url(), BINARY.sha256()]
         .iter()
         .all(|source| binary.get(source).is_null());
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    if !comes || !fetched || built_in_checksum(&version, arch).is_some() {
+    if !installs_version || !is_official_release || built_in_checksum(&version, arch).is_some() {
         return None;
     }
     Some(Warning::ReleaseChecksumNotPinned { version, arch }.into())
@@ -228,15 +235,15 @@ pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Ar
 
 /// An error for each CA private key in the member's arguments that does not belong to the cluster's CA.
 pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
-    let given = [
+    let key_arguments = [
         (CLUSTER_CAS.peer(), MEMBER.peer_ca_private_key_wo()),
         (CLUSTER_CAS.client(), MEMBER.client_ca_private_key_wo()),
     ];
-    let wrong = given.iter().filter_map(|(kind, attribute)| {
+    let errors = key_arguments.iter().filter_map(|(kind, attribute)| {
         let keys = config.known(attribute);
         ca_checks::check_ca_private_key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
     });
-    wrong.collect()
+    errors.collect()
 }
 
 /// Whether two values name the same etcd version, such as `v3.6.16` and `3.6.16`.
@@ -251,8 +258,8 @@ fn is_same_version(one: &Value, other: &Value) -> bool {
 ///
 /// If `data_dir` is not a valid data directory.
 pub(super) fn member_file_layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
-    let chosen = block.known(MEMBER.data_dir());
-    Layout::new(cluster, chosen).map_err(|error| schema::data_dir_error(block, &error))
+    let data_dir = block.known(MEMBER.data_dir());
+    Layout::new(cluster, data_dir).map_err(|error| schema::data_dir_error(block, &error))
 }
 
 /// Whether the member's server may be a different machine after this plan, on which the member would have to join
@@ -261,8 +268,8 @@ fn may_be_on_another_machine(prior: &Value, planned: &Value) -> bool {
     let Some(name) = planned.known(MEMBER.server()) else {
         return false;
     };
-    let own = |block: &Value| block.get(MEMBER.cluster().servers()).entry(name).clone();
-    let (before, after) = (own(prior), own(planned));
+    let own_server = |block: &Value| block.get(MEMBER.cluster().servers()).entry(name).clone();
+    let (before, after) = (own_server(prior), own_server(planned));
     server::may_be_another_machine(&before, &after)
         || (!before.is_null() && before.get(SERVER.host_key()) != after.get(SERVER.host_key()))
 }
@@ -327,11 +334,10 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
     {
         diagnostics.push(version_change_error(&refusal));
     }
-    if let (Some(before), Some(planned_version), true) = (
-        version(prior, MEMBER.running_version()),
-        version(planned, MEMBER.version()),
-        drift::is_adoption_pending(prior),
-    ) && before.nearest_known_minor() != planned_version.nearest_known_minor()
+    if drift::is_adoption_pending(prior)
+        && let Some(before) = version(prior, MEMBER.running_version())
+        && let Some(planned_version) = version(planned, MEMBER.version())
+        && before.nearest_known_minor() != planned_version.nearest_known_minor()
     {
         diagnostics.push(
             MemberBlockRefusal::AdoptionWithUpgrade {
@@ -362,7 +368,7 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
 /// Whether the plan changes the contents of the member's certificates, such as their names and addresses, or the CA
 /// that issues them.
 fn plan_changes_certificates(prior: &Value, planned: &Value) -> bool {
-    let issued = |block: &Value| {
+    let requests = |block: &Value| {
         let topology = cluster::topology_of_cluster_argument(block, MEMBER.cluster(), &mut Diagnostics::new())?;
         let member: MemberModel = from_value(&block.unknown_as_null()).ok()?;
         let version = Version::parse(&member.version).ok()?;
@@ -373,7 +379,7 @@ fn plan_changes_certificates(prior: &Value, planned: &Value) -> bool {
     let cas = |block: &Value| block.get(MEMBER.cluster().certificate_authorities()).clone();
     cas(prior) != cas(planned)
         || !planned.get(MEMBER.cluster().tls()).is_wholly_known()
-        || match (issued(prior), issued(planned)) {
+        || match (requests(prior), requests(planned)) {
             (Some(before), Some(after)) => before != after,
             _ => [MEMBER.cluster().untyped(), MEMBER.version().untyped()]
                 .iter()

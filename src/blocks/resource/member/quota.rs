@@ -51,7 +51,7 @@ impl MemberResource {
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let too_old = version
             .zip(snapshot.min_etcd_minor_version)
-            .filter(|(version, needs)| version.major_minor().1 < *needs)
+            .filter(|(version, required)| version.major_minor().1 < *required)
             .map(
                 |(version, required_minor_version)| MemberBlockRefusal::VersionOlderThanSnapshot {
                     version,
@@ -79,7 +79,7 @@ impl MemberResource {
         // Before an adoption, no server has a certificate to lend.
         let cas = member.cluster.certificate_authorities.as_ref();
         let etcd_client =
-            match cas.and_then(|all| self.ca_keys(config, member).issue_provider_client_certificate(all).ok()) {
+            match cas.and_then(|cas| self.ca_keys(config, member).issue_provider_client_certificate(cas).ok()) {
                 Some(tls) => EtcdClient::new(&self.connections, &member.cluster, topology, Some(tls)),
                 None => client_with_borrowed_certificate(&self.connections, &member.cluster, topology, REFRESH_TIMEOUT)
                     .await
@@ -141,11 +141,11 @@ impl MemberResource {
                 }
             }
         }
-        let complaints = MemberHealthChecks {
+        let checks = MemberHealthChecks {
             connections: &self.connections,
             decoded_member,
             etcd_client,
         };
-        complaints.warnings_from_member_status(&api, &status).await
+        checks.warnings_from_member_status(&api, &status).await
     }
 }

@@ -191,7 +191,7 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 size_bytes,
                 size_is_of_snapshot_to_restore,
             } => {
-                let (what, other_way) = match size_is_of_snapshot_to_restore {
+                let (subject, alternative) = match size_is_of_snapshot_to_restore {
                     true => ("snapshot to restore", ""),
                     false => (
                         "member's database",
@@ -199,8 +199,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     ),
                 };
                 let detail = format!(
-                    "The {what} has {size_bytes} bytes, and the quota would be {quota_bytes}. The whole cluster would refuse writes. This step changed nothing. Set \
-                     `quota-backend-bytes` in `config` to {} or more.{other_way}",
+                    "The {subject} has {size_bytes} bytes, and the quota would be {quota_bytes}. The whole cluster would refuse writes. This step changed nothing. Set \
+                     `quota-backend-bytes` in `config` to {} or more.{alternative}",
                     size_bytes.saturating_mul(2)
                 );
                 Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())

@@ -37,7 +37,7 @@ impl UpdateEffectOnProcess {
         }
         let [restart_reasons_from_changes, restart_reasons_from_drift] =
             match (decode_member(prior), decode_member(planned)) {
-                (Ok(before), Ok(after)) => restart_reasons_of_changes_and_drift(&before, &after),
+                (Ok(last_change), Ok(after)) => restart_reasons_of_changes_and_drift(&last_change, &after),
                 _ => [[RestartReason::ConfigurationChanged].into(), BTreeSet::new()],
             };
         Self::AlreadyRunning {
@@ -79,18 +79,18 @@ impl UpdateEffectOnProcess {
     fn definite_restart_reason_labels(&self) -> Vec<&'static str> {
         let Self::AlreadyRunning {
             restart_reasons_from_changes,
-            restart_reasons_from_drift: of_drift,
+            restart_reasons_from_drift: drift_reasons,
         } = self
         else {
             return Vec::new();
         };
         let is_certain = |reason: &&RestartReason| **reason != RestartReason::BinaryReinstalled;
-        let of_drift = of_drift.iter().find(is_certain).map(|_| "drift");
+        let drift_reasons = drift_reasons.iter().find(is_certain).map(|_| "drift");
         let mut labels: Vec<&str> = restart_reasons_from_changes
             .iter()
             .filter(is_certain)
             .map(|reason| reason.label())
-            .chain(of_drift)
+            .chain(drift_reasons)
             .collect();
         labels.dedup();
         labels
@@ -125,15 +125,15 @@ pub(super) fn plan_last_change_and_restart_reasons(
     private: &mut PrivateState,
 ) {
     private.planned_restart_reasons = None;
-    let before = prior.get(MEMBER.last_change());
-    planned.set(MEMBER.last_change(), before.clone());
+    let last_change = prior.get(MEMBER.last_change());
+    planned.set(MEMBER.last_change(), last_change.clone());
     // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is
     // unknown.
     let lacks_cluster = prior.get(REFERENCE.cluster_revision()).is_null();
     if prior.is_null() || (plan_changes_nothing(prior, planned) && !lacks_cluster) {
         return;
     }
-    let number = before
+    let number = last_change
         .as_str()
         .and_then(|text| text.strip_prefix('#')?.split(' ').next()?.parse::<u32>().ok());
     if !config.is_wholly_known() {

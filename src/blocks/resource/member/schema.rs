@@ -71,8 +71,8 @@ fn validate_etcd_options(config: &Value, version: Option<&Version>, diagnostics:
             }),
         };
         if let Some(problem) = problem {
-            let at = MEMBER.config().entry_path(key);
-            diagnostics.push(Diagnostic::error("Invalid etcd option", problem.to_string()).at(at));
+            let path = MEMBER.config().entry_path(key);
+            diagnostics.push(Diagnostic::error("Invalid etcd option", problem.to_string()).at(path));
         }
     }
 }
@@ -81,59 +81,60 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
     if binary.is_null() || !binary.is_wholly_known() {
         return;
     }
-    let given: Vec<&str> = [BINARY.host_path(), BINARY.upload(), BINARY.url()]
+    let sources: Vec<&str> = [BINARY.host_path(), BINARY.upload(), BINARY.url()]
         .into_iter()
         .filter(|name| !binary.get(name).is_null())
         .map(Field::attribute_name)
         .collect();
-    let at = MEMBER.binary().to_path();
-    let mut wrong = |at: Path, text: String| diagnostics.push(Diagnostic::error("Invalid binary", text).at(at));
-    if given.len() > 1 {
-        wrong(
-            at.clone(),
+    let attribute = MEMBER.binary().to_path();
+    let mut report =
+        |attribute: Path, text: String| diagnostics.push(Diagnostic::error("Invalid binary", text).at(attribute));
+    if sources.len() > 1 {
+        report(
+            attribute.clone(),
             format!(
                 "Only one of host_path, upload and url can be set, but these are set: {}.",
-                given.join(", ")
+                sources.join(", ")
             ),
         );
     }
     let checksum = binary.known(BINARY.sha256());
-    if given.is_empty() && checksum.is_none() {
-        wrong(
-            at.clone(),
+    if sources.is_empty() && checksum.is_none() {
+        report(
+            attribute.clone(),
             "One of host_path, upload, url and sha256 has to be set. For the official release leave binary out.".into(),
         );
     }
-    let known = version.is_none_or(|version| built_in_checksum(version, Arch::Amd64).is_some());
-    if binary.known(BINARY.url()).is_some() && checksum.is_none() && !known {
+    let has_built_in_checksum = version.is_none_or(|version| built_in_checksum(version, Arch::Amd64).is_some());
+    if binary.known(BINARY.url()).is_some() && checksum.is_none() && !has_built_in_checksum {
         let text = "With `url`, set `sha256` to the checksum of the archive. The provider contains no checksum for this version.";
-        wrong(at.join(BINARY.sha256()), text.into());
+        report(attribute.join(BINARY.sha256()), text.into());
     }
     if let Some(checksum) = checksum.filter(|checksum| Sha256Sum::parse(checksum).is_err()) {
-        wrong(
-            at.join(BINARY.sha256()),
+        report(
+            attribute.join(BINARY.sha256()),
             format!("{checksum:?} is not a SHA-256: it has to be 64 hexadecimal digits."),
         );
     }
     if let Some(url) = binary.known(BINARY.url())
         && !["https://", "http://"].iter().any(|scheme| url.starts_with(scheme))
     {
-        wrong(
-            at.join(BINARY.url()),
+        report(
+            attribute.join(BINARY.url()),
             format!("{url:?} has to begin with https:// or http://."),
         );
     }
-    let place = binary.known(BINARY.host_path());
-    if let Some((path, hidden)) = place.and_then(|path| Some((path, ancestor_hidden_by_sandbox(path)?))) {
-        wrong(
-            at.join(BINARY.host_path()),
+    let host_path = binary.known(BINARY.host_path());
+    if let Some((path, hidden)) = host_path.and_then(|path| Some((path, ancestor_hidden_by_sandbox(path)?))) {
+        report(
+            attribute.join(BINARY.host_path()),
             format!(
                 "{path:?} is in {hidden}, which the member's service can't see, so etcd would not start. Copy etcd to a different directory that \
                  root owns, such as /usr/local/lib/etcd, and set `host_path` to that."
             ),
         );
     }
-    if let Some(Err(error)) = place.map(ServerPath::parse) {
-        wrong(at.join(BINARY.host_path()), format!("{error}."));
+    if let Some(Err(error)) = host_path.map(ServerPath::parse) {
+        report(attribute.join(BINARY.host_path()), format!("{error}."));
     }
 }

@@ -22,10 +22,10 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     // The default data directory depends on the cluster's name.
     let name = config.known(MEMBER.cluster().name());
     let cluster = name.and_then(|name| ClusterName::parse(name).ok());
-    let data = config.get(MEMBER.data_dir());
+    let data_dir = config.get(MEMBER.data_dir());
     let layout = cluster
-        .filter(|_| !data.is_unknown())
-        .and_then(|cluster| Layout::new(&cluster, data.as_str()).ok());
+        .filter(|_| !data_dir.is_unknown())
+        .and_then(|cluster| Layout::new(&cluster, data_dir.as_str()).ok());
     if let (Some(layout), Some(directory)) = (layout, snapshots.known(SCHEDULED.directory()))
         && let Err(error) = scheduled_snapshots::validate_directory(&layout, directory)
     {
@@ -50,7 +50,7 @@ pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
 pub(crate) fn unencrypted_bucket_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let s3 = MEMBER.snapshots().s3();
     let name = planned.get(s3.bucket());
-    let place = name
+    let location = name
         .as_str()
         .map_or_else(|| "the bucket".to_owned(), |name| format!("the bucket {name}"));
     let prior = if prior.get(s3.bucket()) == name {
@@ -59,7 +59,7 @@ pub(crate) fn unencrypted_bucket_warning(prior: &Value, planned: &Value) -> Opti
         &Value::Null
     };
     let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
-    Some(encryption_warning::bucket_encryption_warning(&place, prior, planned)?.at(s3))
+    Some(encryption_warning::bucket_encryption_warning(&location, prior, planned)?.at(s3))
 }
 
 /// Copies the bucket's write-only secret key, which only the configuration has, into the member's model.
@@ -71,16 +71,16 @@ pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value) {
     }
 }
 
-/// Checks that `access_key` and `secret_key_wo` of a bucket are set together, and that the secret is one line. `at` is
+/// Checks that `access_key` and `secret_key_wo` of a bucket are set together, and that the secret is one line. `path` is
 /// the attribute path of `s3`.
-fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
-    let mut wrong = |name: Field<String>, text: String| {
-        diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(at.join(name)));
+fn validate_bucket(s3: &Value, path: &Path, diagnostics: &mut Diagnostics) {
+    let mut report = |name: Field<String>, text: String| {
+        diagnostics.push(Diagnostic::error("Invalid bucket for snapshots", text).at(path.join(name)));
     };
 
     let secret = s3.get(BUCKET.secret_key_wo());
     if s3.get(BUCKET.access_key()).is_null() && secret.as_str().is_some() {
-        wrong(
+        report(
             BUCKET.access_key(),
             "`secret_key_wo` needs `access_key`. For the instance profile, leave out `secret_key_wo` too.".into(),
         );
@@ -91,7 +91,7 @@ fn validate_bucket(s3: &Value, at: &Path, diagnostics: &mut Diagnostics) {
             .map(without_line_end)
             .is_some_and(|text| text.is_empty() || text.contains(char::is_control))
     {
-        wrong(
+        report(
             BUCKET.secret_key_wo(),
             "`access_key` needs `secret_key_wo`, as one line of text.".into(),
         );

@@ -16,41 +16,41 @@ use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::certificates::parse;
 use crate::plugin::value::Value;
 
-pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberApplyOutcome) -> Value {
+pub(super) fn state_after_apply(prior: &Value, planned: Value, outcome: &MemberApplyOutcome) -> Value {
     let mut state = planned;
     for (name, id) in [
-        (MEMBER.member_id(), up.member_id.map(|id| id.to_string())),
-        (MEMBER.cluster_id(), up.cluster_id.map(|id| id.to_string())),
-        (MEMBER.binary_sha256(), up.binary_checksum.clone()),
+        (MEMBER.member_id(), outcome.member_id.map(|id| id.to_string())),
+        (MEMBER.cluster_id(), outcome.cluster_id.map(|id| id.to_string())),
+        (MEMBER.binary_sha256(), outcome.binary_checksum.clone()),
     ] {
         if state.get(name).is_unknown() {
             state.set(name, id);
         }
     }
-    state.set(MEMBER.configuration(), up.rendered_etcd_config.as_str());
+    state.set(MEMBER.configuration(), outcome.rendered_etcd_config.as_str());
     ServiceState::Running.set_as_service_attribute_of(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
         state.set(
             MEMBER.certificate_expiry(),
-            certificate_expiry_value(&up.certificate_expiry),
+            certificate_expiry_value(&outcome.certificate_expiry),
         );
     }
     if state.get(MEMBER.certificate_serials()).is_unknown() {
-        let none = up.certificate_pems_by_name.is_empty();
+        let has_no_certificates = outcome.certificate_pems_by_name.is_empty();
         state.set(
             MEMBER.certificate_serials(),
-            if none {
+            if has_no_certificates {
                 Value::Null
             } else {
-                certificate_serials_value(&up.certificate_pems_by_name)
+                certificate_serials_value(&outcome.certificate_pems_by_name)
             },
         );
     }
     if state.get(MEMBER.certificates_issued()).is_unknown() {
         state.set(
             MEMBER.certificates_issued(),
-            super::certificate_lifetime::updated_certificates_issued(prior, &up.certificate_pems_by_name),
+            super::certificate_lifetime::updated_certificates_issued(prior, &outcome.certificate_pems_by_name),
         );
     }
     state.unknown_as_null()
@@ -60,8 +60,9 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, up: &MemberApplyO
 /// update of a member, and a leader's delete has only its own state to choose a successor by.
 pub(super) fn store_majority_round_trips(state: &mut Value, session: &ClusterSession) {
     if let Some(preference) = session.round_trip_measurements.leader_preference() {
-        let each = preference.round_trip_to_majority_ms.into_iter();
-        let majority_round_trip_ms = Value::Map(each.map(|(server, ms)| (server, i64::from(ms).into())).collect());
+        let round_trips = preference.round_trip_to_majority_ms.into_iter();
+        let majority_round_trip_ms =
+            Value::Map(round_trips.map(|(server, ms)| (server, i64::from(ms).into())).collect());
         state.set(
             MEMBER.cluster().measured(),
             object!(MEASURED { majority_round_trip_ms }),
@@ -69,17 +70,20 @@ pub(super) fn store_majority_round_trips(state: &mut Value, session: &ClusterSes
     }
 }
 
-fn certificate_expiry_value(ends: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
-    if ends.is_empty() {
+fn certificate_expiry_value(expiries: &BTreeMap<&'static str, OffsetDateTime>) -> Value {
+    if expiries.is_empty() {
         return Value::Null;
     }
-    let end = |kind: Field<String>| {
+    let expiry = |kind: Field<String>| {
         (
             kind,
-            ends.get(kind.attribute_name()).map(|end| format_rfc3339(*end)).into(),
+            expiries
+                .get(kind.attribute_name())
+                .map(|expiry| format_rfc3339(*expiry))
+                .into(),
         )
     };
-    Value::from_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(end))
+    Value::from_fields([CERTIFICATES.peer(), CERTIFICATES.peer_client(), CERTIFICATES.client()].map(expiry))
 }
 
 pub(super) fn format_rfc3339(time: OffsetDateTime) -> String {

@@ -3,7 +3,7 @@
 use super::refusals::version_change_error;
 use super::warnings::Warning;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
-use crate::backend::etcd::member::version_change::{V2ApiUsage, VersionChangeInspector};
+use crate::backend::etcd::member::versions::change::{V2ApiUsage, V2Search, VersionInspector};
 use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradeReadiness;
@@ -23,7 +23,7 @@ impl MemberResource {
         let (Some(from), Some(to)) = (from, version(planned, MEMBER.version())) else {
             return Diagnostics::new();
         };
-        let goes_back = match from.classify_change_to(&to) {
+        let is_downgrade = match from.classify_change_to(&to) {
             Ok(VersionChange::NextMinor) => false,
             Ok(VersionChange::PreviousMinor) => true,
             _ => return Diagnostics::new(),
@@ -31,38 +31,40 @@ impl MemberResource {
         let Ok(decoded) = decode_member(prior) else {
             return Diagnostics::new();
         };
-        let allowed = planned.get(MEMBER.allow_downgrade());
-        let allowed = allowed.is_unknown() || allowed.as_bool() == Some(true);
-        let mut reported = match self
-            .check_version_change_against_cluster(&decoded, (&from, &to), allowed)
+        let allows_downgrade = planned.get(MEMBER.allow_downgrade());
+        let allows_downgrade = allows_downgrade.is_unknown() || allows_downgrade.as_bool() == Some(true);
+        let mut diagnostics = match self
+            .check_version_change_against_cluster(&decoded, &from, &to, allows_downgrade)
             .await
         {
-            Some(reported) => reported,
-            None if goes_back && !allowed => version_change_error(&VersionRefusal::DowngradeAfterDataConversion {
-                from: from.clone(),
-                to: to.clone(),
-            })
-            .into(),
+            Some(diagnostics) => diagnostics,
+            None if is_downgrade && !allows_downgrade => {
+                version_change_error(&VersionRefusal::DowngradeAfterDataConversion {
+                    from: from.clone(),
+                    to: to.clone(),
+                })
+                .into()
+            }
             // The apply checks again.
             None => Diagnostics::new(),
         };
         let cluster = &decoded.member.cluster;
-        let is_first = |what| {
+        let is_first = |topic| {
             self.connections
                 .cluster_session(cluster.token())
                 .once_per_run
-                .mark_reported_if_first_in_run(what)
+                .mark_reported_if_first_in_run(topic)
         };
-        if !goes_back
+        if !is_downgrade
             && to.nearest_known_minor() == MinorVersion::V3_6
             && from.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
             && is_first("old patch level")
         {
-            reported.push(Warning::UpgradeFromOldPatchRelease { running_version: from }.into());
+            diagnostics.push(Warning::UpgradeFromOldPatchRelease { running_version: from }.into());
         }
-        if !goes_back && !reported.has_errors() && is_first("no way back") {
+        if !is_downgrade && !diagnostics.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
-            reported.push(
+            diagnostics.push(
                 Warning::IrreversibleUpgrade {
                     cluster,
                     new_version: to,
@@ -70,16 +72,17 @@ impl MemberResource {
                 .into(),
             );
         }
-        reported
+        diagnostics
     }
 
     /// Queries the member's server and cluster, and returns the errors and warnings for a change between the two given
-    /// versions, old and new. `allowed` is the member's `allow_downgrade`. `None` if the server does not respond.
+    /// versions, old and new. `allows_downgrade` is the member's `allow_downgrade`. `None` if the server does not respond.
     async fn check_version_change_against_cluster(
         &self,
         decoded: &DecodedMember,
-        (from, to): (&Version, &Version),
-        allowed: bool,
+        from: &Version,
+        to: &Version,
+        allows_downgrade: bool,
     ) -> Option<Diagnostics> {
         if to > from && to.nearest_known_minor() > MinorVersion::V3_6 {
             return Some(Diagnostics::new());
@@ -99,27 +102,23 @@ impl MemberResource {
             client_with_borrowed_certificate(&self.connections, &member.cluster, topology, REFRESH_TIMEOUT)
                 .await
                 .ok();
-        let examined = VersionChangeInspector {
+        let inspector = VersionInspector {
             etcd_client: etcd_client.as_ref(),
             host: &host,
-            server: &member.server,
-            layout,
+            decoded,
         };
-        let is_first = |what| {
+        let is_first = |topic| {
             self.connections
                 .cluster_session(member.cluster.token())
                 .once_per_run
-                .mark_reported_if_first_in_run(what)
+                .mark_reported_if_first_in_run(topic)
         };
         let cluster = member.cluster.name.as_str();
-        let reported: Option<Diagnostic> = if to < from {
-            let versions = examined
-                .query_member_versions(topology, Some(from.major_minor().1))
-                .await
-                .ok()?;
-            let way = |allowed| versions.downgrade_readiness(to.major_minor().1, allowed);
+        let diagnostics: Option<Diagnostic> = if to < from {
+            let versions = inspector.query_member_versions(Some(from.major_minor().1)).await.ok()?;
+            let readiness = |allows_downgrade| versions.downgrade_readiness(to.major_minor().1, allows_downgrade);
             let (from, to) = (from.clone(), to.clone());
-            match (way(allowed), way(false)) {
+            match (readiness(allows_downgrade), readiness(false)) {
                 (DowngradeReadiness::NotPossible, _) => {
                     Some(version_change_error(&VersionRefusal::DowngradeAfterDataConversion {
                         from,
@@ -136,7 +135,7 @@ impl MemberResource {
                 _ => None,
             }
         } else if to.nearest_known_minor() == MinorVersion::V3_6 {
-            match examined.detect_v2_api_usage(false).await.ok()? {
+            match inspector.detect_v2_api_usage(V2Search::LogAndSnapshot).await.ok()? {
                 V2ApiUsage::HasKeys => Some(version_change_error(&member.v2_data_refusal(layout))),
                 V2ApiUsage::OldRequestsOrDeletedKeys => {
                     is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into())
@@ -152,6 +151,6 @@ impl MemberResource {
             let warns = api.auth_enabled(ETCD_QUERY_TIMEOUT).await.ok()? && is_first("upgrade with access control");
             warns.then(|| Warning::UpgradeWithAccessControl { cluster }.into())
         };
-        Some(reported.into_iter().collect())
+        Some(diagnostics.into_iter().collect())
     }
 }

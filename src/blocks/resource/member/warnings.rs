@@ -285,22 +285,22 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
             Warning::IrreversibleUpgrade { cluster, new_version } => {
-                let twice = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
+                let second_restart = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
                 } else {
                     ""
                 };
                 let (from, to) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
-                let back = match new_version.nearest_known_minor() {
+                let downgrade_note = match new_version.nearest_known_minor() {
                     MinorVersion::V3_4 | MinorVersion::V3_5 => "After that, a downgrade is not possible",
                     _ => {
                         "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
                     }
                 };
                 let detail = format!(
-                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {back}. Take a \
-                     snapshot of the cluster before you apply.{twice} The members are upgraded one at a time."
+                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {downgrade_note}. Take a \
+                     snapshot of the cluster before you apply.{second_restart} The members are upgraded one at a time."
                 );
                 let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
@@ -337,7 +337,7 @@ impl From<Warning<'_>> for Diagnostic {
                 in_use_bytes,
                 quota_bytes,
             } => {
-                let way = match in_use_bytes < size_bytes / 2 {
+                let advice = match in_use_bytes < size_bytes / 2 {
                     true => "Most of the file is free space.".to_owned(),
                     false => format!(
                         "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
@@ -347,7 +347,7 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "On server {server} the database file has {size_bytes} bytes of a quota of {quota_bytes}, and {in_use_bytes} bytes are in use. At the quota the \
-                     cluster refuses writes. {way} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
+                     cluster refuses writes. {advice} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
                      server at a time."
                 );
                 Diagnostic::warning(
@@ -395,12 +395,12 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::LeaderFarFromMajority {
                 cluster,
-                leader_name_and_round_trip_ms: (leader, far),
-                nearer_member_name_and_round_trip_ms: (nearer, near),
+                leader_name_and_round_trip_ms: (leader, leader_ms),
+                nearer_member_name_and_round_trip_ms: (nearer, nearer_ms),
                 nearer_member_id,
                 suggested_leader_networks: networks,
             } => {
-                let lasting = match networks {
+                let lasting_fix = match networks {
                     Some(networks) => format!(
                         "To have the leadership return by itself after reboots and crashes, set this in the etcd_cluster:\n\n  leader_networks = {:?}",
                         Vec::from_iter(networks)
@@ -411,9 +411,9 @@ impl From<Warning<'_>> for Diagnostic {
                     ),
                 };
                 let detail = format!(
-                    "Every write waits for the leader's round trip to a majority. That takes {far} ms from {leader}, which leads, and {near} ms from \
+                    "Every write waits for the leader's round trip to a majority. That takes {leader_ms} ms from {leader}, which leads, and {nearer_ms} ms from \
                      {nearer}. A move fails the writes in flight. To move the leadership now, run as root on {leader}:\n\n  \
-                     etcdctl-{cluster} move-leader {nearer_member_id:x}\n\n{lasting}"
+                     etcdctl-{cluster} move-leader {nearer_member_id:x}\n\n{lasting_fix}"
                 );
                 Diagnostic::warning(
                     code,
@@ -485,7 +485,7 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, repair_advice).at(MEMBER.server())
             }
             Warning::AcceptedDataMayBeStale { server, revision } => {
-                let at = match revision {
+                let revision_note = match revision {
                     Some(revision) => format!("The data is at revision {revision}."),
                     None => "The revision of the data could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the \
                         cluster's revision."
@@ -493,7 +493,7 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The member's data volume was on the server, but its configuration and certificates were not, as on a new machine with the old \
-                     volume. No quorum responded that could confirm that the data is up to date. {at} If the volume is an older copy, later writes may \
+                     volume. No quorum responded that could confirm that the data is up to date. {revision_note} If the volume is an older copy, later writes may \
                      be lost, and clients that have seen a higher revision have to be restarted. If the volume is the member's original volume, no \
                      action is needed."
                 );

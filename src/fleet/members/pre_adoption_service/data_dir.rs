@@ -43,14 +43,14 @@ impl PreAdoptionDataDir {
         cluster: &ClusterName,
         desired: Option<&str>,
     ) -> Result<String, String> {
-        let stays = self.present_dir_if_usable(cluster)?;
-        let movable = || {
+        let in_place = self.present_dir_if_usable(cluster)?;
+        let destinations = || {
             self.possible_rename_destinations
                 .iter()
-                .filter(|place| Layout::new(cluster, Some(place)).is_ok())
+                .filter(|dir| Layout::new(cluster, Some(dir)).is_ok())
         };
         if let Some(desired) = desired.map(|desired| desired.trim_end_matches('/')) {
-            return match stays.as_deref() == Ok(desired) || movable().any(|place| place == desired) {
+            return match in_place.as_deref() == Ok(desired) || destinations().any(|dir| dir == desired) {
                 true => Ok(desired.to_owned()),
                 false => Err(format!(
                     "the member's data is in {}, and can't be kept in `data_dir` {desired}. That has to be the same directory, or an empty one on the \
@@ -59,14 +59,14 @@ impl PreAdoptionDataDir {
                 )),
             };
         }
-        let is_apart = |place: &&String| place.ends_with(&format!("/etcd-members/{cluster}"));
-        let apart = stays.iter().chain(movable()).find(is_apart);
-        let place = apart.or(stays.as_ref().ok()).or(movable().next());
-        place.cloned().ok_or_else(|| {
+        let is_apart = |dir: &&String| dir.ends_with(&format!("/etcd-members/{cluster}"));
+        let apart = in_place.iter().chain(destinations()).find(is_apart);
+        let dir = apart.or(in_place.as_ref().ok()).or(destinations().next());
+        dir.cloned().ok_or_else(|| {
             format!(
                 "the member's data can't stay where it is ({}). The data directory can't be renamed to {} either: that path is on a different file \
                  system, or is not empty. Stop that member and move its data by hand first",
-                stays.as_ref().err().map_or("", String::as_str),
+                in_place.as_ref().err().map_or("", String::as_str),
                 data_dir_apart_from_other_installs(cluster.as_str())
             )
         })
@@ -89,15 +89,15 @@ impl PreAdoptionDataDir {
         if self.owner_differs_from_process_user {
             return Err("the member's data directory is not owned by the user that runs etcd. Correct the directory's owner first".to_owned());
         }
-        let data = self
+        let dir = self
             .resolved_path_if_has_data
             .as_deref()
             .ok_or("the member's data directory holds no write-ahead log")?;
         Ok(
-            match (Layout::new(cluster, Some(data)), self.inaccessible_parent_dirs.first()) {
+            match (Layout::new(cluster, Some(dir)), self.inaccessible_parent_dirs.first()) {
                 (Ok(layout), None) => Ok(layout.data_dir().to_string()),
                 (Err(error), _) => Err(error.to_string()),
-                (Ok(_), Some(closed)) => Err(format!("{data:?} is below {closed}, which no other user may enter")),
+                (Ok(_), Some(parent)) => Err(format!("{dir:?} is below {parent}, which no other user may enter")),
             },
         )
     }
@@ -109,21 +109,21 @@ mod tests {
 
     const SEPARATE_DATA_DIR: &str = "/var/lib/etcd-members/main";
 
-    fn foreign_data_dir(path: &str, movable: &[&str]) -> PreAdoptionDataDir {
+    fn foreign_data_dir(path: &str, destinations: &[&str]) -> PreAdoptionDataDir {
         PreAdoptionDataDir {
             resolved_path_if_has_data: Some(path.to_owned()),
-            possible_rename_destinations: movable.iter().map(ToString::to_string).collect(),
+            possible_rename_destinations: destinations.iter().map(ToString::to_string).collect(),
             ..PreAdoptionDataDir::default()
         }
     }
 
-    fn choose_destination(data: &PreAdoptionDataDir, desired: Option<&str>) -> Result<String, String> {
-        data.choose_data_dir_after_adoption(&ClusterName::parse("main").unwrap(), desired)
+    fn choose_destination(dir: &PreAdoptionDataDir, desired: Option<&str>) -> Result<String, String> {
+        dir.choose_data_dir_after_adoption(&ClusterName::parse("main").unwrap(), desired)
     }
 
     #[test]
     fn data_leaves_the_old_installation_if_a_rename_can_do_that() {
-        for (path, movable, chosen) in [
+        for (path, destinations, chosen) in [
             ("/var/lib/etcd/default", &[SEPARATE_DATA_DIR][..], SEPARATE_DATA_DIR),
             ("/data/etcd", &["/data/etcd-members/main"], "/data/etcd-members/main"),
             (
@@ -141,7 +141,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                choose_destination(&foreign_data_dir(path, movable), None).as_deref(),
+                choose_destination(&foreign_data_dir(path, destinations), None).as_deref(),
                 Ok(chosen)
             );
         }
@@ -149,14 +149,11 @@ mod tests {
 
     #[test]
     fn the_users_directory_is_used_or_refused() {
-        let data = foreign_data_dir("/srv/etcd", &[SEPARATE_DATA_DIR, "/srv/new"]);
-        assert_eq!(
-            choose_destination(&data, Some("/srv/etcd/")).as_deref(),
-            Ok("/srv/etcd")
-        );
-        assert_eq!(choose_destination(&data, Some("/srv/new")).as_deref(), Ok("/srv/new"));
+        let dir = foreign_data_dir("/srv/etcd", &[SEPARATE_DATA_DIR, "/srv/new"]);
+        assert_eq!(choose_destination(&dir, Some("/srv/etcd/")).as_deref(), Ok("/srv/etcd"));
+        assert_eq!(choose_destination(&dir, Some("/srv/new")).as_deref(), Ok("/srv/new"));
         assert!(
-            choose_destination(&data, Some("/mnt/disk"))
+            choose_destination(&dir, Some("/mnt/disk"))
                 .unwrap_err()
                 .contains("Leave `data_dir` out")
         );
@@ -164,7 +161,7 @@ mod tests {
 
     #[test]
     fn data_without_a_destination_is_refused_with_a_reason() {
-        let reported = |data: PreAdoptionDataDir| choose_destination(&data, None).unwrap_err();
+        let reported = |dir: PreAdoptionDataDir| choose_destination(&dir, None).unwrap_err();
         assert!(reported(foreign_data_dir("/var/lib/etcd", &[])).contains("the system uses this directory"));
         let inaccessible_parent_dirs = vec!["/srv".to_owned()];
         assert!(

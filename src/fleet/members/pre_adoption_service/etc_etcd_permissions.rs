@@ -27,19 +27,19 @@ impl EtcEtcdDirPermissions {
     /// themselves, before the directory is opened.
     #[must_use]
     pub fn commands_to_fix_permissions(&self, cluster: &str) -> Option<Vec<String>> {
-        let is_roots = self.owner_uid == 0 && self.mode & 0o022 == 0;
-        let is_open = self.mode & 0o001 != 0;
+        let only_root_writes = self.owner_uid == 0 && self.mode & 0o022 == 0;
+        let others_may_enter = self.mode & 0o001 != 0;
         let mut commands = vec![
             "chown root /etc/etcd".to_owned(),
             "chmod g+rx,go-w /etc/etcd".to_owned(),
         ];
-        if !is_open {
+        if !others_may_enter {
             commands.extend([
                 format!("find /etc/etcd -mindepth 1 -maxdepth 1 -perm /007 ! -type l ! -name {cluster} -exec chown -h {}:{} {{}} + -exec chmod ug+rX,o= {{}} +", self.owner_uid, self.owner_gid),
                 "chmod o+x /etc/etcd".to_owned(),
             ]);
         }
-        (!is_roots || !is_open).then_some(commands)
+        (!only_root_writes || !others_may_enter).then_some(commands)
     }
 }
 

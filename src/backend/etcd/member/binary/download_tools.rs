@@ -4,19 +4,19 @@ use crate::etcd::layout::{Layout, binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;
 use crate::host::{Host, RunError, Script};
 
-/// Returns the tools that the server lacks and needs to download this version of etcd. `created` is the member's layout
+/// Returns the tools that the server lacks and needs to download this version of etcd. `new_layout` is the member's layout
 /// if the apply creates or replaces the member.
 pub(crate) async fn missing_download_tools(
     host: &Host,
     version: &Version,
-    created: Option<&Layout>,
+    new_layout: Option<&Layout>,
 ) -> Result<Vec<&'static str>, RunError> {
     let script = Script::new("looking for the programs that download etcd")
         .set("usual", binaries_dir(version).as_str())
         .set("other", fallback_binaries_dir(version).as_str())
         .set(
             "replaced",
-            created
+            new_layout
                 .map(|layout| layout.config_file().to_string())
                 .unwrap_or_default(),
         )

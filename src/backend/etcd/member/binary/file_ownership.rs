@@ -41,13 +41,13 @@ impl UploadedBinaries {
 
 /// Extends a script so that it updates the markers that say which binaries the provider owns. This must run before the
 /// member's unit is changed or removed. The script needs [`BINARY_OWNERSHIP_FUNCTIONS`].
-pub(in crate::backend::etcd::member) fn add_ownership_marker_steps(
+pub(crate) fn add_ownership_marker_steps(
     mut script: Script,
     member: &MemberModel,
-    before: Option<&UploadedBinaries>,
+    previous_upload: Option<&UploadedBinaries>,
 ) -> Script {
-    if let Some(before) = before {
-        script = before.add_mark_as_uploaded_steps(script, &member.cluster.name);
+    if let Some(previous_upload) = previous_upload {
+        script = previous_upload.add_mark_as_uploaded_steps(script, &member.cluster.name);
     }
     match member.binary.as_ref().and_then(|binary| binary.host_path.as_ref()) {
         Some(path) => script.line(format!("disown_binaries {}", quote(path))),
@@ -57,17 +57,14 @@ pub(in crate::backend::etcd::member) fn add_ownership_marker_steps(
 
 /// Like [`add_ownership_marker_steps`], for a member that is being removed. Its model is its state, so it also tells
 /// what was uploaded.
-pub(in crate::backend::etcd::member) fn add_ownership_markers_for_removal(
-    script: Script,
-    member: &MemberModel,
-) -> Script {
+pub(crate) fn add_ownership_markers_for_removal(script: Script, member: &MemberModel) -> Script {
     let Some(BinarySourceModel { upload, .. }) = &member.binary else {
         return script;
     };
-    let before = upload
+    let previous_upload = upload
         .as_ref()
         .map(|local| UploadedBinaries::new(&member.version, local));
-    add_ownership_marker_steps(script, member, before.as_ref())
+    add_ownership_marker_steps(script, member, previous_upload.as_ref())
 }
 
 /// Refuses to install binaries into a directory if that would destroy a file of the user's. `uploads` has the name and
@@ -79,7 +76,7 @@ pub(in crate::backend::etcd::member) fn add_ownership_markers_for_removal(
 pub(super) async fn check_no_user_file_is_replaced(
     host: &Host,
     member: &MemberModel,
-    before: Option<&UploadedBinaries>,
+    previous_upload: Option<&UploadedBinaries>,
     dir: &ServerPath,
     uploads: &[(&str, &str)],
 ) -> Result<(), BinaryError> {
@@ -91,7 +88,7 @@ pub(super) async fn check_no_user_file_is_replaced(
         .set("folder", dir.as_str())
         .set("uploads", uploads.join(" "))
         .include(BINARY_OWNERSHIP_FUNCTIONS);
-    let script = add_ownership_marker_steps(script, member, before).include(FIND_USER_FILES_SCRIPT);
+    let script = add_ownership_marker_steps(script, member, previous_upload).include(FIND_USER_FILES_SCRIPT);
     match host.run_checked(&script).await?.value("not-ours") {
         None => Ok(()),
         Some(name) => Err(BinaryError::WouldOverwriteUserFile {

@@ -24,12 +24,12 @@ impl UserOwnedDataDir {
         }
         let temp_dir = tempfile::tempdir().expect("a folder");
         fs::set_permissions(temp_dir.path(), fs::Permissions::from_mode(0o755)).expect("set");
-        let taken = Self { temp_dir };
-        fs::create_dir_all(taken.data_dir().join("member/wal")).expect("made");
+        let fixture = Self { temp_dir };
+        fs::create_dir_all(fixture.data_dir().join("member/wal")).expect("made");
         for below in ["", "member", "member/wal"] {
-            chown(taken.data_dir().join(below), UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
+            chown(fixture.data_dir().join(below), UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
         }
-        Some(taken)
+        Some(fixture)
     }
 
     fn data_dir(&self) -> PathBuf {
@@ -43,16 +43,16 @@ impl UserOwnedDataDir {
         path
     }
 
-    fn run_script(&self, given: &str, script: &str) -> Output {
+    fn run_script(&self, variables: &str, script: &str) -> Output {
         let data = self.data_dir();
         let text = format!(
-            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{given}\n{VALUE_REPORTING_SHELL_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
+            "LC_ALL=C; export LC_ALL; umask 077; user=nobody locks={} data={}\n{variables}\n{VALUE_REPORTING_SHELL_FUNCTIONS}{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{}{script}",
             self.temp_dir.path().display(),
             data.display(),
             binary_version::BINARY_VERSION_FUNCTIONS
         );
-        let ran = Command::new("sh").arg("-euc").arg(text).output();
-        ran.expect("the shell runs")
+        let output = Command::new("sh").arg("-euc").arg(text).output();
+        output.expect("the shell runs")
     }
 }
 
@@ -62,8 +62,8 @@ fn stdout_text(output: &Output) -> String {
 
 #[test]
 fn reading_the_wal_follows_no_symlink_and_opens_no_pipe() {
-    let Some(taken) = UserOwnedDataDir::new() else { return };
-    let wal = taken.data_dir().join("member/wal");
+    let Some(fixture) = UserOwnedDataDir::new() else { return };
+    let wal = fixture.data_dir().join("member/wal");
     symlink("/dev/zero", wal.join("x.wal")).expect("made");
     assert!(
         Command::new("mkfifo")
@@ -73,20 +73,20 @@ fn reading_the_wal_follows_no_symlink_and_opens_no_pipe() {
             .success()
     );
     // Only root may read it.
-    let secret = taken.temp_dir.path().join("secret");
+    let secret = fixture.temp_dir.path().join("secret");
     fs::write(&secret, "/0/members/").expect("written");
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("set");
     symlink(&secret, wal.join("z.wal")).expect("made");
     fs::hard_link(&secret, wal.join("w.wal")).expect("made");
     let began = Instant::now();
-    let script = include_str!("../old_entries.sh");
-    let ran = taken.run_script("", script);
-    assert!(ran.status.success(), "{ran:?}");
-    assert_eq!(stdout_text(&ran), "");
+    let script = include_str!("../versions/old_entries.sh");
+    let output = fixture.run_script("", script);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(stdout_text(&output), "");
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     fs::write(wal.join("a.wal"), "..../0/members/8e9e05c52164694d").expect("written");
     chown(wal.join("a.wal"), UNPRIVILEGED_UID, UNPRIVILEGED_UID).expect("root may");
-    assert_eq!(stdout_text(&taken.run_script("", script)), "old-entries=yes\n");
+    assert_eq!(stdout_text(&fixture.run_script("", script)), "old-entries=yes\n");
 }
 
 const RESTORE_SCRIPT_VARIABLES: &str =
@@ -96,28 +96,28 @@ const RESTORE_SCRIPT_VARIABLES: &str =
 /// that user may write anyway.
 #[test]
 fn root_writes_no_token_through_a_swapped_directory() {
-    let Some(taken) = UserOwnedDataDir::new() else { return };
-    let roots = taken.temp_dir.path().join("roots");
+    let Some(fixture) = UserOwnedDataDir::new() else { return };
+    let roots = fixture.temp_dir.path().join("roots");
     fs::create_dir(&roots).expect("made");
-    let snapshot = taken.temp_dir.path().join("snapshot.db");
+    let snapshot = fixture.temp_dir.path().join("snapshot.db");
     fs::write(&snapshot, "").expect("written");
     let swap = format!(
         "mkdir -p {0}/restoring; ln -s {1} {0}/restoring/member; id -u >{0}/ran",
-        taken.data_dir().display(),
+        fixture.data_dir().display(),
         roots.display()
     );
-    let tool = taken.write_executable("etcdutl", &swap);
-    let given = format!("{RESTORE_SCRIPT_VARIABLES} tool={}", tool.display());
+    let tool = fixture.write_executable("etcdutl", &swap);
+    let variables = format!("{RESTORE_SCRIPT_VARIABLES} tool={}", tool.display());
     let script = format!("{}restore_data {}", restore::RESTORE_DATA_FUNCTION, snapshot.display());
-    let ran = taken.run_script(&given, &script);
-    assert!(!ran.status.success(), "{ran:?}");
+    let output = fixture.run_script(&variables, &script);
+    assert!(!output.status.success(), "{output:?}");
     assert_eq!(
         fs::read_dir(&roots).expect("readable").count(),
         0,
         "root wrote through the link"
     );
     assert_eq!(
-        fs::read_to_string(taken.data_dir().join("ran")).expect("it ran"),
+        fs::read_to_string(fixture.data_dir().join("ran")).expect("it ran"),
         "65534\n"
     );
 }
@@ -125,9 +125,9 @@ fn root_writes_no_token_through_a_swapped_directory() {
 /// Covers a directory, or a symlink to one, that already exists where the restored data is to go.
 #[test]
 fn restored_data_is_moved_only_to_its_exact_path() {
-    let Some(taken) = UserOwnedDataDir::new() else { return };
-    let data = taken.data_dir();
-    let roots = taken.temp_dir.path().join("roots");
+    let Some(fixture) = UserOwnedDataDir::new() else { return };
+    let data = fixture.data_dir();
+    let roots = fixture.temp_dir.path().join("roots");
     fs::create_dir(&roots).expect("made");
     fs::remove_dir_all(data.join("member")).expect("removed");
     fs::create_dir_all(data.join("restoring/member")).expect("made");
@@ -135,32 +135,32 @@ fn restored_data_is_moved_only_to_its_exact_path() {
     own(&data.join("restoring"));
     own(&data.join("restoring/member"));
     symlink(&roots, data.join("member")).expect("made");
-    let ran = taken.run_script(
+    let output = fixture.run_script(
         RESTORE_SCRIPT_VARIABLES,
         &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
     );
-    assert!(!ran.status.success(), "{ran:?}");
+    assert!(!output.status.success(), "{output:?}");
     assert_eq!(fs::read_dir(&roots).expect("readable").count(), 0);
     fs::remove_file(data.join("member")).expect("removed");
-    let ran = taken.run_script(
+    let output = fixture.run_script(
         RESTORE_SCRIPT_VARIABLES,
         &format!("{}put_restored", restore::RESTORE_DATA_FUNCTION),
     );
-    assert!(ran.status.success(), "{ran:?}");
+    assert!(output.status.success(), "{output:?}");
     assert!(data.join("member").is_dir() && !data.join("restoring").exists());
 }
 
 #[test]
 fn moved_aside_data_belongs_to_root_and_no_symlink_is_followed() {
-    let Some(taken) = UserOwnedDataDir::new() else { return };
-    let data = taken.data_dir();
-    let others = taken.temp_dir.path().join("others");
+    let Some(fixture) = UserOwnedDataDir::new() else { return };
+    let data = fixture.data_dir();
+    let others = fixture.temp_dir.path().join("others");
     fs::write(&others, "").expect("written");
     chown(&others, Some(1), Some(1)).expect("root may");
     symlink(&others, data.join("member/link")).expect("made");
-    let aside = taken.temp_dir.path().join("data.removed");
-    let ran = taken.run_script("", &format!("put_aside \"$data\" nobody {}", aside.display()));
-    assert!(ran.status.success(), "{ran:?}");
+    let aside = fixture.temp_dir.path().join("data.removed");
+    let output = fixture.run_script("", &format!("put_aside \"$data\" nobody {}", aside.display()));
+    assert!(output.status.success(), "{output:?}");
     use std::os::unix::fs::MetadataExt as _;
     let owner = |path: &Path| fs::symlink_metadata(path).expect("there").uid();
     assert_eq!(

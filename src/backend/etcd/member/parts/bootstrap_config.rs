@@ -20,19 +20,19 @@ impl MemberPart for BootstrapConfigPart {
         vec![layout.bootstrap_config_file().to_string()]
     }
 
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let mut found = PartDifferences::default();
-        if on.apply_only_inputs.is_some()
-            && on.observed.cluster_token_in_bootstrap_permit.is_some()
-            && on.observed.restore_instructions.is_none()
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let mut differences = PartDifferences::default();
+        if context.apply_only_inputs.is_some()
+            && context.observed.permit.cluster_token.is_some()
+            && context.observed.permit.restore.is_none()
         {
-            found.desired_files.push(DesiredFile {
-                path: on.decoded_member.layout.bootstrap_config_file().to_string(),
+            differences.desired_files.push(DesiredFile {
+                path: context.decoded.layout.bootstrap_config_file().to_string(),
                 mode: 0o640,
-                contents: render_configs(on.decoded_member)?.for_bootstrap.into(),
+                contents: render_configs(context.decoded)?.for_bootstrap.into(),
             });
         }
-        Ok(found)
+        Ok(differences)
     }
 
     fn removal_command(&self) -> Option<RemovalCommand> {

@@ -39,16 +39,20 @@ impl MemberPart for CertificatesPart {
     }
 
     fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        let names = ["peer", "peer-client", "server", "operator", "peer-ca", "client-ca"];
-        let keys = names.iter().take(4).map(|name| format!("{name}.key"));
-        let files = names.iter().map(|name| format!("{name}.crt")).chain(keys);
+        let leaves = ["peer", "peer-client", "server", "operator"];
+        let keys = leaves.map(|stem| format!("{stem}.key"));
+        let files = leaves
+            .iter()
+            .chain(&["peer-ca", "client-ca"])
+            .map(|stem| format!("{stem}.crt"))
+            .chain(keys);
         files.map(|file| pki_path(layout, &file)).collect()
     }
 
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences {
-            drift: detect_certificate_drift(on.decoded_member, on.observed),
-            desired_files: on
+            drift: detect_certificate_drift(context.decoded, context.observed),
+            desired_files: context
                 .apply_only_inputs
                 .map(|apply| apply.certificates.files.clone())
                 .unwrap_or_default(),
@@ -63,8 +67,9 @@ impl MemberPart for CertificatesPart {
     }
 
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
-        let [before, after] = [before, after].map(|one| {
-            one.member
+        let [before, after] = [before, after].map(|decoded| {
+            decoded
+                .member
                 .cluster
                 .certificate_authorities
                 .as_ref()
@@ -84,7 +89,7 @@ impl MemberPart for CertificatesPart {
 /// # Errors
 ///
 /// If a certificate has to be issued and the CA's key is missing.
-pub(in crate::backend::etcd::member) fn issue_certificates(
+pub(crate) fn issue_certificates(
     decoded: &DecodedMember,
     keys: &CaKeys,
     observed: &ObservedMemberServer,
@@ -110,21 +115,22 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
             .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
-        let kind = leaf.expiry_attribute_key;
-        let file = leaf.file_stem;
+        let stem = leaf.file_stem;
+        let installed_pem = observed.certificate_pems_by_name.get(stem);
+        let installed = installed_pem.and_then(|pem| parse(pem).ok());
         let authority = leaf.issuing_ca(cas);
         let ca = || match leaf.uses_client_ca() {
             true => keys.client_ca(&authority.certificate),
             false => keys.peer_ca(&authority.certificate),
         };
         // A different lifetime is no reason to fail if the CA's key is missing.
-        let lasts_otherwise = || {
-            let both = observed
-                .certificate_pems_by_name
-                .get(file)
-                .and_then(|pem| parse(pem).ok())
-                .zip(parse(&authority.certificate).ok());
-            both.is_some_and(|(there, issuer)| was_issued_for_other_lifetime(&there, leaf.request.lifetime, &issuer))
+        let lifetime_differs = || {
+            installed
+                .as_ref()
+                .zip(parse(&authority.certificate).ok())
+                .is_some_and(|(installed, issuer)| {
+                    was_issued_for_other_lifetime(installed, leaf.request.lifetime, &issuer)
+                })
                 && ca().is_ok()
         };
         // Without the old key, a rotation's first step leaves the renewal to its second.
@@ -132,38 +138,35 @@ pub(in crate::backend::etcd::member) fn issue_certificates(
             true => Duration::ZERO,
             false => member.certificate_renewal_window(),
         };
-        if let Ok(end) = leaf.expiry_or_drift(layout, authority, observed, now, window)?
-            && !lasts_otherwise()
+        if let Ok(expiry) = leaf.expiry_or_drift(layout, authority, observed, now, window)?
+            && !lifetime_differs()
         {
-            certificates.expiry_by_certificate_kind.insert(kind, end);
-            let there = observed.certificate_pems_by_name.get(file).cloned();
+            certificates
+                .expiry_by_certificate_kind
+                .insert(leaf.expiry_attribute_key, expiry);
             certificates
                 .leaf_pems_by_file_name
-                .extend(there.map(|pem| (file.to_owned(), pem)));
+                .extend(installed_pem.map(|pem| (stem.to_owned(), pem.clone())));
             continue;
         }
         let issued = ca()?.issue(&leaf.request, now)?;
-        let ended = observed
-            .certificate_pems_by_name
-            .get(file)
-            .and_then(|pem| parse(pem).ok());
-        let ended = ended.is_some_and(|there| there.not_after <= now);
+        let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
         certificates
             .expiry_by_certificate_kind
-            .insert(kind, parse(&issued.cert_pem)?.not_after);
+            .insert(leaf.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
         certificates
             .leaf_pems_by_file_name
-            .insert(file.to_owned(), issued.cert_pem.clone());
+            .insert(stem.to_owned(), issued.cert_pem.clone());
         // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
         // in that moment is tried again.
-        for (ending, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
+        for (extension, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
             let file = DesiredFile {
                 mode: leaf.file_mode,
-                ..pki_file(layout, &format!("{file}.{ending}"), contents)
+                ..pki_file(layout, &format!("{stem}.{extension}"), contents)
             };
             certificates
                 .files_replacing_expired_certs
-                .extend(ended.then(|| file.clone()));
+                .extend(has_expired.then(|| file.clone()));
             certificates.files.push(file);
         }
     }
@@ -185,24 +188,24 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
         return Drift::default();
     };
     let now = clock::now();
-    let mut found = Drift::default();
-    for (file, certificate) in ca_file_stems_and_pems(cas) {
-        let kind = match observed.certificate_pems_by_name.get(file) {
+    let mut drift = Drift::default();
+    for (stem, certificate) in ca_file_stems_and_pems(cas) {
+        let kind = match observed.certificate_pems_by_name.get(stem) {
             None => DriftKind::CertificateMissing,
-            Some(before) if before.as_str() != certificate => DriftKind::CaCertificateDiffers,
+            Some(installed) if installed.as_str() != certificate => DriftKind::CaCertificateDiffers,
             Some(_) => continue,
         };
-        found.insert(pki_path(layout, &format!("{file}.crt")), kind);
+        drift.insert(pki_path(layout, &format!("{stem}.crt")), kind);
     }
     for leaf in leaves {
         let ca = leaf.issuing_ca(cas);
         if let Ok(Err((path, difference))) =
             leaf.expiry_or_drift(layout, ca, observed, now, member.certificate_renewal_window())
         {
-            found.insert(path, difference);
+            drift.insert(path, difference);
         }
     }
-    found
+    drift
 }
 
 fn ca_file_stems_and_pems(cas: &ClusterCas) -> [(&'static str, &str); 2] {
@@ -281,8 +284,8 @@ pub(crate) fn leaf_requests_with_issuers(
 ) -> Result<Vec<(LeafRequest, Option<String>)>, PeerAddressError> {
     let cas = member.cluster.certificate_authorities.as_ref();
     let leaves = desired_leaf_certificates(member, topology, version, &[])?.into_iter();
-    let certificate = |leaf: &DesiredLeafCertificate| cas.map(|all| leaf.issuing_ca(all).certificate.clone());
-    Ok(leaves.map(|leaf| (leaf.request.clone(), certificate(&leaf))).collect())
+    let issuer = |leaf: &DesiredLeafCertificate| cas.map(|cas| leaf.issuing_ca(cas).certificate.clone());
+    Ok(leaves.map(|leaf| (leaf.request.clone(), issuer(&leaf))).collect())
 }
 
 impl DesiredLeafCertificate {
@@ -308,26 +311,26 @@ impl DesiredLeafCertificate {
         now: OffsetDateTime,
         window: Duration,
     ) -> Result<Result<OffsetDateTime, (String, DriftEntry)>, CertificateError> {
-        let trusted = parse(&ca.certificate)?;
-        let key = pki_path(layout, &format!("{}.key", self.file_stem));
-        let certificate = pki_path(layout, &format!("{}.crt", self.file_stem));
+        let issuer = parse(&ca.certificate)?;
+        let key_path = pki_path(layout, &format!("{}.key", self.file_stem));
+        let certificate_path = pki_path(layout, &format!("{}.crt", self.file_stem));
         let Some(pem) = observed.certificate_pems_by_name.get(self.file_stem) else {
-            return Ok(Err((certificate, DriftKind::CertificateMissing.into())));
+            return Ok(Err((certificate_path, DriftKind::CertificateMissing.into())));
         };
-        if !observed.file_checksums.contains_key(&key) {
-            return Ok(Err((key, DriftKind::CertificateMissing.into())));
+        if !observed.file_checksums.contains_key(&key_path) {
+            return Ok(Err((key_path, DriftKind::CertificateMissing.into())));
         }
         let Ok(info) = parse(pem) else {
             let difference = DriftEntry::with_detail(
                 DriftKind::CertificateNeedsRenewal,
                 "the file is not a valid certificate",
             );
-            return Ok(Err((certificate, difference)));
+            return Ok(Err((certificate_path, difference)));
         };
-        Ok(match renewal_reason(&info, &self.request, &trusted, now, window) {
+        Ok(match renewal_reason(&info, &self.request, &issuer, now, window) {
             None => Ok(info.not_after),
             Some(reason) => Err((
-                certificate,
+                certificate_path,
                 DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, reason.to_string()),
             )),
         })

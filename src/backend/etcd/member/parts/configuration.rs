@@ -38,19 +38,19 @@ impl MemberPart for ConfigurationPart {
     }
 
     /// Compares the file only in an apply. A refresh shows it in the attribute `configuration` instead.
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        if on.apply_only_inputs.is_none() {
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        if context.apply_only_inputs.is_none() {
             return Ok(PartDifferences::default());
         }
-        let text = render_configs(on.decoded_member)?.for_normal_start;
+        let text = render_configs(context.decoded)?.for_normal_start;
         Ok(PartDifferences {
-            restart_reason: on
+            restart_reason: context
                 .observed
                 .config_file_contents
                 .as_deref()
                 .and_then(|before| config_restart_reason(before, &text)),
             desired_files: vec![DesiredFile {
-                path: on.decoded_member.layout.config_file().to_string(),
+                path: context.decoded.layout.config_file().to_string(),
                 mode: 0o640,
                 contents: text.into(),
             }],
@@ -59,7 +59,8 @@ impl MemberPart for ConfigurationPart {
     }
 
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
-        let [before, after] = [before, after].map(|one| one.member.configuration.as_deref().unwrap_or_default());
+        let [before, after] =
+            [before, after].map(|decoded| decoded.member.configuration.as_deref().unwrap_or_default());
         config_restart_reason(before, after)
     }
 
@@ -103,15 +104,15 @@ pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs,
         version,
     } = decoded;
     let (name, server) = topology.find_server(&member.server)?;
-    let standing = config_for_normal_start(member, topology, layout, name, server)?;
-    let founding = MemberConfig {
+    let normal = config_for_normal_start(member, topology, layout, name, server)?;
+    let bootstrap = MemberConfig {
         initial_cluster: topology.initial_cluster_with_stable_names(),
         initial_cluster_state: InitialClusterState::New,
-        ..standing.clone()
+        ..normal.clone()
     };
     Ok(RenderedConfigs {
-        for_normal_start: render(&standing, version).map_err(DesiredFilesError::InvalidConfig)?,
-        for_bootstrap: render(&founding, version).map_err(DesiredFilesError::InvalidConfig)?,
+        for_normal_start: render(&normal, version).map_err(DesiredFilesError::InvalidConfig)?,
+        for_bootstrap: render(&bootstrap, version).map_err(DesiredFilesError::InvalidConfig)?,
     })
 }
 
@@ -139,10 +140,10 @@ fn config_for_normal_start(
             .entry(GRPC_GATEWAY_OPTION.into())
             .or_insert_with(|| "true".into());
     }
-    if let Some(desired) = member.metrics {
+    if let Some(metrics) = member.metrics {
         extra_options.insert(
             METRICS_URLS_OPTION.into(),
-            format!("http://{}", desired.listen_address(server)),
+            format!("http://{}", metrics.listen_address(server)),
         );
     }
     Ok(MemberConfig {
@@ -189,26 +190,23 @@ fn config_for_normal_start(
 /// # Errors
 ///
 /// If etcd would not start with it.
-pub(in crate::backend::etcd::member) fn join_config_file(
-    decoded: &DecodedMember,
-    survey: &Survey,
-) -> Result<DesiredFile, DesiredFilesError> {
+pub(crate) fn join_config_file(decoded: &DecodedMember, survey: &Survey) -> Result<DesiredFile, DesiredFilesError> {
     let DecodedMember {
         member,
         topology,
         layout,
         version,
     } = decoded;
-    let (name, viewer) = topology.find_server(&member.server)?;
-    let peers = survey.members.iter().flat_map(|one| {
-        let name = survey.servers_by_member_id.get(&one.id).unwrap_or(&one.name);
-        one.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    let (name, server) = topology.find_server(&member.server)?;
+    let peers = survey.members.iter().flat_map(|peer| {
+        let name = survey.servers_by_member_id.get(&peer.id).unwrap_or(&peer.name);
+        peer.peer_urls.iter().map(move |url| format!("{name}={url}"))
     });
     let mut peers: Vec<String> = peers.collect();
     peers.sort();
     let config = MemberConfig {
         initial_cluster: peers.join(","),
-        ..config_for_normal_start(member, topology, layout, name, viewer)?
+        ..config_for_normal_start(member, topology, layout, name, server)?
     };
     let contents = render(&config, version).map_err(DesiredFilesError::InvalidConfig)?;
     Ok(DesiredFile {

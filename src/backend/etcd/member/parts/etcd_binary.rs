@@ -17,29 +17,28 @@ impl MemberPart for BinaryPart {
         vec![MEMBER.version().attribute_name(), MEMBER.binary().attribute_name()]
     }
 
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let DecodedMember { member, version, .. } = on.decoded_member;
-        let observed = on.observed;
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let DecodedMember { member, version, .. } = context.decoded;
+        let observed = context.observed;
         let executable = binary::executable_path(member, version, observed)?;
-        let Some(apply) = on.apply_only_inputs else {
+        let Some(apply) = context.apply_only_inputs else {
             return Ok(PartDifferences::from_drift(detect_binary_drift(
-                on,
+                context,
                 executable.as_str(),
             )));
         };
         // An apply compares with the planned binary, where a refresh has the one of the state.
-        let other_version = observed
+        let version_differs = observed
+            .binary
             .running_version
             .as_ref()
-            .is_some_and(|runs| *runs != version.to_string());
-        let other_binary = observed
-            .running_executable_if_not_desired(executable.as_str())
-            .is_some()
+            .is_some_and(|running| *running != version.to_string());
+        let binary_differs = observed.binary.running_path_other_than(executable.as_str()).is_some()
             || apply.expected_binary.running_binary_has_wrong_checksum(observed);
         Ok(PartDifferences {
             needs_install_steps: apply.expected_binary.needs_install(version, observed),
-            restart_reason: (other_version.then_some(RestartReason::VersionChanged))
-                .or(other_binary.then_some(RestartReason::RunningBinaryDiffers)),
+            restart_reason: (version_differs.then_some(RestartReason::VersionChanged))
+                .or(binary_differs.then_some(RestartReason::RunningBinaryDiffers)),
             ..PartDifferences::default()
         })
     }
@@ -61,54 +60,48 @@ impl MemberPart for BinaryPart {
     }
 }
 
-fn detect_binary_drift(
-    PartContext {
-        decoded_member,
-        observed,
-        ..
-    }: PartContext<'_>,
-    executable: &str,
-) -> Drift {
-    let mut found = Drift::default();
-    let sums = decoded_member
+fn detect_binary_drift(PartContext { decoded, observed, .. }: PartContext<'_>, executable: &str) -> Drift {
+    let mut drift = Drift::default();
+    let checksums = decoded
         .member
         .binary_sha256
         .as_ref()
-        .zip(observed.binary_checksum.as_ref());
-    let program = match observed.binary_version.as_deref() {
-        _ if observed.binary_path_writable_by_non_root.is_some() => Some(DriftKind::BinaryWritableByNonRoot.into()),
+        .zip(observed.binary.checksum.as_ref());
+    let binary_drift = match observed.binary.version.as_deref() {
+        _ if observed.binary.writable_by_non_root.is_some() => Some(DriftKind::BinaryWritableByNonRoot.into()),
         None => Some(DriftKind::BinaryMissing.into()),
         Some("") => Some(DriftEntry::with_detail(
             DriftKind::BinaryDiffers,
             "the file is not an etcd binary",
         )),
-        Some(version) if version != decoded_member.version.to_string() => Some(DriftEntry::with_detail(
+        Some(version) if version != decoded.version.to_string() => Some(DriftEntry::with_detail(
             DriftKind::BinaryDiffers,
             format!("the binary is etcd {version}"),
         )),
-        Some(_) if sums.is_some_and(|(left, there)| left != there) => Some(DriftEntry::with_detail(
+        Some(_) if checksums.is_some_and(|(expected, on_disk)| expected != on_disk) => Some(DriftEntry::with_detail(
             DriftKind::BinaryDiffers,
             "the binary differs from the binary that the last apply installed",
         )),
         Some(_) => None,
     };
-    if let Some(program) = program {
-        found.insert(executable, program);
+    if let Some(binary_drift) = binary_drift {
+        drift.insert(executable, binary_drift);
     }
-    if observed.service_state == MemberServiceState::Running {
-        let sums = observed
-            .running_binary_checksum
+    if observed.service.state == MemberServiceState::Running {
+        let checksums = observed
+            .binary
+            .running_checksum
             .as_ref()
-            .zip(observed.binary_checksum.as_ref());
-        if sums.is_some_and(|(runs, there)| runs != there) {
+            .zip(observed.binary.checksum.as_ref());
+        if checksums.is_some_and(|(running, on_disk)| running != on_disk) {
             let text = "the running etcd differs from the binary that is now on disk";
-            found.insert(
+            drift.insert(
                 PROCESS_DRIFT_KEY,
                 DriftEntry::with_detail(DriftKind::RunningProcessDiffers, text),
             );
         }
-        if let Some(other) = observed.running_executable_if_not_desired(executable) {
-            found.insert(
+        if let Some(other) = observed.binary.running_path_other_than(executable) {
+            drift.insert(
                 PROCESS_DRIFT_KEY,
                 DriftEntry::with_detail(
                     DriftKind::RunningProcessDiffers,
@@ -117,5 +110,5 @@ fn detect_binary_drift(
             );
         }
     }
-    found
+    drift
 }

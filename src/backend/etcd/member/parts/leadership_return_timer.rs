@@ -36,24 +36,20 @@ impl MemberPart for LeaderTimerPart {
 
     fn compare_with_desired(
         &self,
-        PartContext {
-            decoded_member,
-            observed,
-            ..
-        }: PartContext<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences::from_drift(detect_timer_drift(
-            &decoded_member.member,
-            &decoded_member.layout,
+            &decoded.member,
+            &decoded.layout,
             observed,
         )))
     }
 
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
         Ok(add_install_or_remove_steps(
             script,
-            &on.decoded_member.member,
-            &on.decoded_member.layout,
+            &context.decoded.member,
+            &context.decoded.layout,
         ))
     }
 
@@ -102,21 +98,21 @@ fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFil
 
 /// Returns how the leader timer on the server differs from the desired one, by file or part.
 fn detect_timer_drift(member: &MemberModel, layout: &Layout, observed: &ObservedMemberServer) -> Drift {
-    let mut found = Drift::default();
+    let mut drift = Drift::default();
     let Some(files) = desired_files(member, layout) else {
         for path in script_and_unit_paths(layout)
             .iter()
             .filter(|path| observed.file_checksums.contains_key(*path))
         {
-            found.insert(path, DriftKind::FileShouldNotExist);
+            drift.insert(path, DriftKind::FileShouldNotExist);
         }
-        return found;
+        return drift;
     };
-    found.extend(desired_file::detect_file_drift(&files, observed));
+    drift.extend(desired_file::detect_file_drift(&files, observed));
     if let Some(kind) = observed.leadership_return_timer_drift {
-        found.insert(TIMER_DRIFT_KEY, kind);
+        drift.insert(TIMER_DRIFT_KEY, kind);
     }
-    found
+    drift
 }
 
 /// Extends a script so that it installs or removes the leader timer. The old timer is always removed first, since a run

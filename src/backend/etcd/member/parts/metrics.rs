@@ -24,25 +24,26 @@ impl MemberPart for MetricsPart {
         vec![member_metrics_file(layout.cluster())]
     }
 
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let desired = desired_metrics_file(on);
-        let mut found = PartDifferences::from_drift(desired_file::detect_file_drift(desired.as_slice(), on.observed));
-        found.needs_install_steps |= desired.is_none()
-            && on
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let desired = desired_metrics_file(context);
+        let mut differences =
+            PartDifferences::from_drift(desired_file::detect_file_drift(desired.as_slice(), context.observed));
+        differences.needs_install_steps |= desired.is_none()
+            && context
                 .observed
                 .file_checksums
-                .contains_key(&member_metrics_file(on.decoded_member.layout.cluster()));
-        Ok(found)
+                .contains_key(&member_metrics_file(context.decoded.layout.cluster()));
+        Ok(differences)
     }
 
     /// Writes the member's metrics file, or without `metrics` removes all of the cluster's files from that directory.
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        let layout = &on.decoded_member.layout;
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        let layout = &context.decoded.layout;
         let script = script
             .set("metrics", METRICS_DIR)
             .include(PRIVILEGE_FUNCTIONS)
             .line("only_roots \"$metrics\"");
-        Ok(match desired_metrics_file(on) {
+        Ok(match desired_metrics_file(context) {
             Some(file) => {
                 file.add_write_steps(script.line("[ -d \"$metrics\" ] || mkdir -m 0755 \"$metrics\""), layout)
             }
@@ -59,18 +60,18 @@ impl MemberPart for MetricsPart {
 
 /// Returns the member's file for the node exporter, or `None` without `metrics`. In an apply, its expiry times are
 /// those of the certificates that are about to be written.
-fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
-    let DecodedMember { member, layout, .. } = on.decoded_member;
-    let certificates = on
+fn desired_metrics_file(context: PartContext<'_>) -> Option<DesiredFile> {
+    let DecodedMember { member, layout, .. } = context.decoded;
+    let certificates = context
         .apply_only_inputs
-        .map_or(&on.observed.certificate_pems_by_name, |apply| {
+        .map_or(&context.observed.certificate_pems_by_name, |apply| {
             &apply.certificates.leaf_pems_by_file_name
         });
     member.metrics?;
-    let ends = CERTIFICATE_FILE_STEMS
+    let expiries = CERTIFICATE_FILE_STEMS
         .into_iter()
         .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
-    let places: &[&str] = match &member.snapshots {
+    let snapshot_locations: &[&str] = match &member.snapshots {
         None => &[],
         Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],
         Some(_) => &["server"],
@@ -78,6 +79,6 @@ fn desired_metrics_file(on: PartContext<'_>) -> Option<DesiredFile> {
     Some(DesiredFile {
         path: member_metrics_file(layout.cluster()),
         mode: 0o644,
-        contents: render_member_metrics(layout.cluster(), &ends.collect::<Vec<_>>(), places).into(),
+        contents: render_member_metrics(layout.cluster(), &expiries.collect::<Vec<_>>(), snapshot_locations).into(),
     })
 }

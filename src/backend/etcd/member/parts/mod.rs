@@ -65,7 +65,7 @@ pub(super) trait MemberPart: Sync {
     }
 
     /// Compares this part on the server with its desired state.
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError>;
 
     /// Returns why repairing this entry of `drift` restarts the member, or `None` if it does not.
     fn restart_reason_for_drift(&self, _: &Layout, _key: &str, _: DriftKind) -> Option<RestartReason> {
@@ -97,7 +97,7 @@ pub(super) trait MemberPart: Sync {
 /// What a part is compared and installed with: the decoded member, and the observation of its server.
 #[derive(Clone, Copy)]
 pub(super) struct PartContext<'a> {
-    pub decoded_member: &'a DecodedMember,
+    pub decoded: &'a DecodedMember,
     pub observed: &'a ObservedMemberServer,
     /// The inputs that only an apply has. `None` in a refresh.
     pub apply_only_inputs: Option<ApplyOnlyInputs<'a>>,
@@ -169,22 +169,25 @@ pub(crate) fn restart_reasons_of_changes_and_drift(
 ) -> [BTreeSet<RestartReason>; 2] {
     let drift = before.member.drift.iter().flatten();
     let drift = drift.filter_map(|(key, value)| Some((key.as_str(), DriftKind::from_drift_value(value)?)));
-    let of_changes = MEMBER_PARTS
+    let change_reasons = MEMBER_PARTS
         .iter()
         .filter_map(|part| part.restart_reason_for_change(before, after));
-    [of_changes.collect(), restart_reasons_for_drift(&before.layout, drift)]
+    [
+        change_reasons.collect(),
+        restart_reasons_for_drift(&before.layout, drift),
+    ]
 }
 
 pub(super) fn restart_reasons_for_drift<'a>(
     layout: &Layout,
     drift: impl Iterator<Item = (&'a str, DriftKind)>,
 ) -> BTreeSet<RestartReason> {
-    let of_entry = |(key, kind)| {
+    let entry_reasons = |(key, kind)| {
         MEMBER_PARTS
             .iter()
             .filter_map(move |part| part.restart_reason_for_drift(layout, key, kind))
     };
-    drift.flat_map(of_entry).collect()
+    drift.flat_map(entry_reasons).collect()
 }
 
 /// Adds the shell function `remove_member`, and the steps of the parts that it calls.

@@ -32,11 +32,11 @@ impl MemberPart for OldServicePart {
 
     /// Compares the drop-in only on a server whose member was adopted. A server that joined later may use a service of
     /// that name for something else.
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let drop_in = OldServiceBlockingDropIn::for_member(&on.decoded_member.member)
-            .filter(|_| on.observed.server_had_adopted_member);
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let drop_in = OldServiceBlockingDropIn::for_member(&context.decoded.member)
+            .filter(|_| context.observed.adoption.had_adopted_member);
         let drift = drop_in.map_or_else(Drift::default, |drop_in| {
-            desired_file::detect_file_drift(&[drop_in.0], on.observed)
+            desired_file::detect_file_drift(&[drop_in.0], context.observed)
         });
         Ok(PartDifferences::from_drift(drift))
     }
@@ -46,19 +46,19 @@ impl MemberPart for OldServicePart {
             .then_some(RestartReason::AdoptionFromForeignService)
     }
 
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        Ok(OldServiceBlockingDropIn::for_member(&on.decoded_member.member)
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        Ok(OldServiceBlockingDropIn::for_member(&context.decoded.member)
             .iter()
             .fold(script, |script, drop_in| drop_in.add_write_steps(script)))
     }
 }
 
 /// The systemd drop-in that keeps the old service of an adopted member from starting.
-pub(in crate::backend::etcd::member) struct OldServiceBlockingDropIn(DesiredFile);
+pub(crate) struct OldServiceBlockingDropIn(DesiredFile);
 
 impl OldServiceBlockingDropIn {
     /// Returns the drop-in for this member's server, or `None` if its cluster was not adopted.
-    pub(in crate::backend::etcd::member) fn for_member(member: &MemberModel) -> Option<Self> {
+    pub(crate) fn for_member(member: &MemberModel) -> Option<Self> {
         let service = member.cluster.adopted_from.as_ref()?;
         let cluster = &member.cluster.name;
         Some(Self(DesiredFile {
@@ -70,7 +70,7 @@ impl OldServiceBlockingDropIn {
 
     /// Extends a script so that it writes the drop-in. The file belongs to root alone, since it outlasts the member's
     /// user.
-    pub(in crate::backend::etcd::member) fn add_write_steps(&self, script: Script) -> Script {
+    pub(crate) fn add_write_steps(&self, script: Script) -> Script {
         let DesiredFile { path, mode, contents } = self.0.clone();
         script
             .set("drop_in", &path)

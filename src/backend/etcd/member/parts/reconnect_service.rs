@@ -25,24 +25,21 @@ impl MemberPart for ReconnectServicePart {
         reconnect::add_observe_steps(script, &member.cluster.name)
     }
 
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
-        let service = desired_reconnect_service(on.decoded_member);
-        let mut found = Drift::default();
-        if let Some(drift) = service.drift(&on.observed.reconnect_service_state) {
-            found.insert(
-                reconnect::unit_name(&service.unit_instance_name),
-                DriftKind::from(drift),
-            );
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let service = desired_reconnect_service(context.decoded);
+        let mut drift = Drift::default();
+        if let Some(kind) = service.drift(&context.observed.reconnect_service_state) {
+            drift.insert(reconnect::unit_name(&service.unit_instance_name), DriftKind::from(kind));
         }
-        Ok(PartDifferences::from_drift(found))
+        Ok(PartDifferences::from_drift(drift))
     }
 
     fn install_stage(&self) -> InstallStage {
         InstallStage::AfterStart
     }
 
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        Ok(desired_reconnect_service(on.decoded_member).add_install_or_remove_steps(script))
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        Ok(desired_reconnect_service(context.decoded).add_install_or_remove_steps(script))
     }
 
     fn removal_command(&self) -> Option<RemovalCommand> {

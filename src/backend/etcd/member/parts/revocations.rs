@@ -40,19 +40,15 @@ impl MemberPart for RevocationsPart {
 
     fn compare_with_desired(
         &self,
-        PartContext {
-            decoded_member,
-            observed,
-            ..
-        }: PartContext<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
-        let cluster = &decoded_member.member.cluster;
-        let mut found = PartDifferences::default();
-        if !needs_revocation_list(&decoded_member.member) {
-            return Ok(found);
+        let cluster = &decoded.member.cluster;
+        let mut differences = PartDifferences::default();
+        if !needs_revocation_list(&decoded.member) {
+            return Ok(differences);
         }
         let list = DesiredFile {
-            path: decoded_member.layout.crl_file().to_string(),
+            path: decoded.layout.crl_file().to_string(),
             mode: 0o640,
             contents: build_crl_der(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
         };
@@ -62,13 +58,13 @@ impl MemberPart for RevocationsPart {
             } else {
                 "differs"
             };
-            found.drift.insert(
+            differences.drift.insert(
                 &list.path,
                 DriftEntry::with_detail(DriftKind::RevocationListDiffers, text),
             );
         }
-        found.desired_files.push(list);
-        Ok(found)
+        differences.desired_files.push(list);
+        Ok(differences)
     }
 
     fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
@@ -84,12 +80,12 @@ impl MemberPart for RevocationsPart {
 /// Returns the `revoked = […]` lines for the cluster's `tls` that revoke every certificate of this member's server in
 /// the state. `None` if there is none.
 pub(crate) fn hcl_to_revoke_member_certificates(member: &MemberModel) -> Option<String> {
-    let present = member
+    let current = member
         .certificate_serials
         .iter()
         .flat_map(|serials| serials.values().flatten());
     let issued = member.certificates_issued.iter().flat_map(|issued| issued.keys());
-    let serials: std::collections::BTreeSet<&String> = present.chain(issued).collect();
+    let serials: std::collections::BTreeSet<&String> = current.chain(issued).collect();
     let lines: String = serials.iter().map(|serial| format!("    \"{serial}\",\n")).collect();
     (!lines.is_empty()).then(|| format!("\n\n  revoked = [\n{lines}  ]\n\n"))
 }

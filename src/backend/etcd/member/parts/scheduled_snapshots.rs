@@ -2,16 +2,15 @@
 
 mod bucket;
 
-use super::RemovalCommand;
-use super::{MemberPart, PartContext, PartDifferences};
+use super::{MemberPart, PartContext, PartDifferences, RemovalCommand};
 use crate::backend::etcd::member::derived_settings::MemberModel;
-use crate::backend::etcd::member::desired_file::DesiredFile;
+use crate::backend::etcd::member::desired_file::{self, DesiredFile};
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::backend::etcd::member::observation::{FaultySnapshotSetting, ObservedMemberServer};
-use crate::backend::etcd::member::{DecodedMember, binary, desired_file};
-use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
-use crate::config::schema::member::MEMBER;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
+use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::config::schema::member::{DEFAULT_SNAPSHOTS_KEPT, MEMBER};
 use crate::etcd::layout::Layout;
 use crate::etcd::restore;
 use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
@@ -54,15 +53,11 @@ impl MemberPart for SnapshotsPart {
 
     fn compare_with_desired(
         &self,
-        PartContext {
-            decoded_member,
-            observed,
-            ..
-        }: PartContext<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences::from_drift(detect_setup_drift(
-            desired_snapshot_setup(decoded_member, observed)?.as_ref(),
-            &decoded_member.layout,
+            desired_snapshot_setup(decoded, observed)?.as_ref(),
+            &decoded.layout,
             observed,
         )))
     }
@@ -70,16 +65,12 @@ impl MemberPart for SnapshotsPart {
     fn add_install_steps(
         &self,
         script: Script,
-        PartContext {
-            decoded_member,
-            observed,
-            ..
-        }: PartContext<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<Script, MemberApplyError> {
         Ok(add_install_or_remove_steps(
             script,
-            desired_snapshot_setup(decoded_member, observed)?.as_ref(),
-            &decoded_member.layout,
+            desired_snapshot_setup(decoded, observed)?.as_ref(),
+            &decoded.layout,
         ))
     }
 
@@ -117,10 +108,10 @@ fn desired_snapshot_setup(
     let Some(model) = &member.snapshots else {
         return Ok(None);
     };
-    if let Some((at, why)) = &observed.scheduled_snapshots.blocking_problem {
+    if let Some((setting, why)) = &observed.scheduled_snapshots.blocking_problem {
         return Err(MemberApplyError::SnapshotScheduleBlocked {
             server: member.server.clone(),
-            setting: *at,
+            setting: *setting,
             why: why.clone(),
         });
     }
@@ -129,7 +120,7 @@ fn desired_snapshot_setup(
         std::net::IpAddr::V4(address) => address.to_string(),
         std::net::IpAddr::V6(address) => format!("[{address}]"),
     };
-    let what = ScheduledSnapshotSettings {
+    let settings = ScheduledSnapshotSettings {
         calendar_expression: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
         directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
@@ -164,17 +155,21 @@ fn desired_snapshot_setup(
         ))
     });
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
-    if let Some(bucket) = &what.bucket {
-        files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &what)));
-        files.push(file(copy_service, 0o644, upload::render_copy_service(layout, &what)));
+    if let Some(bucket) = &settings.bucket {
+        files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &settings)));
+        files.push(file(
+            copy_service,
+            0o644,
+            upload::render_copy_service(layout, &settings),
+        ));
     }
     files.extend([
-        file(script, 0o755, scheduled_snapshots::render_script(layout, &what)),
-        file(service, 0o644, scheduled_snapshots::render_service(layout, &what)),
+        file(script, 0o755, scheduled_snapshots::render_script(layout, &settings)),
+        file(service, 0o644, scheduled_snapshots::render_service(layout, &settings)),
         file(
             timer,
             0o644,
-            scheduled_snapshots::render_timer(cluster, &what.calendar_expression),
+            scheduled_snapshots::render_timer(cluster, &settings.calendar_expression),
         ),
     ]);
     Ok(Some(DesiredSnapshotSetup {
@@ -186,7 +181,7 @@ fn desired_snapshot_setup(
             .scheduled_snapshots
             .unmounted_snapshot_mount_point
             .is_none()
-            .then(|| what.directory.to_string()),
+            .then(|| settings.directory.to_string()),
     }))
 }
 
@@ -225,7 +220,7 @@ fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &La
 /// # Errors
 ///
 /// If the server can't write to the bucket.
-pub(in crate::backend::etcd::member) async fn test_bucket_and_find_older_snapshot(
+pub(crate) async fn test_bucket_and_find_older_snapshot(
     host: &Host,
     decoded: &DecodedMember,
     observed: &ObservedMemberServer,
@@ -233,14 +228,14 @@ pub(in crate::backend::etcd::member) async fn test_bucket_and_find_older_snapsho
     let DecodedMember { member, layout, .. } = decoded;
     let desired = desired_snapshot_setup(decoded, observed)?;
     let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
-    let settings = [
+    let settings_paths = [
         upload::copy_script_file(layout),
         secret_key_file(layout),
         ca_file(layout),
     ];
     let mut files = desired.iter().flat_map(|desired| &desired.files);
-    let changes = files.any(|file| settings.contains(&file.path) && !file.is_up_to_date(observed));
-    let Some(s3) = s3.filter(|_| changes) else {
+    let settings_change = files.any(|file| settings_paths.contains(&file.path) && !file.is_up_to_date(observed));
+    let Some(s3) = s3.filter(|_| settings_change) else {
         return Ok(None);
     };
     let output = s3
@@ -268,30 +263,30 @@ fn detect_setup_drift(
     layout: &Layout,
     observed: &ObservedMemberServer,
 ) -> Drift {
-    let mut found = Drift::default();
+    let mut drift = Drift::default();
     for path in obsolete_setup_file_paths(desired, layout) {
         if observed.file_checksums.contains_key(&path) {
-            found.insert(&path, DriftKind::FileShouldNotExist);
+            drift.insert(&path, DriftKind::FileShouldNotExist);
         }
     }
-    let Some(desired) = desired else { return found };
-    found.extend(desired_file::detect_file_drift(&desired.files, observed));
+    let Some(desired) = desired else { return drift };
+    drift.extend(desired_file::detect_file_drift(&desired.files, observed));
     if let Some(path) = &desired.s3_secret_path_if_contents_unknown
         && !observed.file_checksums.contains_key(path)
     {
-        found.insert(path, DriftKind::FileMissing);
+        drift.insert(path, DriftKind::FileMissing);
     }
     if let Some(directory) = desired
         .directory
         .as_ref()
         .filter(|_| !observed.scheduled_snapshots.directory_exists)
     {
-        found.insert(directory, DriftKind::FileMissing);
+        drift.insert(directory, DriftKind::FileMissing);
     }
     if let Some(kind) = observed.scheduled_snapshots.timer_drift {
-        found.insert(TIMER_DRIFT_KEY, kind);
+        drift.insert(TIMER_DRIFT_KEY, kind);
     }
-    found
+    drift
 }
 
 /// Extends a script so that it installs the scheduled snapshots, or removes their setup if none are desired.
@@ -307,8 +302,8 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
     let script = files
         .fold(script, |script, file| file.add_write_steps(script, layout))
         .line("stop_copying \"$snapshots_of\"");
-    let left = obsolete_setup_file_paths(Some(desired), layout).into_iter();
-    let script = left
+    let obsolete_paths = obsolete_setup_file_paths(Some(desired), layout).into_iter();
+    let script = obsolete_paths
         .fold(script, |script, path| {
             script.set("left", path).line("remove_files \"$left\"")
         })

@@ -35,39 +35,37 @@ impl MemberPart for ServiceUnitPart {
     }
 
     fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        let own = [
+        let member_paths = [
             layout.start_guard_script_file(),
             layout.unit_file(),
             layout.empty_bootstrap_time_file(),
         ]
         .map(|path| path.to_string());
-        let others = restore_watcher::unit_paths(layout.cluster())
+        let helper_paths = restore_watcher::unit_paths(layout.cluster())
             .into_iter()
             .chain([etcdctl_wrapper::wrapper_path(layout)]);
-        own.into_iter().chain(others).collect()
+        member_paths.into_iter().chain(helper_paths).collect()
     }
 
     fn compare_with_desired(
         &self,
-        PartContext {
-            decoded_member,
-            observed,
-            ..
-        }: PartContext<'_>,
+        PartContext { decoded, observed, .. }: PartContext<'_>,
     ) -> Result<PartDifferences, MemberApplyError> {
-        let mut found = PartDifferences::from_files(desired_files(decoded_member, observed)?, observed);
-        if observed.lacks_etcdctl_wrapper {
-            found.drift.insert(
-                format!("etcdctl-{}", decoded_member.member.cluster.name),
+        let mut differences = PartDifferences::from_files(desired_files(decoded, observed)?, observed);
+        if observed.service.lacks_etcdctl_wrapper {
+            differences.drift.insert(
+                format!("etcdctl-{}", decoded.member.cluster.name),
                 DriftKind::FileMissing,
             );
         }
-        if !observed.service_is_enabled {
-            found.drift.insert(START_AT_BOOT_DRIFT_KEY, DriftKind::UnitNotEnabled);
+        if !observed.service.is_enabled {
+            differences
+                .drift
+                .insert(START_AT_BOOT_DRIFT_KEY, DriftKind::UnitNotEnabled);
         }
         // Each script that installs the member enables it.
-        found.needs_install_steps = observed.lacks_etcdctl_wrapper || !observed.service_is_enabled;
-        Ok(found)
+        differences.needs_install_steps = observed.service.lacks_etcdctl_wrapper || !observed.service.is_enabled;
+        Ok(differences)
     }
 
     fn restart_reason_for_drift(&self, layout: &Layout, key: &str, _: DriftKind) -> Option<RestartReason> {
@@ -77,26 +75,26 @@ impl MemberPart for ServiceUnitPart {
     /// Restarts the member if its rendered unit changes. A new version or binary has its own restart reason, so both
     /// units are rendered with the same ones.
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
-        let text = |one: &DecodedMember| {
+        let render_unit = |decoded: &DecodedMember| {
             let spec = UnitSpec {
                 version: after.version.clone(),
-                ..unit_spec(one, after.layout.start_guard_script_file(), Arch::Amd64).ok()?
+                ..unit_spec(decoded, after.layout.start_guard_script_file(), Arch::Amd64).ok()?
             };
             Some(service_unit::render(&after.layout, &spec))
         };
-        (text(before) != text(after)).then_some(RestartReason::ServiceUnitChanged)
+        (render_unit(before) != render_unit(after)).then_some(RestartReason::ServiceUnitChanged)
     }
 
     fn install_stage(&self) -> InstallStage {
         InstallStage::BeforeStart
     }
 
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        if !on.observed.lacks_etcdctl_wrapper {
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        if !context.observed.service.lacks_etcdctl_wrapper {
             return Ok(script);
         }
         Ok(script
-            .set("cluster", &on.decoded_member.member.cluster.name)
+            .set("cluster", &context.decoded.member.cluster.name)
             .include(etcdctl_wrapper::WRAPPER_SYMLINK_SHELL_FUNCTIONS)
             .line("link_command \"$cluster\""))
     }
@@ -141,7 +139,7 @@ fn desired_files(
         topology.scheme(),
         std::net::SocketAddr::new(server.loopback_address(), server.client_port)
     );
-    let command = DesiredFile {
+    let wrapper = DesiredFile {
         path: etcdctl_wrapper::wrapper_path(layout),
         mode: 0o700,
         contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
@@ -163,13 +161,13 @@ fn desired_files(
         mode: 0o644,
         contents: format!("{time}\n").into(),
     });
-    Ok([start_guard_script_file(layout), unit, service, path, command]
+    Ok([start_guard_script_file(layout), unit, service, path, wrapper]
         .into_iter()
         .chain(founded_empty)
         .collect())
 }
 
-pub(in crate::backend::etcd::member) fn start_guard_script_file(layout: &Layout) -> DesiredFile {
+pub(crate) fn start_guard_script_file(layout: &Layout) -> DesiredFile {
     DesiredFile {
         path: layout.start_guard_script_file().to_string(),
         mode: 0o755,

@@ -14,20 +14,20 @@ impl MemberPart for SysctlPart {
     }
 
     /// Reports no drift, since a refresh shows the server's value in the attribute `tcp_retries2`.
-    fn compare_with_desired(&self, on: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
         Ok(PartDifferences {
-            needs_install_steps: on.decoded_member.member.tcp_retries2 != on.observed.tcp_retries2,
+            needs_install_steps: context.decoded.member.tcp_retries2 != context.observed.tcp_retries2,
             ..PartDifferences::default()
         })
     }
 
-    fn add_install_steps(&self, script: Script, on: PartContext<'_>) -> Result<Script, MemberApplyError> {
-        let member = &on.decoded_member.member;
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        let member = &context.decoded.member;
         let script = script
             .set("cluster", &member.cluster.name)
             .include(TCP_RETRIES_FUNCTIONS);
         Ok(script.line(match member.tcp_retries2 {
-            Some(number) => format!("set_retries \"$cluster\" {number}"),
+            Some(retries) => format!("set_retries \"$cluster\" {retries}"),
             None => "forget_retries \"$cluster\"".to_owned(),
         }))
     }

@@ -24,9 +24,9 @@ use crate::fleet::servers::parallel::run_on_each_server;
 #[async_trait]
 impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     async fn observe_all_servers(&self) -> ObservedK3sServers {
-        let cluster = &self.apply_context.server.cluster;
+        let cluster = &self.context.server.cluster;
         let observed = run_on_each_server(
-            self.apply_context.connections,
+            self.context.connections,
             &cluster.servers,
             QUERY_TIMEOUT * 3,
             ConnectMode::FailFast,
@@ -55,68 +55,67 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     }
 
     async fn observe_other_servers(&self) -> Vec<OtherServerState> {
-        let server = self.apply_context.server;
-        let mut looked = run_on_each_server(
-            self.apply_context.connections,
+        let server = self.context.server;
+        let mut installations = run_on_each_server(
+            self.context.connections,
             &server.cluster.servers,
             QUERY_TIMEOUT * 3,
             ConnectMode::FailFast,
             |_, host| async move { install::observe_installation(&host, server, "").await },
         )
         .await;
-        looked.remove(self.server_name());
-        let how =
+        installations.remove(self.server_name());
+        let to_state =
             |observed: ObservedK3sInstallation| match (observed.is_running(), observed.expired_certificates.is_empty())
             {
                 (false, _) => OtherServerState::Stopped,
                 (true, false) => OtherServerState::CertificatesExpired,
                 (true, true) => OtherServerState::Running,
             };
-        looked
+        installations
             .into_values()
             .flatten()
             .filter(|observed| !observed.was_never_installed())
-            .map(how)
+            .map(to_state)
             .collect()
     }
 
     async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, K3sApplyError> {
-        self.apply_context.remove_bootstrap_permit_from(holder).await
+        self.context.remove_bootstrap_permit_from(holder).await
     }
 }
 
 #[async_trait]
 impl member::k3s::Backend for K3sServerBackend<'_, '_> {
     fn etcd_member_count(&self) -> usize {
-        self.apply_context
+        self.context
             .member_address_translation
-            .map_or(0, |all| all.member_addresses().len())
+            .map_or(0, |translation| translation.member_addresses().len())
     }
 
     fn desired_cluster_wide_options(&self) -> ClusterWideOptions {
-        parse_cluster_wide_options(self.apply_context.rendered_k3s_config)
+        parse_cluster_wide_options(self.context.rendered_k3s_config)
     }
 
     fn changes_cluster_wide_options(&self, observed: &ObservedK3sInstallation) -> bool {
         observed
             .config_file_contents
             .as_deref()
-            .is_some_and(|before| parse_cluster_wide_options(before) != self.desired_cluster_wide_options())
+            .is_some_and(|installed| parse_cluster_wide_options(installed) != self.desired_cluster_wide_options())
     }
 
     async fn install_binary_and_token_then_observe(
         &self,
         observed: &ObservedK3sInstallation,
     ) -> Result<ObservedK3sInstallation, K3sApplyError> {
-        let cluster = &self.apply_context.server.cluster.name;
-        self.apply_context.check_start_requirements(self.host, observed).await?;
-        let is_asked = self.apply_context.planned_restart == PlannedRestart::ByRestartTriggers
-            || (self.apply_context.planned_restart == PlannedRestart::ShownInPlan
-                && observed.needs_restart_to_renew_certs());
+        let cluster = &self.context.server.cluster.name;
+        self.context.check_start_requirements(self.host, observed).await?;
+        let is_restart_planned = self.context.planned_restart == PlannedRestart::ByRestartTriggers
+            || (self.context.planned_restart == PlannedRestart::ShownInPlan && observed.needs_restart_to_renew_certs());
         if observed.is_running()
-            && (is_asked
+            && (is_restart_planned
                 || observed.binary_checksum_differs(
-                    self.apply_context
+                    self.context
                         .expected_binary_path_and_checksum
                         .map(|(_, checksum)| checksum),
                 ))
@@ -126,8 +125,8 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
                 .await?;
         }
         let to = &self.install_binary_and_await_other_servers(observed).await?.version;
-        if let Some(from) = self.apply_context.prior_version {
-            check_upgrade(from, to, self.apply_context.server.has_embedded_etcd()).map_err(|refusal| {
+        if let Some(from) = self.context.prior_version {
+            check_upgrade(from, to, self.context.server.has_embedded_etcd()).map_err(|refusal| {
                 K3sApplyError::VersionChangeRefused {
                     server: self.server_name().to_owned(),
                     from_version: from.to_owned(),
@@ -136,7 +135,7 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
                 }
             })?;
         }
-        self.apply_context.write_rotated_token(self.host).await?;
+        self.context.write_rotated_token(self.host).await?;
         if observed.is_running() && observed.has_outdated_guard_script(cluster) {
             self.host
                 .run_checked(&install::script_to_update_start_guard(cluster))
@@ -149,20 +148,21 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
         &self,
         observed: &ObservedK3sInstallation,
     ) -> Result<(), K3sApplyError> {
-        self.apply_context
+        self.context
             .check_version_and_reset_node_password(observed, &self.ensure_binary_installed().await?.version)
             .await
     }
 
     fn not_in_member_list_reason(&self, survey: &Survey) -> NotInMemberListReason {
         // k3s appends eight characters of its own to the name of a member.
-        let named = |one: &Member| {
-            one.name
+        let has_own_name = |member: &Member| {
+            member
+                .name
                 .rsplit_once('-')
-                .is_some_and(|(name, _)| name == self.apply_context.server.node_name())
+                .is_some_and(|(name, _)| name == self.context.server.node_name())
         };
         match survey.member_list.own_id {
-            None if survey.members.iter().any(named) => NotInMemberListReason::ListedAtOtherAddress,
+            None if survey.members.iter().any(has_own_name) => NotInMemberListReason::ListedAtOtherAddress,
             None if survey
                 .healthy_statuses_by_member_id
                 .keys()
@@ -179,14 +179,10 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
     }
 
     async fn wait_until_ready_and_mark_bootstrapped(&self) -> Result<(), K3sApplyError> {
-        self.apply_context
-            .wait_until_ready_and_mark_bootstrapped(self.host)
-            .await
+        self.context.wait_until_ready_and_mark_bootstrapped(self.host).await
     }
 
     async fn record_started_with_current_files(&self) -> Result<(), K3sApplyError> {
-        self.apply_context
-            .check_running_and_clear_pending_restart(self.host)
-            .await
+        self.context.check_running_and_clear_pending_restart(self.host).await
     }
 }

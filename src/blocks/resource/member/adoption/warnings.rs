@@ -84,7 +84,7 @@ impl From<Warning<'_>> for Diagnostic {
                 dir_belongs_to_os_package,
                 data_is_already_in_dir,
             } => {
-                let (danger, other_way) = match dir_belongs_to_os_package {
+                let (danger, alternative) = match dir_belongs_to_os_package {
                     true => (
                         "An upgrade of the system's etcd package can lock the member out of it, and a purge deletes it. Until the data has \
                               moved, hold the package back, and don't purge it",
@@ -96,7 +96,7 @@ impl From<Warning<'_>> for Diagnostic {
                      reload systemd.",
                     ),
                 };
-                let way = match data_is_already_in_dir {
+                let advice = match data_is_already_in_dir {
                     true => format!(
                         "Set `data_dir` of one member at a time to a directory outside of it, such as {:?}, and run `terraform taint` for that member \
                          and `terraform apply`. A single-member cluster needs a second server first.",
@@ -105,8 +105,9 @@ impl From<Warning<'_>> for Diagnostic {
                     false => "Leave `data_dir` out, so that the adoption renames the data. If a mount point keeps the data there, the plans after \
                               the adoption say how to move it.".to_owned(),
                 };
-                let detail =
-                    format!("On server {server}, the member's data is within {directory}. {danger}. {way}{other_way}");
+                let detail = format!(
+                    "On server {server}, the member's data is within {directory}. {danger}. {advice}{alternative}"
+                );
                 Diagnostic::warning(
                     code,
                     format!("The data on {server} is in a directory of another installation"),

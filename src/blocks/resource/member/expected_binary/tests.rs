@@ -3,14 +3,13 @@ use crate::backend::etcd::member::observation::{self, ObservedMemberServer};
 use crate::etcd::version::Version;
 use crate::host::ScriptOutput;
 
-fn observation_with_checksums(there: &str, runs: Option<&str>) -> ObservedMemberServer {
+fn observation_with_checksums(on_disk: &str, running: Option<&str>) -> ObservedMemberServer {
     let response = ScriptOutput::new("", String::new(), 0, "mark-");
-    ObservedMemberServer {
-        binary_version: Some("3.6.14".into()),
-        binary_checksum: Some(there.into()),
-        running_binary_checksum: runs.map(Into::into),
-        ..observation::parse_observation(&response)
-    }
+    let mut observed = observation::parse_observation(&response);
+    observed.binary.version = Some("3.6.14".into());
+    observed.binary.checksum = Some(on_disk.into());
+    observed.binary.running_checksum = running.map(Into::into);
+    observed
 }
 
 fn member_block(version: &str, binary: Value, checksum: Option<&str>) -> Value {
@@ -27,28 +26,28 @@ fn version() -> Version {
 
 #[test]
 fn a_changed_binary_is_reinstalled_and_its_process_restarted() {
-    let left = member_block("3.6.14", Value::Null, Some("right"));
-    let program = from_state_and_plan(&left, &left);
+    let applied = member_block("3.6.14", Value::Null, Some("right"));
+    let expected = from_state_and_plan(&applied, &applied);
     let fine = observation_with_checksums("right", Some("right"));
-    assert!(!program.needs_install(&version(), &fine) && !program.running_binary_has_wrong_checksum(&fine));
+    assert!(!expected.needs_install(&version(), &fine) && !expected.running_binary_has_wrong_checksum(&fine));
     // The file was changed under a process, and the process was started from it.
     let only_file = observation_with_checksums("wrong", Some("right"));
-    assert!(program.needs_install(&version(), &only_file) && !program.running_binary_has_wrong_checksum(&only_file));
+    assert!(expected.needs_install(&version(), &only_file) && !expected.running_binary_has_wrong_checksum(&only_file));
     let both = observation_with_checksums("wrong", Some("wrong"));
-    assert!(program.needs_install(&version(), &both) && program.running_binary_has_wrong_checksum(&both));
-    program.mark_installed_by_this_run();
+    assert!(expected.needs_install(&version(), &both) && expected.running_binary_has_wrong_checksum(&both));
+    expected.mark_installed_by_this_run();
     let mended = observation_with_checksums("right", Some("wrong"));
-    assert!(!program.needs_install(&version(), &mended) && program.running_binary_has_wrong_checksum(&mended));
+    assert!(!expected.needs_install(&version(), &mended) && expected.running_binary_has_wrong_checksum(&mended));
     // The next run finds the process as it was, however this one ended.
-    assert!(from_state_and_plan(&left, &left).running_binary_has_wrong_checksum(&mended));
+    assert!(from_state_and_plan(&applied, &applied).running_binary_has_wrong_checksum(&mended));
     // A binary that this run installed is right, regardless of the state.
     let other = observation_with_checksums("other", Some("other"));
-    assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
+    assert!(!expected.needs_install(&version(), &other) && !expected.running_binary_has_wrong_checksum(&other));
 }
 
 #[test]
 fn the_checksum_of_another_version_or_source_is_not_compared() {
-    let left = member_block("3.6.14", Value::Null, Some("right"));
+    let applied = member_block("3.6.14", Value::Null, Some("right"));
     let other = observation_with_checksums("other", Some("other"));
     for (prior, planned) in [
         // A state of an older provider, another version, and the user's own file on the server.
@@ -56,22 +55,22 @@ fn the_checksum_of_another_version_or_source_is_not_compared() {
             member_block("3.6.14", Value::Null, None),
             member_block("3.6.14", Value::Null, None),
         ),
-        (member_block("3.6.13", Value::Null, Some("right")), left.clone()),
-        (Value::Null, left.clone()),
+        (member_block("3.6.13", Value::Null, Some("right")), applied.clone()),
+        (Value::Null, applied.clone()),
     ] {
-        let program = from_state_and_plan(&prior, &planned);
-        assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
+        let expected = from_state_and_plan(&prior, &planned);
+        assert!(!expected.needs_install(&version(), &other) && !expected.running_binary_has_wrong_checksum(&other));
     }
     let own = Value::object([("host_path", "/opt/etcd".into())]);
     let own = member_block("3.6.14", own, Some("right"));
-    let program = from_state_and_plan(&own, &own);
-    assert!(!program.needs_install(&version(), &other) && !program.running_binary_has_wrong_checksum(&other));
+    let expected = from_state_and_plan(&own, &own);
+    assert!(!expected.needs_install(&version(), &other) && !expected.running_binary_has_wrong_checksum(&other));
     assert!(
-        program.running_binary_has_wrong_checksum(&observation_with_checksums("other", Some("right"))),
+        expected.running_binary_has_wrong_checksum(&observation_with_checksums("other", Some("right"))),
         "it is run from there"
     );
     // A binary from a new source is installed once.
     let elsewhere = member_block("3.6.14", Value::object([("upload", "etcd".into())]), None);
-    let program = from_state_and_plan(&left, &elsewhere);
-    assert!(program.needs_install(&version(), &other));
+    let expected = from_state_and_plan(&applied, &elsewhere);
+    assert!(expected.needs_install(&version(), &other));
 }

@@ -56,7 +56,7 @@ impl SnapshotBucketModel {
         server: &str,
     ) -> Result<ScriptOutput, RunError> {
         let bucket = self.settings_for_server(server);
-        let more = [
+        let test_variables = [
             (
                 "s3_secret_key",
                 self.secret_key.as_ref().map_or("", Secret::expose).to_owned(),
@@ -69,17 +69,17 @@ impl SnapshotBucketModel {
             ("founded_empty", cluster.founded_empty_at.clone().unwrap_or_default()),
             ("server", server.to_owned()),
         ];
-        let variables = bucket.shell_variables().into_iter().chain(more);
+        let variables = bucket.shell_variables().into_iter().chain(test_variables);
         let variables: Vec<String> = variables
             .map(|(name, value)| format!("{name}={}\n", quote(&value)))
             .collect();
-        let trial = format!(
+        let test_script = format!(
             "set -eu; export LC_ALL=C\n{}{VALUE_REPORTING_SHELL_FUNCTIONS}{S3_FUNCTIONS}{TEST_WRITE_SCRIPT}",
             variables.concat()
         );
         let script = Script::new("writing to the bucket for snapshots")
             .extend_timeout_unless_fixed(TEST_WRITE_TIMEOUT)
-            .set("trial", trial)
+            .set("trial", test_script)
             .set("copier", copy_service_name(layout.cluster()))
             .set("sandbox", sandbox(&[], None).to_string())
             .include(RUN_AS_UPLOAD_SERVICE_SCRIPT);

@@ -3,11 +3,11 @@
 use crate::fleet::servers::connections::ConnectMode;
 use std::time::Duration;
 
-use super::apply_context::MemberApplyContext;
-use super::binary;
-use super::errors::MemberApplyError;
-use super::observation::ObservedMemberServer;
-use super::observe::{self, ObserveOptions};
+use crate::backend::etcd::member::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::binary;
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT};
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, DataOwnershipEvidence, MemberServiceState};
 use crate::etcd::metrics::active_peers_by_member;
@@ -32,9 +32,9 @@ pub(crate) struct DataAcceptedWithoutToken {
 impl MemberApplyContext<'_> {
     /// Returns the IDs that the member's data should have: those in the state, or else those that it would get as an
     /// initial member.
-    pub(super) fn expected_cluster_and_member_id(&self) -> Option<ClusterAndMemberId> {
+    pub(crate) fn expected_cluster_and_member_id(&self) -> Option<ClusterAndMemberId> {
         self.prior_member.ids.or_else(|| {
-            let (member, cluster) = self.compute_ids_from_bootstrap();
+            let (member, cluster) = self.decoded.member.bootstrap_ids(&self.decoded.topology);
             Some(ClusterAndMemberId {
                 cluster_id: cluster?.0,
                 member_id: member?.0,
@@ -42,12 +42,12 @@ impl MemberApplyContext<'_> {
         })
     }
 
-    pub(super) async fn query_data_ownership(
+    pub(crate) async fn query_data_ownership(
         &self,
         observed: &ObservedMemberServer,
         survey: Option<&Survey>,
     ) -> Result<DataOwnershipEvidence, MemberApplyError> {
-        let id = observed.ids_in_data_dir.map(|ids| ids.member_id);
+        let id = observed.data.ids.map(|ids| ids.member_id);
         let member_runs_elsewhere = self.member_runs_on_previous_machine(id).await;
         let (Some(survey), Some(id)) = (survey, id) else {
             return Ok(DataOwnershipEvidence {
@@ -55,12 +55,17 @@ impl MemberApplyContext<'_> {
                 member_runs_elsewhere,
             });
         };
-        let others = survey
+        let healthy_servers = survey
             .healthy_statuses_by_member_id
             .keys()
             .filter_map(|id| survey.servers_by_member_id.get(id).cloned());
-        let others: Vec<String> = others.collect();
-        let connected = active_peers_by_member(&self.etcd_client()?.metrics_by_server(&others, QUERY_TIMEOUT).await);
+        let healthy_servers: Vec<String> = healthy_servers.collect();
+        let active_peers = active_peers_by_member(
+            &self
+                .etcd_client()?
+                .metrics_by_server(&healthy_servers, QUERY_TIMEOUT)
+                .await,
+        );
         Ok(DataOwnershipEvidence {
             cluster_id: survey
                 .healthy_statuses_by_member_id
@@ -69,7 +74,7 @@ impl MemberApplyContext<'_> {
                 .map(|status| status.cluster_id),
             member_runs_elsewhere: member_runs_elsewhere
                 || survey.leader_id == id
-                || connected.values().any(|peers| peers.contains(&id)),
+                || active_peers.values().any(|peers| peers.contains(&id)),
         })
     }
 
@@ -86,26 +91,26 @@ impl MemberApplyContext<'_> {
         else {
             return false;
         };
-        let look = ObserveOptions {
+        let options = ObserveOptions {
             read_member_id_from_wal: true,
             ..ObserveOptions::default()
         };
-        let observed = observe::observe(&host, self.member, self.layout, look).await;
+        let observed = observe::observe(&host, &self.decoded.member, &self.decoded.layout, options).await;
         observed.is_ok_and(|observed| {
-            observed.service_state == MemberServiceState::Running && observed.member_id_in_data == id
+            observed.service.state == MemberServiceState::Running && observed.data.member_id == id
         })
     }
 
     /// Makes the member's user the owner of the existing data, and then writes the cluster token, so that an
     /// interrupted run starts over. Returns the accepted data, if there is any.
-    pub(super) async fn chown_data_and_write_cluster_token(
+    pub(crate) async fn chown_data_and_write_cluster_token(
         &self,
         host: &Host,
         observed: &ObservedMemberServer,
         has_quorum: bool,
     ) -> Result<Option<DataAcceptedWithoutToken>, MemberApplyError> {
-        let layout = self.layout;
-        let token = self.member.cluster.token();
+        let layout = &self.decoded.layout;
+        let token = self.decoded.member.cluster.token();
         let may_be_stale = observed.has_data_without_token() && !has_quorum;
         let mut script = Script::new("writing the cluster's token again")
             .with_fixed_timeout(self.time_remaining())
@@ -119,10 +124,13 @@ impl MemberApplyContext<'_> {
             .set("is_down", "")
             .include(PREPARE_DATA_DIR_SCRIPT);
         if may_be_stale {
-            let program = binary::executable_path(self.member, self.version, observed)?;
-            let dir = program.as_str().rsplit_once('/').map_or("", |(dir, _)| dir);
+            let executable = binary::executable_path(&self.decoded.member, &self.decoded.version, observed)?;
+            let dir = executable.as_str().rsplit_once('/').map_or("", |(dir, _)| dir);
             script = script
-                .set("tool", format!("{dir}/{}", restore::restore_tool_name(self.version)))
+                .set(
+                    "tool",
+                    format!("{dir}/{}", restore::restore_tool_name(&self.decoded.version)),
+                )
                 .include(restore::DATABASE_STATUS_FUNCTION)
                 .line("tell_database_status");
         }
@@ -135,8 +143,9 @@ impl MemberApplyContext<'_> {
         let script = script.write_file(&root_only_one_line_file(format!("{}/token", layout.etc_dir()), token));
         let output = host.run_checked(&script).await?;
         let ids = observed
-            .ids_in_data_dir
-            .filter(|_| observed.data_dir_state == DataDirState::MemberData);
+            .data
+            .ids
+            .filter(|_| observed.data.state == DataDirState::MemberData);
         Ok(ids.map(|ids| DataAcceptedWithoutToken {
             ids,
             may_be_stale,

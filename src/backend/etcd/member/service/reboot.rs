@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::backend::etcd::member::CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT;
+use super::CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::reboot::MachineRebootInfo;
 use crate::host::{Host, RunError, Script, server_text_sanitizing};

@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use etcd_client::DowngradeOptions;
 
-use super::apply_context::MemberApplyContext;
-use super::errors::MemberApplyError;
-use super::observation::ObservedMemberServer;
+use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::core::membership::member::{ClusterVersions, MemberVersionReport};
-use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::etcd::binary_version;
-use crate::etcd::layout::Layout;
 use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::survey::QUERY_TIMEOUT;
@@ -25,11 +23,10 @@ const FIND_NEWER_VERSION_DATA_SCRIPT: ShellFragment =
 const FIND_V2_DATA_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("old_api.sh"), &[PRIVILEGE_FUNCTIONS]);
 
 /// Queries one member and its data on its server, to decide on a change of version.
-pub(crate) struct VersionChangeInspector<'a> {
+pub(crate) struct VersionInspector<'a> {
     pub etcd_client: Option<&'a EtcdClient<'a>>,
     pub host: &'a Host,
-    pub server: &'a str,
-    pub layout: &'a Layout,
+    pub decoded: &'a DecodedMember,
 }
 
 /// What clients of etcd's v2 API have left in a member's data. etcd 3.6 exits if it finds any of it.
@@ -40,6 +37,14 @@ pub(crate) enum V2ApiUsage {
     /// and shows whether any keys are left.
     OldRequestsOrDeletedKeys,
     HasKeys,
+}
+
+/// Where to look for data of the v2 API.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum V2Search {
+    LogAndSnapshot,
+    /// The member has just written a raft snapshot, so its log no longer counts.
+    FreshSnapshot,
 }
 
 pub(crate) fn version_report_from_status(
@@ -54,36 +59,38 @@ pub(crate) fn version_report_from_status(
     })
 }
 
-impl VersionChangeInspector<'_> {
+impl VersionInspector<'_> {
     fn new_data_scan_script(&self, title: &'static str) -> Script {
         Script::new(title)
             .with_fixed_timeout(DATA_SCAN_TIMEOUT)
-            .set("user", self.layout.system_user_name())
-            .set("data", self.layout.data_dir().as_str())
+            .set("user", self.decoded.layout.system_user_name())
+            .set("data", self.decoded.layout.data_dir().as_str())
             .include(PRIVILEGE_FUNCTIONS)
     }
 
-    /// Queries the versions of all members. For a downgrade, `from` is this member's present minor version.
-    pub(crate) async fn query_member_versions(
-        &self,
-        topology: &Topology,
-        from: Option<u64>,
-    ) -> Result<ClusterVersions, RunError> {
-        let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
+    /// Queries the versions of all members. For a downgrade, `current_minor` is this member's present minor version.
+    pub(crate) async fn query_member_versions(&self, current_minor: Option<u64>) -> Result<ClusterVersions, RunError> {
+        let servers: Vec<String> = self
+            .decoded
+            .topology
+            .servers()
+            .keys()
+            .map(ToString::to_string)
+            .collect();
         let responses = match self.etcd_client {
             Some(etcd_client) => etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await,
             None => Vec::new(),
         };
         let responses: Vec<MemberVersionReport> = responses
             .iter()
-            .filter_map(|(name, _, status)| version_report_from_status(name == self.server, status))
+            .filter_map(|(name, _, status)| version_report_from_status(*name == self.decoded.member.server, status))
             .collect();
         let stopped_member_has_newer_format =
-            match from.filter(|_| !responses.iter().any(|report| report.is_from_member_being_changed)) {
-                Some(from) => {
+            match current_minor.filter(|_| !responses.iter().any(|report| report.is_from_member_being_changed)) {
+                Some(current_minor) => {
                     let script = self.new_data_scan_script("looking for the version of the member's data");
                     let script = script
-                        .set("version", format!("3.{from}"))
+                        .set("version", format!("3.{current_minor}"))
                         .include(FIND_NEWER_VERSION_DATA_SCRIPT);
                     self.host.run_checked(&script).await?.value("newer-data").is_some()
                 }
@@ -97,16 +104,15 @@ impl VersionChangeInspector<'_> {
     }
 
     /// Detects data of the v2 API. `etcdutl check v2store` reads only the last raft snapshot, so this also searches the
-    /// log, and queries a member that serves that API. With `has_snapshot`, the member has just written a raft
-    /// snapshot, and only that counts.
-    pub(crate) async fn detect_v2_api_usage(&self, has_snapshot: bool) -> Result<V2ApiUsage, RunError> {
+    /// log, and queries a member that serves that API.
+    pub(crate) async fn detect_v2_api_usage(&self, search: V2Search) -> Result<V2ApiUsage, RunError> {
         let script = self.new_data_scan_script("looking for data of etcd's v2 API");
         let script = script
-            .set("unit", self.layout.unit_name())
+            .set("unit", self.decoded.layout.unit_name())
             .include(binary_version::BINARY_VERSION_FUNCTIONS);
         let output = self.host.run_checked(&script.include(FIND_V2_DATA_SCRIPT)).await?;
         let [requests, keys] = ["v2-requests", "v2-keys"].map(|name| output.value(name).is_some());
-        Ok(match (requests && !has_snapshot, keys) {
+        Ok(match (requests && search == V2Search::LogAndSnapshot, keys) {
             (false, false) => V2ApiUsage::Unused,
             (false, true) => V2ApiUsage::HasKeys,
             (true, _) if self.serves_v2_keys().await => V2ApiUsage::HasKeys,
@@ -118,45 +124,49 @@ impl VersionChangeInspector<'_> {
         let Some(etcd_client) = self.etcd_client else {
             return false;
         };
-        let Ok(api) = etcd_client.member_api(self.server, QUERY_TIMEOUT).await else {
+        let Ok(api) = etcd_client.member_api(&self.decoded.member.server, QUERY_TIMEOUT).await else {
             return false;
         };
         let listing = api.get_http_page("/v2/keys/", QUERY_TIMEOUT).await.unwrap_or_default();
         serde_json::from_str::<serde_json::Value>(&listing).is_ok_and(|listing| listing["node"]["nodes"].is_array())
     }
-}
 
-impl MemberApplyContext<'_> {
-    pub(super) fn version_change_inspector<'e>(&'e self, host: &'e Host) -> VersionChangeInspector<'e> {
-        VersionChangeInspector {
-            etcd_client: self.etcd_client().ok(),
-            host,
-            server: &self.member.server,
-            layout: self.layout,
+    /// Queries the version that the running member reports. `None` if it does not respond.
+    pub(crate) async fn running_version(&self) -> Option<String> {
+        let (_, status) = self
+            .etcd_client?
+            .query_status(&self.decoded.member.server, QUERY_TIMEOUT)
+            .await
+            .ok()?;
+        Some(status.version)
+    }
+
+    /// The version that a stopped member ran last, or else the one that the running member reports.
+    pub(crate) async fn reported_version(&self, observed: &ObservedMemberServer) -> Option<String> {
+        match &observed.binary.last_run_version {
+            Some(version) => Some(version.clone()),
+            None => Box::pin(self.running_version()).await,
         }
     }
 
     /// Returns the version that the member runs, or ran last. If the member does not respond, its binary is asked,
     /// since every check of a version change depends on this.
-    pub(super) async fn running_or_last_run_version(
+    pub(crate) async fn running_or_last_run_version(
         &self,
-        host: &Host,
         observed: &ObservedMemberServer,
     ) -> Result<Option<Version>, RunError> {
-        let said = match &observed.last_run_version {
-            Some(last) => Some(last.clone()),
-            None => Box::pin(self.running_version()).await,
-        };
-        if let Some(said) = said {
-            return Ok(Version::parse(&said).ok());
+        if let Some(reported) = self.reported_version(observed).await {
+            return Ok(Version::parse(&reported).ok());
         }
         let script = Script::new("asking the member's binary for its version")
-            .set("unit", self.layout.unit_name())
+            .set("unit", self.decoded.layout.unit_name())
             .include(binary_version::BINARY_VERSION_FUNCTIONS)
             .line("main=$(service_value MainPID \"$unit\")")
             .line("if [ \"${main:-0}\" != 0 ]; then tell version \"$(version_of_process \"$main\")\"; fi");
-        let output = host.run_checked(&script).await?;
-        Ok(output.value("version").and_then(|said| Version::parse(said).ok()))
+        let output = self.host.run_checked(&script).await?;
+        Ok(output
+            .value("version")
+            .and_then(|reported| Version::parse(reported).ok()))
     }
 
     /// Whether a member that is upgraded from 3.5 to 3.6 has traces of the v2 API, and so has to write a raft snapshot
@@ -165,59 +175,62 @@ impl MemberApplyContext<'_> {
     /// # Errors
     ///
     /// If it has keys of the v2 API.
-    pub(super) async fn needs_raft_snapshot_for_v2_traces(
+    pub(crate) async fn needs_raft_snapshot_for_v2_traces(
         &self,
-        host: &Host,
         observed: &ObservedMemberServer,
-        has_snapshot: bool,
+        search: V2Search,
     ) -> Result<bool, MemberApplyError> {
-        if self.version.nearest_known_minor() != MinorVersion::V3_6 {
+        if self.decoded.version.nearest_known_minor() != MinorVersion::V3_6 {
             return Ok(false);
         }
-        let present = self
-            .running_or_last_run_version(host, observed)
+        let current_minor = self
+            .running_or_last_run_version(observed)
             .await?
             .map(|version| version.nearest_known_minor());
-        if !has_snapshot && present != Some(MinorVersion::V3_5) {
+        if search == V2Search::LogAndSnapshot && current_minor != Some(MinorVersion::V3_5) {
             return Ok(false);
         }
-        match Box::pin(self.version_change_inspector(host).detect_v2_api_usage(has_snapshot)).await? {
+        match Box::pin(self.detect_v2_api_usage(search)).await? {
             V2ApiUsage::HasKeys => Err(MemberApplyError::VersionChangeRefused {
-                server: self.member.server.clone(),
-                refusal: Box::new(self.member.v2_data_refusal(self.layout)),
+                server: self.decoded.member.server.clone(),
+                refusal: Box::new(self.decoded.member.v2_data_refusal(&self.decoded.layout)),
             }),
-            found => Ok(found == V2ApiUsage::OldRequestsOrDeletedKeys),
+            usage => Ok(usage == V2ApiUsage::OldRequestsOrDeletedKeys),
         }
     }
+}
 
-    /// Starts the cluster's downgrade to this member's version if `begins`, or else cancels a downgrade. Only members
-    /// of 3.6 and later can do that.
-    pub(super) async fn begin_or_cancel_downgrade(&self, begins: bool) -> Result<(), MemberApplyError> {
-        let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let responses = self.etcd_client()?.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let Some((_, api, _)) = responses.iter().find(|(.., status)| status.storage_minor.is_some()) else {
-            return Ok(());
+/// Starts the cluster's downgrade to this member's version if `begins`, or else cancels a downgrade. Only members
+/// of 3.6 and later can do that.
+pub(crate) async fn begin_or_cancel_downgrade(
+    etcd_client: &EtcdClient<'_>,
+    decoded: &DecodedMember,
+    begins: bool,
+) -> Result<(), MemberApplyError> {
+    let servers: Vec<String> = decoded.topology.servers().keys().map(ToString::to_string).collect();
+    let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
+    let Some((_, api, _)) = responses.iter().find(|(.., status)| status.storage_minor.is_some()) else {
+        return Ok(());
+    };
+    let target = format!("3.{}", decoded.version.major_minor().1);
+    let requests = match begins {
+        true => vec![
+            DowngradeOptions::Validate(target.clone()),
+            DowngradeOptions::Enable(target),
+        ],
+        false => vec![DowngradeOptions::Cancel],
+    };
+    for request in requests {
+        let refused = |error| MemberApplyError::MembershipChangeFailed {
+            server: decoded.member.server.clone(),
+            operation: if begins {
+                "beginning the cluster's downgrade"
+            } else {
+                "canceling the cluster's downgrade"
+            },
+            last_error: Box::new(EtcdClientError::from(error)),
         };
-        let target = format!("3.{}", self.version.major_minor().1);
-        let requests = match begins {
-            true => vec![
-                DowngradeOptions::Validate(target.clone()),
-                DowngradeOptions::Enable(target),
-            ],
-            false => vec![DowngradeOptions::Cancel],
-        };
-        for request in requests {
-            let refused = |error| MemberApplyError::MembershipChangeFailed {
-                server: self.member.server.clone(),
-                operation: if begins {
-                    "beginning the cluster's downgrade"
-                } else {
-                    "canceling the cluster's downgrade"
-                },
-                last_error: Box::new(EtcdClientError::from(error)),
-            };
-            api.downgrade(request, QUERY_TIMEOUT * 3).await.map_err(refused)?;
-        }
-        Ok(())
+        api.downgrade(request, QUERY_TIMEOUT * 3).await.map_err(refused)?;
     }
+    Ok(())
 }

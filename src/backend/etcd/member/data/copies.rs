@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::apply_context::MemberApplyContext;
-use super::derived_settings::MemberModel;
-use super::observation::ObservedMemberServer;
+use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::derived_settings::MemberModel;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
 use crate::core::membership::initial_etcd_ids::initial_member_id;
 use crate::core::membership::member::MemberServiceState;
@@ -16,20 +17,19 @@ use crate::fleet::members::survey::Survey;
 impl MemberApplyContext<'_> {
     /// Checks whether this responding member reports the ID of another server's member. The other members are queried
     /// only if its ID differs from the state's, or the last refresh suspected a copy.
-    pub(super) async fn detect_other_servers_member_id(&self, status: &Status) -> Option<DataDamage> {
-        let known = self
-            .member
+    pub(crate) async fn detect_other_servers_member_id(&self, status: &Status) -> Option<DataDamage> {
+        let DecodedMember { member, topology, .. } = self.decoded;
+        let stored_id = member
             .member_id
             .as_deref()
             .filter(|_| !self.may_have_another_members_data);
-        if known.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
+        if stored_id.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
             return None;
         }
-        let survey = self
-            .member
-            .survey_cluster_members(self.etcd_client().ok()?, self.topology)
+        let survey = member
+            .survey_cluster_members(self.etcd_client().ok()?, topology)
             .await?;
-        detect_copied_data(&self.member.server, status.member_id, &survey.servers_by_member_id)
+        detect_copied_data(&member.server, status.member_id, &survey.servers_by_member_id)
     }
 }
 
@@ -43,14 +43,14 @@ pub(crate) fn detect_copied_member_data(
     let server = member.server.as_str();
     match survey {
         Some(survey) => survey.detect_own_data_damage(
-            (server, observed.service_state == MemberServiceState::Running),
-            observed.member_id_in_data,
+            (server, observed.service.state == MemberServiceState::Running),
+            observed.data.member_id,
         ),
         // Without a quorum no member list is reliable. An initial member's ID follows from its peer URL and the
         // cluster's token alone.
         None => detect_copied_data(
             server,
-            observed.member_id_in_data?,
+            observed.data.member_id?,
             &servers_by_initial_member_id(topology, member.cluster.token()),
         ),
     }

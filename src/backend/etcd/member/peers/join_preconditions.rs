@@ -13,7 +13,7 @@ pub(crate) async fn query_database_size_and_quotas(
     others: &[(String, MemberApi, Status)],
 ) -> JoinPreconditions {
     let largest_db_size = others.iter().filter_map(|(_, _, status)| status.db_size).max();
-    let mut facts = JoinPreconditions {
+    let mut preconditions = JoinPreconditions {
         largest_db_size,
         joining_member_quota: quota,
         ..JoinPreconditions::default()
@@ -21,10 +21,10 @@ pub(crate) async fn query_database_size_and_quotas(
     if let Some((_, size)) = quota.zip(largest_db_size).filter(|(quota, size)| quota <= size) {
         let names: Vec<String> = others.iter().map(|(name, ..)| name.clone()).collect();
         let metrics = etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
-        let smallest = metrics.values().filter_map(|metrics| metrics.quota_bytes).min();
+        let smallest_quota = metrics.values().filter_map(|metrics| metrics.quota_bytes).min();
         // Members without an alarm are below their quota, even if they don't report it.
         let has_room = others.iter().all(|(_, _, status)| status.errors.is_empty());
-        facts.min_existing_quota = smallest.or(has_room.then(|| size.saturating_mul(2)));
+        preconditions.min_existing_quota = smallest_quota.or(has_room.then(|| size.saturating_mul(2)));
     }
-    facts
+    preconditions
 }

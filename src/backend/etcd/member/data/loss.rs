@@ -1,6 +1,6 @@
 //! Detects that no server has the cluster's data any more, in which case a member would wait for the cluster in vain.
 
-use super::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::diagnosis::Diagnosis;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
@@ -13,9 +13,9 @@ use crate::host::{Script, missing_mount};
 const FIND_MEMBER_DATA_SCRIPT: &str = r#"locate_data "$cluster"
 if has_log "$data" || has_log "$own" || [ -n "$(missing_mount "$data/member")$(missing_mount "$own/member")" ]; then tell data yes; fi"#;
 
-impl MemberApplyContext<'_> {
+impl Diagnosis<'_> {
     /// Whether all servers of the cluster respond, and none has member data or an unmounted data disk.
-    pub(super) async fn is_data_lost_on_all_servers(&self) -> bool {
+    pub(crate) async fn is_data_lost_on_all_servers(&self) -> bool {
         let script = &Script::new("looking for the cluster's data")
             .set("cluster", &self.member.cluster.name)
             .set("own", self.layout.data_dir().as_str())

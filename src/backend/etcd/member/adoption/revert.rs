@@ -1,45 +1,39 @@
 //! Returns a member to its old service if the provider's service exits during the adoption.
 
-use super::apply_context::MemberApplyContext;
-use super::errors::MemberApplyError;
-use super::observation::ObservedMemberServer;
+use super::Adoption;
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::etcd::other_installation::old_service_blocker_path;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
+use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
 const REVERT_ADOPTION_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("go_back.sh"),
     &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, HAS_WAL_FUNCTION],
 );
 
-impl MemberApplyContext<'_> {
+impl Adoption<'_, '_> {
     /// Returns the path of the file that records the owners and modes from before the handover. Without that file, the
     /// adoption can't be reverted.
-    pub(super) fn revert_record_path(&self) -> String {
-        format!("{}/way-back", self.layout.etc_dir())
+    pub(crate) fn revert_record_path(&self) -> String {
+        format!("{}/way-back", self.context.decoded.layout.etc_dir())
     }
 
     /// Returns the member to its old service after a failed handover, if that is still possible. The result is the
     /// error that reports the failure.
-    pub(super) async fn revert_adoption(
-        &self,
-        host: &Host,
-        observed: &ObservedMemberServer,
-    ) -> Result<MemberApplyError, MemberApplyError> {
-        let server = self.member.server.clone();
-        let log_tail = self.service_log_with_repair_advice(host).await;
-        if !observed.unfinished_adoption.can_revert_to_old_service && !observed.unfinished_adoption.is_reverting {
+    pub(crate) async fn revert(&self, observed: &ObservedMemberServer) -> Result<MemberApplyError, MemberApplyError> {
+        let member = &self.context.decoded.member;
+        let server = member.server.clone();
+        let log_tail = self.context.diagnosis().service_log_with_repair_advice(self.host).await;
+        if !observed.adoption.handover.can_revert_to_old_service && !observed.adoption.handover.is_reverting {
             return Err(MemberApplyError::ServiceFailed { server, log_tail });
         }
-        let old_service = self.member.cluster.adopted_from.clone().unwrap_or_default();
+        let old_service = member.cluster.adopted_from.clone().unwrap_or_default();
         let script = self
-            .new_adoption_script("returning the member to its previous service", &old_service)
-            .set(
-                "drop_in",
-                old_service_blocker_path(&old_service, &self.member.cluster.name),
-            )
+            .new_script("returning the member to its previous service", &old_service)
+            .set("drop_in", old_service_blocker_path(&old_service, &member.cluster.name))
             .include(REVERT_ADOPTION_SCRIPT);
-        match host.run_checked(&script).await {
+        match self.host.run_checked(&script).await {
             Ok(_) => Ok(MemberApplyError::AdoptionReverted {
                 server,
                 old_service,
@@ -55,10 +49,10 @@ impl MemberApplyContext<'_> {
 
     /// Deletes the record that a revert of the adoption needs, since the old service would not work with the peer URL
     /// that the member is about to get.
-    pub(super) async fn make_adoption_irreversible(&self, host: &Host) -> Result<(), MemberApplyError> {
+    pub(crate) async fn make_adoption_irreversible(&self) -> Result<(), MemberApplyError> {
         let script = Script::new("noting that the member stays with its own service")
             .set("way_back", self.revert_record_path())
             .line("remove_files \"$way_back\"");
-        Ok(host.run_checked(&script).await.map(drop)?)
+        Ok(self.host.run_checked(&script).await.map(drop)?)
     }
 }

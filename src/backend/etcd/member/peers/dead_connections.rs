@@ -7,7 +7,7 @@
 use crate::fleet::servers::connections::ConnectMode;
 use futures::future::join_all;
 
-use super::derived_settings::MemberModel;
+use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::fleet::members::stale_connections::StaleConnectionCloser;
@@ -16,7 +16,7 @@ use crate::fleet::servers::connections::Connections;
 
 /// If the member that is to be removed does not respond, closes the dead connections on the servers of all members that
 /// do.
-pub(super) async fn close_connections_to_dead_member(
+pub(crate) async fn close_connections_to_dead_member(
     connections: &Connections,
     member: &MemberModel,
     topology: &Topology,
@@ -26,7 +26,7 @@ pub(super) async fn close_connections_to_dead_member(
     if survey
         .member_list
         .own_id
-        .is_none_or(|own| survey.healthy_statuses_by_member_id.contains_key(&own))
+        .is_none_or(|own_id| survey.healthy_statuses_by_member_id.contains_key(&own_id))
     {
         return;
     }
@@ -36,18 +36,18 @@ pub(super) async fn close_connections_to_dead_member(
         .servers
         .iter()
         .filter(|(name, _)| responding.contains(*name) && **name != member.server);
-    let stale = &StaleConnectionCloser {
+    let closer = &StaleConnectionCloser {
         connections,
         servers: &member.cluster.servers,
         unit_name: &layout.unit_name(),
         peer_ports: &topology.peer_ports(),
         idle_timeout_ms: member.cluster.silent_connection_timeout_ms(),
     };
-    let each = servers.map(|(name, server)| async move {
-        let dead = topology.peer_endpoint_dialed_from(name, &member.server).ok();
+    let closings = servers.map(|(name, server)| async move {
+        let dead_endpoint = topology.peer_endpoint_dialed_from(name, &member.server).ok();
         let outcome = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
-            Ok(host) => stale
-                .close_on_server(&host, dead, &[])
+            Ok(host) => closer
+                .close_on_server(&host, dead_endpoint, &[])
                 .await
                 .map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -58,5 +58,5 @@ pub(super) async fn close_connections_to_dead_member(
             Err(error) => tracing::debug!(server = name, error, "could not close the connections"),
         }
     });
-    join_all(each).await;
+    join_all(closings).await;
 }

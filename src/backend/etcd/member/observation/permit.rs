@@ -1,0 +1,24 @@
+//! The bootstrap permit on a member's server.
+
+use crate::etcd::restore::RestoreInstructions;
+use crate::host::ScriptOutput;
+
+#[derive(Clone, Debug)]
+pub(crate) struct ObservedPermit {
+    pub cluster_token: Option<String>,
+    /// The peer URLs that the bootstrap permit was issued for, in the form of `initial-cluster`.
+    pub initial_cluster: Option<String>,
+    /// The instructions to restore a snapshot, if the member is to bootstrap from one.
+    pub restore: Option<RestoreInstructions>,
+}
+
+impl ObservedPermit {
+    pub(super) fn from_output(output: &ScriptOutput) -> Self {
+        let text = |key: &str| output.value(key).map(str::to_owned);
+        Self {
+            cluster_token: text("permit"),
+            initial_cluster: text("permit-peers"),
+            restore: RestoreInstructions::parse(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! A member's timers, and the directory of its scheduled snapshots.
+
+use crate::backend::etcd::member::drift_entry::DriftKind;
+use crate::host::{ScriptOutput, UnitProperties, server_text_sanitizing};
+
+/// The part of the attribute `snapshots` that an error is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultySnapshotSetting {
+    WholeAttribute,
+    Schedule,
+    Directory,
+    Bucket,
+}
+
+/// The observed state of the timer and the directory for scheduled snapshots on a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ObservedSnapshotSchedule {
+    pub timer_drift: Option<DriftKind>,
+    pub directory_exists: bool,
+    /// A mount point for the snapshot directory at which nothing is mounted.
+    pub unmounted_snapshot_mount_point: Option<String>,
+    /// A problem that prevents scheduled snapshots on this server: the setting that it concerns, and the reason.
+    pub blocking_problem: Option<(FaultySnapshotSetting, String)>,
+}
+
+impl ObservedSnapshotSchedule {
+    /// Parses the output of the observing script.
+    pub(crate) fn from_output(output: &ScriptOutput) -> Self {
+        let error = |key, setting| Some((setting, output.value(key)?.to_owned()));
+        let blocking_problem = error("snapshots.schedule", FaultySnapshotSetting::Schedule)
+            .or_else(|| error("snapshots.directory", FaultySnapshotSetting::Directory))
+            .or_else(|| error("snapshots.tools", FaultySnapshotSetting::WholeAttribute));
+        Self {
+            timer_drift: timer_drift(UnitProperties::for_snapshot_timer(output)),
+            directory_exists: output.value("snapshots") == Some("there"),
+            unmounted_snapshot_mount_point: (output.value("snapshots.unmounted").filter(|point| !point.is_empty()))
+                .map(server_text_sanitizing::to_single_line),
+            blocking_problem,
+        }
+    }
+}
+
+/// Returns the drift of a timer that is stopped or would not start at boot, or `None` if it is running and enabled.
+pub(super) fn timer_drift(timer: UnitProperties<'_>) -> Option<DriftKind> {
+    match timer.is_active() {
+        true => (!timer.is_enabled()).then_some(DriftKind::UnitNotEnabled),
+        false => Some(DriftKind::UnitStopped),
+    }
+}

@@ -1,0 +1,185 @@
+//! The steps that k3s does not have. [`crate::core::reconcile::member::etcd`] decides which steps run, and when.
+
+use std::sync::PoisonError;
+
+use async_trait::async_trait;
+
+use super::{MemberBackend, ObservationWithInstallPlan};
+use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::service::stop::stop;
+use crate::backend::etcd::member::versions::change::{V2Search, begin_or_cancel_downgrade};
+use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence};
+use crate::core::reconcile::member::{self, Backend};
+use crate::fleet::members::survey::Survey;
+
+#[async_trait]
+impl member::etcd::Backend for MemberBackend<'_, '_> {
+    async fn fetch_binary_if_missing(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<Option<ObservationWithInstallPlan>, MemberApplyError> {
+        let DecodedMember { member, version, .. } = self.context.decoded;
+        let expected_binary = &self.context.expected_binary;
+        if !expected_binary.needs_install(version, &observation.observed) {
+            return Ok(None);
+        }
+        let time_limit = self.context.time_remaining();
+        binary::install_binaries(
+            self.host,
+            member,
+            version,
+            &observation.observed,
+            expected_binary,
+            time_limit,
+        )
+        .await?;
+        self.observe_server().await.map(Some)
+    }
+
+    async fn log_is_unreadable_by_desired_version(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<bool, MemberApplyError> {
+        let has_traces = Box::pin(
+            self.context
+                .version_inspector(self.host)
+                .needs_raft_snapshot_for_v2_traces(&observation.observed, V2Search::LogAndSnapshot),
+        )
+        .await?;
+        Ok(has_traces
+            || self
+                .context
+                .has_pre_3_6_raft_log_entries(self.host, &observation.observed)
+                .await?)
+    }
+
+    async fn current_minor_version(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<Option<u64>, MemberApplyError> {
+        let version = self
+            .context
+            .version_inspector(self.host)
+            .running_or_last_run_version(&observation.observed)
+            .await?;
+        Ok(version.map(|version| version.major_minor().1))
+    }
+
+    async fn query_member_versions(&self, from: Option<u64>) -> Result<ClusterVersions, MemberApplyError> {
+        Ok(self
+            .context
+            .version_inspector(self.host)
+            .query_member_versions(from)
+            .await?)
+    }
+
+    async fn begin_or_cancel_downgrade(&self, begins: bool) -> Result<(), MemberApplyError> {
+        begin_or_cancel_downgrade(self.context.etcd_client()?, self.context.decoded, begins).await
+    }
+
+    async fn query_data_ownership(
+        &self,
+        observation: &ObservationWithInstallPlan,
+        survey: Option<&Survey>,
+    ) -> Result<DataOwnershipEvidence, MemberApplyError> {
+        self.context.query_data_ownership(&observation.observed, survey).await
+    }
+
+    async fn chown_data_and_write_cluster_token(
+        &self,
+        observation: &ObservationWithInstallPlan,
+        has_quorum: bool,
+    ) -> Result<(), MemberApplyError> {
+        let accepted = self
+            .context
+            .chown_data_and_write_cluster_token(self.host, &observation.observed, has_quorum)
+            .await?;
+        *self
+            .data_accepted_without_token
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = accepted;
+        Ok(())
+    }
+
+    async fn renew_certificates(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<ObservationWithInstallPlan, MemberApplyError> {
+        self.context.with_install_plan(
+            self.context
+                .renew_expired_certificates(self.host, &observation.install_plan)
+                .await?,
+        )
+    }
+
+    async fn stop(&self) -> Result<(), MemberApplyError> {
+        Ok(stop(
+            self.host,
+            &self.context.decoded.layout,
+            &self.context.decoded.member.server,
+        )
+        .await?)
+    }
+
+    async fn redial_peers_at_new_addresses(&self) -> Result<(), MemberApplyError> {
+        let redial_warnings = self
+            .context
+            .peer_dialer()
+            .redial(self.host, &self.context.address_changes)
+            .await?;
+        *self.peer_redial_warnings.lock().unwrap_or_else(PoisonError::into_inner) = redial_warnings;
+        Ok(())
+    }
+
+    async fn adopt_from_foreign_service(
+        &self,
+        observation: &ObservationWithInstallPlan,
+        survey: Option<&Survey>,
+    ) -> Result<ObservationWithInstallPlan, MemberApplyError> {
+        let observed = self.adoption().hand_over(survey, &observation.observed).await?;
+        self.context.with_install_plan(observed)
+    }
+
+    async fn set_stable_name_peer_url_if_reachable(&self, survey: &Survey) -> Result<bool, MemberApplyError> {
+        self.adoption().switch_peer_url(survey).await
+    }
+
+    async fn revert_adoption(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<MemberApplyError, MemberApplyError> {
+        self.adoption().revert(&observation.observed).await
+    }
+
+    async fn restore_peer_urls(&self, survey: &Survey) {
+        self.adoption().restore_previous_peer_urls(survey).await;
+    }
+
+    async fn mark_adoption_complete(&self) -> Result<(), MemberApplyError> {
+        self.adoption().mark_complete().await
+    }
+
+    async fn peers_refusing_connection(&self, survey: &Survey) -> Vec<String> {
+        self.context.peer_dialer().peers_refusing_connection(survey).await
+    }
+
+    async fn peer_port_refuses_joining_servers(&self, survey: &Survey) -> bool {
+        self.context
+            .peer_dialer()
+            .peer_port_refuses_joining_servers(survey)
+            .await
+    }
+
+    async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+        self.context.member_list_editor()?.add_learner(survey).await
+    }
+
+    async fn add_peer_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+        self.context.member_list_editor()?.add_peer_url(survey).await
+    }
+
+    async fn remove_old_peer_urls(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+        self.context.member_list_editor()?.remove_old_peer_urls(survey).await
+    }
+}
