@@ -30,7 +30,7 @@ impl Choice {
     fn of(code: &str) -> Option<Self> {
         CHOICES
             .iter()
-            .find(|(known, _)| *known == code)
+            .find(|(choice_code, _)| *choice_code == code)
             .map(|(_, choice)| *choice)
     }
 
@@ -54,9 +54,10 @@ fn codes(attribute: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn check(attribute: &Value) -> Option<Diagnostic> {
-    let wrong = codes(attribute).find(|code| Choice::of(code).is_none())?;
-    let allowed = CHOICES.map(|(code, _)| code).join(", ");
-    let detail = format!("{wrong:?} can't be accepted. Only these warnings describe a lasting choice: {allowed}.");
+    let invalid_code = codes(attribute).find(|code| Choice::of(code).is_none())?;
+    let allowed_codes = CHOICES.map(|(code, _)| code).join(", ");
+    let detail =
+        format!("{invalid_code:?} can't be accepted. Only these warnings describe a lasting choice: {allowed_codes}.");
     Some(Diagnostic::error("Invalid accepted_warnings", detail))
 }
 

@@ -35,12 +35,12 @@ impl<T> Field<T> {
     }
 
     /// Creates the field for an attribute of this object. Only declarations call it.
-    pub(crate) const fn child<U>(mut self, name: &'static str, declaration: fn() -> Attribute) -> Field<U> {
+    pub(crate) const fn child<U>(mut self, name: &'static str, build_schema: fn() -> Attribute) -> Field<U> {
         self.attribute_names_from_root[self.path_length] = name;
         Field {
             attribute_names_from_root: self.attribute_names_from_root,
             path_length: self.path_length + 1,
-            ..Field::root(declaration)
+            ..Field::root(build_schema)
         }
     }
 
@@ -70,8 +70,8 @@ impl<T> Field<T> {
     /// Returns the field's schema for a block that takes the value from another block: optional, with the same name and
     /// type.
     pub fn optional_input_schema(self) -> Attribute {
-        let declared = self.attribute();
-        Attribute::new(declared.name, declared.kind).describe(declared.description)
+        let declaration = self.attribute();
+        Attribute::new(declaration.name, declaration.kind).describe(declaration.description)
     }
 
     /// Returns the field's schema as an optional input, like [`Self::optional_input_schema`], but with this
@@ -84,18 +84,18 @@ impl<T> Field<T> {
     pub fn attributes(self) -> Vec<Attribute> {
         match self.attribute().kind {
             AttributeKind::Plain(_) => Vec::new(),
-            AttributeKind::SingleNested(all)
-            | AttributeKind::ListNested(all)
-            | AttributeKind::SetNested(all)
-            | AttributeKind::MapNested(all) => all,
+            AttributeKind::SingleNested(attributes)
+            | AttributeKind::ListNested(attributes)
+            | AttributeKind::SetNested(attributes)
+            | AttributeKind::MapNested(attributes) => attributes,
         }
     }
 
     /// Returns the schemas of the nested attributes, except for those in `omitted`.
     pub fn attributes_without(self, omitted: &[Field]) -> Vec<Attribute> {
-        let mut all = self.attributes();
-        all.retain(|one| omitted.iter().all(|field| field.attribute_name() != one.name));
-        all
+        let mut attributes = self.attributes();
+        attributes.retain(|attribute| omitted.iter().all(|field| field.attribute_name() != attribute.name));
+        attributes
     }
 }
 

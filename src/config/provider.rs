@@ -67,15 +67,16 @@ attributes! {
     }
 }
 
-fn check_s3_setting(value: &Value, field: Field<String>, part: BucketSettingKind) -> Option<Diagnostic> {
-    let detail = format!("`{field}` can't be used: {}.", part.check(value.as_str()?).err()?);
+fn check_s3_setting(value: &Value, field: Field<String>, kind: BucketSettingKind) -> Option<Diagnostic> {
+    let detail = format!("`{field}` can't be used: {}.", kind.check(value.as_str()?).err()?);
     Some(Diagnostic::error("Invalid S3 configuration", detail))
 }
 
 fn s3_settings(s3: &Value) -> Settings {
-    let text = |name: Field<String>| s3.known(name).map(str::to_owned);
+    let text = |field: Field<String>| s3.known(field).map(str::to_owned);
     // Credentials come from files, and none has white space.
-    let credential = |name: Field<String>| text(name).map(|text| text.trim_start_matches('\u{feff}').trim().to_owned());
+    let credential =
+        |field: Field<String>| text(field).map(|text| text.trim_start_matches('\u{feff}').trim().to_owned());
     Settings {
         endpoint: text(S3.endpoint()),
         region: text(S3.region()),
@@ -90,15 +91,16 @@ fn s3_settings(s3: &Value) -> Settings {
 pub fn snapshot_stores(config: &Value, stop: CancellationToken) -> Stores {
     let s3 = config.get(PROVIDER.s3());
     let identity = config.get(PROVIDER.age_identity());
-    let inherited = || {
+    let identity_from_env = || {
         std::env::var("ETCD_AGE_IDENTITY")
             .ok()
             .filter(|text| !text.is_empty())
             .map(Secret::from)
     };
+    let settings = (s3.is_wholly_known() && !identity.is_unknown()).then(|| s3_settings(s3));
     Stores::new(
-        (s3.is_wholly_known() && !identity.is_unknown()).then(|| s3_settings(s3)),
-        identity.as_str().map(Secret::from).or_else(inherited),
+        settings,
+        identity.as_str().map(Secret::from).or_else(identity_from_env),
         !identity.is_unknown(),
         stop,
     )

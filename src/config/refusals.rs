@@ -123,7 +123,7 @@ pub(crate) fn refusal_applies_to_destroy(code: &str) -> bool {
         SharedRefusal::NoSshAccessToServer { server: "", error: "" },
         SharedRefusal::SshForwardingDisabled { server: "" },
     ];
-    refusals.iter().any(|one| <&str>::from(one) == code)
+    refusals.iter().any(|refusal| <&str>::from(refusal) == code)
 }
 
 impl From<SharedRefusal<'_>> for Diagnostic {
@@ -161,7 +161,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 old_name,
                 new_name,
             } => {
-                let renamed = if old_name == new_name {
+                let rename_advice = if old_name == new_name {
                     String::new()
                 } else {
                     format!(
@@ -171,7 +171,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The plan destroys the existing cluster {old_name} and creates the cluster {new_name} in its place. The existing members would be stopped, \
-                     and the new cluster would be empty. This step changed nothing.\n\n{renamed}If only the Terraform addresses of the resources changed, \
+                     and the new cluster would be empty. This step changed nothing.\n\n{rename_advice}If only the Terraform addresses of the resources changed, \
                      write a `moved` block for each {cluster_resource_type}, {member_resource_type} and etcd_server that the plan destroys and creates. Use the addresses that \
                      the plan shows:\n\nmoved {{\n  from = {cluster_resource_type}.<old>\n  to   = {cluster_resource_type}.<new>\n}}\nmoved {{\n  from = {member_resource_type}.<old>\n  to   \
                      = {member_resource_type}.<new>\n}}\nmoved {{\n  from = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nFor a module: `from = module.<old>`, `to = module.<new>`. If you passed `-replace`, leave it out: it \
@@ -265,9 +265,9 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 cluster,
                 connect_errors_by_server,
             } => {
-                let each: Vec<String> = connect_errors_by_server
+                let error_lines: Vec<String> = connect_errors_by_server
                     .iter()
-                    .map(|(name, why)| format!("{name}: {why}"))
+                    .map(|(name, reason)| format!("{name}: {reason}"))
                     .collect();
                 let detail = format!(
                     "The provider can't check the state of the cluster. This step changed nothing.\n\nIf all servers have new addresses or new `ssh` settings, \
@@ -277,7 +277,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      `ssh`, and check that the machine that runs Terraform can reach the servers:\n\n{}\n\nIf all of these machines are permanently \
                      lost, set `allow_unreachable = true` in the provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then \
                      run the command again.",
-                    each.join("\n")
+                    error_lines.join("\n")
                 );
                 let summary = format!("No server of the cluster {cluster} could be reached");
                 Diagnostic::error(summary, detail).at(CLUSTER.servers())

@@ -23,6 +23,10 @@ pub use schema::{SSH, SshConfig, provider_ssh_attributes};
 /// How deep `ProxyJump` hosts may be nested, each with a `ProxyJump` of its own, before that counts as a loop.
 const MAX_PROXY_JUMP_DEPTH: usize = 8;
 
+const DEFAULT_PORT: u16 = 22;
+/// The default of both `connect_timeout` and `keep_alive`.
+const DEFAULT_DURATION: Duration = Duration::from_secs(15);
+
 /// The host keys that a server's state has pinned.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostKeysPinnedInState<'a> {
@@ -50,7 +54,8 @@ impl PresentedHostKeys {
         let bastion = host.target().bastion.as_deref().zip(host.bastion_key());
         Self {
             server_key: host.host_key().to_openssh_line(),
-            bastion_key: bastion.map(|(at, key)| format!("{} {}", at.known_hosts_name(), key.to_openssh_line())),
+            bastion_key: bastion
+                .map(|(target, key)| format!("{} {}", target.known_hosts_name(), key.to_openssh_line())),
             machine_revision: None,
         }
     }
@@ -72,8 +77,8 @@ impl PresentedHostKeys {
     pub fn pin_in_state(&self, server: &mut Value) {
         server.set(SERVER.host_key(), self.server_key.as_str());
         server.set(SERVER.bastion_host_key(), self.bastion_key.clone());
-        if let Some(machine) = &self.machine_revision {
-            server.set(SERVER.machine_revision(), machine.as_str());
+        if let Some(revision) = &self.machine_revision {
+            server.set(SERVER.machine_revision(), revision.as_str());
         }
     }
 }
@@ -120,7 +125,7 @@ pub enum SshConfigError {
 }
 
 impl SshConfig {
-    /// Fills in unset attributes from the environment variables `ETCD_SSH_*`, which `variable` looks up, and validates
+    /// Fills in unset attributes from the environment variables `ETCD_SSH_*`, which `read_env` looks up, and validates
     /// the result.
     ///
     /// # Errors
@@ -128,49 +133,61 @@ impl SshConfig {
     /// If a variable or attribute has an invalid value.
     pub fn complete_from_env_and_validate(
         mut self,
-        variable: impl Fn(&str) -> Option<String>,
+        read_env: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, SshConfigError> {
-        let text = |slot: &mut Option<String>, name: &str| {
+        self.complete_from_env(read_env)?;
+        self.check_paths_and_private_key()?;
+        self.check_host_key_mode()?;
+        self.check_durations()?;
+        Ok(self)
+    }
+
+    fn complete_from_env(&mut self, read_env: impl Fn(&str) -> Option<String>) -> Result<(), SshConfigError> {
+        let fill_verbatim = |slot: &mut Option<String>, name: &str| {
             if slot.is_none() {
-                *slot = variable(name).filter(|value| !value.is_empty());
+                *slot = read_env(name).filter(|value| !value.is_empty());
             }
         };
         // A file of variables may have Windows' line ends. A password keeps every character.
-        let word = |slot: &mut Option<String>, name: &str| {
+        let fill_trimmed = |slot: &mut Option<String>, name: &str| {
             if slot.is_none() {
-                let value = variable(name).map(|value| value.trim().to_owned());
+                let value = read_env(name).map(|value| value.trim().to_owned());
                 *slot = value.filter(|value| !value.is_empty());
             }
         };
-        word(&mut self.user, "ETCD_SSH_USER");
+
+        fill_trimmed(&mut self.user, "ETCD_SSH_USER");
         if self.private_key.is_none() && self.private_key_file.is_none() {
-            text(&mut self.private_key, "ETCD_SSH_PRIVATE_KEY");
-            word(&mut self.private_key_file, "ETCD_SSH_PRIVATE_KEY_FILE");
+            fill_verbatim(&mut self.private_key, "ETCD_SSH_PRIVATE_KEY");
+            fill_trimmed(&mut self.private_key_file, "ETCD_SSH_PRIVATE_KEY_FILE");
         }
-        text(&mut self.private_key_passphrase, "ETCD_SSH_PRIVATE_KEY_PASSPHRASE");
-        text(&mut self.password, "ETCD_SSH_PASSWORD");
-        word(&mut self.known_hosts_file, "ETCD_SSH_KNOWN_HOSTS_FILE");
-        word(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
-        word(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
+        fill_verbatim(&mut self.private_key_passphrase, "ETCD_SSH_PRIVATE_KEY_PASSPHRASE");
+        fill_verbatim(&mut self.password, "ETCD_SSH_PASSWORD");
+        fill_trimmed(&mut self.known_hosts_file, "ETCD_SSH_KNOWN_HOSTS_FILE");
+        fill_trimmed(&mut self.config_file, "ETCD_SSH_CONFIG_FILE");
+        fill_trimmed(&mut self.host_key_checking, "ETCD_SSH_HOST_KEY_CHECKING");
+
         if self.port.is_none() {
             self.port =
-                parse_environment_variable("ETCD_SSH_PORT", "not a port number", &variable)?.map(NonZeroU16::get);
+                parse_environment_variable("ETCD_SSH_PORT", "not a port number", &read_env)?.map(NonZeroU16::get);
         }
         if self.agent.is_none() {
-            self.agent = parse_environment_variable("ETCD_SSH_AGENT", "neither true nor false", &variable)?;
+            self.agent = parse_environment_variable("ETCD_SSH_AGENT", "neither true nor false", &read_env)?;
         }
         if self.identities_only.is_none() {
             self.identities_only =
-                parse_environment_variable("ETCD_SSH_IDENTITIES_ONLY", "neither true nor false", &variable)?;
+                parse_environment_variable("ETCD_SSH_IDENTITIES_ONLY", "neither true nor false", &read_env)?;
         }
-        let mut sudo = self.sudo.take().unwrap_or_default();
-        text(&mut sudo.password, "ETCD_SSH_SUDO_PASSWORD");
-        self.sudo = Some(sudo);
-        self.check_paths_and_private_key()?;
-        if let Some(mode) = self
-            .host_key_checking
-            .as_deref()
-            .filter(|mode| !["strict", "accept_new"].contains(mode))
+        fill_verbatim(
+            &mut self.sudo.get_or_insert_default().password,
+            "ETCD_SSH_SUDO_PASSWORD",
+        );
+        Ok(())
+    }
+
+    fn check_host_key_mode(&self) -> Result<(), SshConfigError> {
+        if let Some(mode) = self.host_key_checking.as_deref()
+            && !["strict", "accept_new"].contains(&mode)
         {
             return Err(SshConfigError::InvalidValue {
                 setting_name: "ssh.host_key_checking",
@@ -178,22 +195,26 @@ impl SshConfig {
                 problem: "neither \"strict\" nor \"accept_new\"",
             });
         }
-        for (name, value, range) in [
+        Ok(())
+    }
+
+    fn check_durations(&self) -> Result<(), SshConfigError> {
+        for (attribute, value, range) in [
             (SSH.keep_alive(), &self.keep_alive, KEEP_ALIVE_RANGE),
             (SSH.connect_timeout(), &self.connect_timeout, CONNECT_TIMEOUT_RANGE),
         ] {
             if let Some(Err(problem)) = value.as_deref().map(|value| range.parse(value)) {
                 return Err(SshConfigError::InvalidDuration {
-                    attribute: Box::new(name),
+                    attribute: Box::new(attribute),
                     problem,
                 });
             }
         }
-        Ok(self)
+        Ok(())
     }
 
     fn check_paths_and_private_key(&self) -> Result<(), SshConfigError> {
-        for (name, environment_variable, path) in [
+        for (attribute, environment_variable, path) in [
             (
                 SSH.private_key_file(),
                 "ETCD_SSH_PRIVATE_KEY_FILE",
@@ -207,41 +228,43 @@ impl SshConfig {
             (SSH.config_file(), "ETCD_SSH_CONFIG_FILE", &self.config_file),
         ] {
             if path.as_deref().is_some_and(input::resembles_file_contents) {
-                let name = Box::new(name);
+                let attribute = Box::new(attribute);
                 return Err(SshConfigError::FileContentsInsteadOfPath {
-                    attribute: name,
+                    attribute,
                     environment_variable,
                 });
             }
         }
+
         // With another credential the login may work all the same, and only its error names the flaw.
-        let is_alone = self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
-        match self
-            .private_key
-            .as_deref()
-            .and_then(input::find_common_mistake_in_key_text)
+        let is_only_credential =
+            self.private_key_file.is_none() && self.password.is_none() && self.config_file.is_none();
+        if is_only_credential
+            && self.agent != Some(true)
+            && let Some(key) = &self.private_key
+            && let Some(flaw) = input::find_common_mistake_in_key_text(key)
+            && flaw != KeyTextError::Empty
         {
-            Some(flaw) if flaw != KeyTextError::Empty && is_alone && self.agent != Some(true) => {
-                Err(SshConfigError::DamagedPrivateKey(flaw))
-            }
-            _ => self
-                .bastion
-                .as_deref()
-                .map_or(Ok(()), Self::check_paths_and_private_key),
+            return Err(SshConfigError::DamagedPrivateKey(flaw));
+        }
+
+        match &self.bastion {
+            Some(bastion) => bastion.check_paths_and_private_key(),
+            None => Ok(()),
         }
     }
 
     /// The error for a private key file, of the servers or the bastion, that exists but can't be read. A missing file
     /// may be created by the same apply, so only a connection attempt reports that.
     pub fn unreadable_key_file_error(&self) -> Option<SshConfigError> {
-        let of = |ssh: &Self| match ssh.credentials(None) {
+        let key_file_error = |ssh: &Self| match ssh.credentials(None) {
             Err(SshConfigError::KeyFileUnreadable { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
                 None
             }
             Err(error @ SshConfigError::KeyFileUnreadable { .. }) => Some(error),
             _ => None,
         };
-        of(self).or_else(|| of(self.bastion.as_deref()?))
+        key_file_error(self).or_else(|| key_file_error(self.bastion.as_deref()?))
     }
 
     /// The host name or address of the provider's bastion, if it has one.
@@ -261,31 +284,18 @@ impl SshConfig {
     /// If a private key file can't be read, or an attribute has an invalid value.
     pub fn resolve_target(
         &self,
-        own: &SshOverrides,
+        overrides: &SshOverrides,
         address: &str,
         pins: HostKeysPinnedInState<'_>,
     ) -> Result<SshTarget, SshConfigError> {
-        let bastion = match (&self.bastion, &own.bastion) {
-            (None, None) => None,
-            (ours, theirs) => {
-                let ours = ours.as_deref().cloned().unwrap_or_default();
-                let theirs = theirs.clone().unwrap_or_default();
-                let merged = ours.with_settings_inherited_from_servers(self);
-                // The provider's key is that of the provider's bastion.
-                let key_of_provider = merged.host_key.clone().filter(|_| theirs.host.is_none());
-                let host = theirs.host.or(merged.host.clone()).unwrap_or_default();
-                let key = theirs.host_key.or(key_of_provider);
-                let mut bastion = merged.resolve_settings_of_host(host, theirs.port, theirs.user, key, 1)?;
-                bastion.sudo = Sudo::Disabled;
-                bastion.host_key_config_location.is_bastion_key = true;
-                pin_bastion_host_key(&mut bastion, pins.bastion_key)?;
-                Some(Box::new(bastion))
-            }
-        };
-        let host = own.host.clone().unwrap_or_else(|| address.to_owned());
-        let key = own.host_key.clone().or_else(|| pins.server_key.map(str::to_owned));
-        let mut target = self.resolve_settings_of_host(host, own.port, own.user.clone(), key, 0)?;
-        target.host_key_config_location.is_pinned_in_state = own.host_key.is_none();
+        let bastion = self.resolve_bastion(overrides.bastion.as_ref(), pins.bastion_key)?;
+        let host = overrides.host.clone().unwrap_or_else(|| address.to_owned());
+        let key = overrides
+            .host_key
+            .clone()
+            .or_else(|| pins.server_key.map(str::to_owned));
+        let mut target = self.resolve_settings_of_host(host, overrides.port, overrides.user.clone(), key, 0)?;
+        target.host_key_config_location.is_pinned_in_state = overrides.host_key.is_none();
         if bastion.is_some() {
             target.bastion = bastion;
             target.proxy_command = None;
@@ -295,31 +305,72 @@ impl SshConfig {
         Ok(target)
     }
 
+    /// Resolves the bastion that the provider or the server configures, if either does.
+    fn resolve_bastion(
+        &self,
+        overrides: Option<&BastionOverrides>,
+        pinned_key: Option<&str>,
+    ) -> Result<Option<Box<SshTarget>>, SshConfigError> {
+        if self.bastion.is_none() && overrides.is_none() {
+            return Ok(None);
+        }
+        let overrides = overrides.cloned().unwrap_or_default();
+        let config = self
+            .bastion
+            .as_deref()
+            .cloned()
+            .unwrap_or_default()
+            .with_settings_inherited_from_servers(self);
+        let (host, host_key) = match overrides.host {
+            // The provider's key is that of the provider's bastion.
+            Some(host) => (host, overrides.host_key),
+            None => (
+                config.host.clone().unwrap_or_default(),
+                overrides.host_key.or(config.host_key.clone()),
+            ),
+        };
+
+        let jump_depth = 1;
+        let mut bastion =
+            config.resolve_settings_of_host(host, overrides.port, overrides.user, host_key, jump_depth)?;
+        bastion.sudo = Sudo::Disabled;
+        bastion.host_key_config_location.is_bastion_key = true;
+        pin_bastion_host_key(&mut bastion, pinned_key)?;
+        Ok(Some(Box::new(bastion)))
+    }
+
     /// Resolves a `ProxyJump` list into its last host, with each earlier host as the bastion of the next. `depth`
     /// counts the jump hosts that led here.
     fn resolve_proxy_jumps(&self, jumps: &[JumpHost], depth: usize) -> Result<Option<Box<SshTarget>>, SshConfigError> {
-        let mut hop = Self {
+        let mut hop_config = Self {
+            user: None,
+            port: None,
             config_file: self.config_file.clone(),
             openssh: self.openssh.clone(),
             ..Self::default().with_settings_inherited_from_servers(self)
         };
-        (hop.user, hop.port) = (None, None);
-        let mut reached: Option<Box<SshTarget>> = None;
+
+        let mut previous_hop: Option<Box<SshTarget>> = None;
         for (position, jump) in jumps.iter().enumerate() {
             let is_last = position + 1 == jumps.len();
             // Only the machine before the server is pinned in a state.
-            hop.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && depth == 0);
-            let mut machine =
-                hop.resolve_settings_of_host(jump.host.clone(), jump.port, jump.user.clone(), None, depth + 1)?;
-            machine.sudo = Sudo::Disabled;
-            machine.host_key_config_location.is_bastion_key = true;
+            hop_config.host_key_checking = self.host_key_checking.clone().filter(|_| is_last && depth == 0);
+            let mut target = hop_config.resolve_settings_of_host(
+                jump.host.clone(),
+                jump.port,
+                jump.user.clone(),
+                None,
+                depth + 1,
+            )?;
+            target.sudo = Sudo::Disabled;
+            target.host_key_config_location.is_bastion_key = true;
             if position > 0 {
-                machine.bastion = reached.take();
-                machine.proxy_command = None;
+                target.bastion = previous_hop.take();
+                target.proxy_command = None;
             }
-            reached = Some(Box::new(machine));
+            previous_hop = Some(Box::new(target));
         }
-        Ok(reached)
+        Ok(previous_hop)
     }
 
     /// A host's settings from the configuration of OpenSSH's client. `None` if `config_file` is not set.
@@ -330,56 +381,56 @@ impl SshConfig {
         user: Option<&str>,
     ) -> Result<Option<OpenSshHostSettings>, SshConfigError> {
         let Some(file) = &self.config_file else { return Ok(None) };
-        let queried = HostQuery {
+        let query = HostQuery {
             host: host.to_owned(),
             user: user.map(str::to_owned),
             port,
         };
-        self.openssh.get_cached_or_run_ssh(file, &queried).map(Some)
+        self.openssh.get_cached_or_run_ssh(file, &query).map(Some)
     }
 
     /// Fills in a bastion's unset settings from those of the servers. A password is never inherited, and a bastion that
     /// has credentials of its own inherits none.
-    fn with_settings_inherited_from_servers(mut self, from: &Self) -> Self {
-        let has_own = self.private_key.is_some()
+    fn with_settings_inherited_from_servers(mut self, servers: &Self) -> Self {
+        let has_own_credentials = self.private_key.is_some()
             || self.private_key_file.is_some()
             || self.password.is_some()
             || self.agent == Some(true);
-        if !has_own {
-            self.private_key.clone_from(&from.private_key);
-            self.private_key_file.clone_from(&from.private_key_file);
+        if !has_own_credentials {
+            self.private_key.clone_from(&servers.private_key);
+            self.private_key_file.clone_from(&servers.private_key_file);
             self.private_key_passphrase = self
                 .private_key_passphrase
-                .or_else(|| from.private_key_passphrase.clone());
-            self.agent = self.agent.or(from.agent);
-            self.identities_only = self.identities_only.or(from.identities_only);
+                .or_else(|| servers.private_key_passphrase.clone());
+            self.agent = self.agent.or(servers.agent);
+            self.identities_only = self.identities_only.or(servers.identities_only);
         }
-        self.user = self.user.or_else(|| from.user.clone());
-        self.port = self.port.or(from.port);
-        self.known_hosts_file = self.known_hosts_file.or_else(|| from.known_hosts_file.clone());
-        self.host_key_checking.clone_from(&from.host_key_checking);
-        self.keep_alive.clone_from(&from.keep_alive);
-        self.config_file.clone_from(&from.config_file);
-        self.openssh = from.openssh.clone();
+        self.user = self.user.or_else(|| servers.user.clone());
+        self.port = self.port.or(servers.port);
+        self.known_hosts_file = self.known_hosts_file.or_else(|| servers.known_hosts_file.clone());
+        self.host_key_checking.clone_from(&servers.host_key_checking);
+        self.keep_alive.clone_from(&servers.keep_alive);
+        self.config_file.clone_from(&servers.config_file);
+        self.openssh = servers.openssh.clone();
         self
     }
 
     /// Resolves the connection settings of one host, a server or a bastion. Its own settings come first, then the
-    /// provider's `ssh`, then OpenSSH's configuration. `jumps` counts the jump hosts that led here.
+    /// provider's `ssh`, then OpenSSH's configuration. `jump_depth` counts the jump hosts that led here.
     fn resolve_settings_of_host(
         &self,
         host: String,
         port: Option<u16>,
         user: Option<String>,
         pinned_key: Option<String>,
-        jumps: usize,
+        jump_depth: usize,
     ) -> Result<SshTarget, SshConfigError> {
         let port = port.or(self.port);
         let user = user.or_else(|| self.user.clone());
-        let reported = self.openssh_host_settings(&host, port, user.as_deref())?;
-        if let Some(file) = reported
+        let openssh = self.openssh_host_settings(&host, port, user.as_deref())?;
+        if let Some(file) = openssh
             .as_ref()
-            .and_then(|reported| reported.revoked_host_keys_file.as_ref())
+            .and_then(|openssh| openssh.revoked_host_keys_file.as_ref())
         {
             return Err(SshConfigError::OpenSshConfigFailed {
                 host,
@@ -389,12 +440,40 @@ impl SshConfig {
                 ),
             });
         }
-        let known_hosts = match (&self.known_hosts_file, &reported) {
+
+        let policy = self.host_key_policy(openssh.as_ref(), pinned_key);
+        let credentials = self.credentials(openssh.as_ref())?;
+        let openssh = openssh.unwrap_or(OpenSshHostSettings {
+            host,
+            ..OpenSshHostSettings::default()
+        });
+        if jump_depth > MAX_PROXY_JUMP_DEPTH {
+            return Err(SshConfigError::OpenSshConfigFailed {
+                host: openssh.host,
+                detail: "the ProxyJump of this host forms a loop".to_owned(),
+            });
+        }
+
+        let user = user.or(openssh.user).unwrap_or_else(|| "root".to_owned());
+        let mut target = SshTarget::new(openssh.host, user, policy);
+        target.port = port.or(openssh.port).unwrap_or(DEFAULT_PORT);
+        target.credentials = credentials;
+        target.bastion = self.resolve_proxy_jumps(&openssh.proxy_jumps, jump_depth)?;
+        target.proxy_command = openssh.proxy_command;
+        target.host_key_alias = openssh.host_key_alias;
+        target.host_key_config_location.user_named_known_hosts_file = self.known_hosts_file.is_some();
+        target.keep_alive_interval = parse_duration_or_default(self.keep_alive.as_deref(), KEEP_ALIVE_RANGE);
+        target.sudo = self.resolve_sudo();
+        Ok(target)
+    }
+
+    fn host_key_policy(&self, openssh: Option<&OpenSshHostSettings>, pinned_key: Option<String>) -> HostKeyPolicy {
+        let known_hosts = match (&self.known_hosts_file, openssh) {
             (Some(file), _) => vec![with_home(file)],
-            (None, Some(reported)) => reported.known_hosts.clone(),
+            (None, Some(openssh)) => openssh.known_hosts.clone(),
             (None, None) => vec![with_home("~/.ssh/known_hosts"), system_known_hosts()],
         };
-        let policy = if self.host_key_checking.as_deref() == Some("accept_new") {
+        if self.host_key_checking.as_deref() == Some("accept_new") {
             HostKeyPolicy::AcceptNew {
                 known_hosts,
                 pinned_key,
@@ -404,36 +483,18 @@ impl SshConfig {
                 known_hosts,
                 pinned_key,
             }
-        };
-        let credentials = self.credentials(reported.as_ref())?;
-        let reported = reported.unwrap_or(OpenSshHostSettings {
-            host,
-            ..OpenSshHostSettings::default()
-        });
-        if jumps > MAX_PROXY_JUMP_DEPTH {
-            return Err(SshConfigError::OpenSshConfigFailed {
-                host: reported.host,
-                detail: "the ProxyJump of this host forms a loop".to_owned(),
-            });
         }
-        let user = user.or(reported.user).unwrap_or_else(|| "root".to_owned());
-        let mut target = SshTarget::new(reported.host, user, policy);
-        target.port = port.or(reported.port).unwrap_or(22);
-        target.credentials = credentials;
-        target.bastion = self.resolve_proxy_jumps(&reported.proxy_jumps, jumps)?;
-        target.proxy_command = reported.proxy_command;
-        target.host_key_alias = reported.host_key_alias;
-        target.host_key_config_location.user_named_known_hosts_file = self.known_hosts_file.is_some();
-        target.keep_alive_interval = parse_duration_or_default(self.keep_alive.as_deref(), KEEP_ALIVE_RANGE);
+    }
+
+    fn resolve_sudo(&self) -> Sudo {
         let sudo = self.sudo.clone().unwrap_or_default();
-        target.sudo = if sudo.enabled == Some(false) {
+        if sudo.enabled == Some(false) {
             Sudo::Disabled
         } else {
             Sudo::Enabled {
                 password: sudo.password.or_else(|| self.password.clone()).map(Secret::new),
             }
-        };
-        Ok(target)
+        }
     }
 }
 
@@ -458,9 +519,9 @@ fn pin_bastion_host_key(bastion: &mut SshTarget, line: Option<&str>) -> Result<(
 fn parse_environment_variable<T: std::str::FromStr>(
     setting_name: &'static str,
     problem: &'static str,
-    variable: impl Fn(&str) -> Option<String>,
+    read_env: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<T>, SshConfigError> {
-    let Some(value) = variable(setting_name).filter(|value| !value.is_empty()) else {
+    let Some(value) = read_env(setting_name).filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
     value
@@ -475,8 +536,7 @@ fn parse_environment_variable<T: std::str::FromStr>(
 }
 
 fn parse_duration_or_default(text: Option<&str>, range: DurationRange) -> Duration {
-    text.and_then(|text| range.parse(text).ok())
-        .unwrap_or(Duration::from_secs(15))
+    text.and_then(|text| range.parse(text).ok()).unwrap_or(DEFAULT_DURATION)
 }
 
 #[cfg(test)]

@@ -236,7 +236,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 advice,
             } => {
                 let needed = quorum(voters);
-                let (has, effect) = match unreachable_voters >= needed {
+                let (verb, effect) = match unreachable_voters >= needed {
                     true => (
                         "may have",
                         "The members that were not reached may still form a quorum without the others",
@@ -248,7 +248,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                      not healthy:{down_members_text}\n\n{advice}"
                 );
                 let summary = format!(
-                    "The {} {cluster_name} {has} no quorum at the time of this plan",
+                    "The {} {cluster_name} {verb} no quorum at the time of this plan",
                     distribution.cluster_noun()
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
@@ -300,9 +300,9 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 server,
                 expiry_by_purpose,
             } => {
-                let lines = expiry_by_purpose.iter().map(|(purpose, end)| {
-                    let end = end.format(&Rfc3339).unwrap_or_default();
-                    format!("\n  its certificate for {purpose}: {end}")
+                let lines = expiry_by_purpose.iter().map(|(purpose, expiry)| {
+                    let expiry = expiry.format(&Rfc3339).unwrap_or_default();
+                    format!("\n  its certificate for {purpose}: {expiry}")
                 });
                 let detail = format!(
                     "The member on server {server} has expired certificates, and other members may have too:{}\n\nUntil the certificates are \
@@ -378,12 +378,12 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 distribution,
                 cluster_name,
             } => {
-                let ways = match distribution {
+                let advice = match distribution {
                     Distribution::Etcd => data_loss_advice::ETCD_DATA_LOST_ADVICE,
                     Distribution::K3s => data_loss_advice::K3S_DATA_LOST_ADVICE,
                 };
                 // On a server without a configuration, only the default data directory is checked.
-                let unseen = match distribution {
+                let caveat = match distribution {
                     Distribution::Etcd => {
                         " This check does not see a volume at a custom `data_dir` of a new machine: if that volume is mounted, an apply continues \
                          with its data."
@@ -391,9 +391,9 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     Distribution::K3s => "",
                 };
                 let detail = format!(
-                    "The provider reached all servers in the state, and none of them has member data.{unseen} If the configuration has further servers, \
+                    "The provider reached all servers in the state, and none of them has member data.{caveat} If the configuration has further servers, \
                      apply first: an interrupted apply may have left the data there. A cluster that may have had a quorum \
-                     is never bootstrapped again automatically. {ways}."
+                     is never bootstrapped again automatically. {advice}."
                 );
                 let summary = format!(
                     "No server has data of the {} {cluster_name}",
@@ -404,17 +404,17 @@ impl From<SharedWarning<'_>> for Diagnostic {
             SharedWarning::BootstrappedWithoutEarlierData {
                 distribution,
                 cluster,
-                moved_aside_dirs_by_server: aside,
+                moved_aside_dirs_by_server,
             } => {
-                let places = aside
+                let places = moved_aside_dirs_by_server
                     .iter()
-                    .map(|(server, aside)| format!("on server {server}: {}", aside.join(", ")));
-                let previous = match distribution {
+                    .map(|(server, dirs)| format!("on server {server}: {}", dirs.join(", ")));
+                let predecessor = match distribution {
                     Distribution::Etcd => "a previous cluster of this name",
                     Distribution::K3s => "a previous k3s",
                 };
                 let detail = format!(
-                    "Data of {previous} was moved aside ({}). The new cluster does not have that data. To get it back, see \"Recover data that was \
+                    "Data of {predecessor} was moved aside ({}). The new cluster does not have that data. To get it back, see \"Recover data that was \
                      moved aside\" in {}. If you don't need the data, delete it.",
                     places.collect::<Vec<_>>().join("; "),
                     distribution.recovery_guide_reference()
@@ -503,7 +503,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 is_user_supplied,
                 is_used_by_cluster,
             } => {
-                let way = match is_user_supplied {
+                let advice = match is_user_supplied {
                     true => format!(
                         "Put the certificate of a new CA into {attribute_path}, provide its private key, and apply."
                     ),
@@ -517,15 +517,15 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The {peer_or_client} CA {subject} expired at {expiry}. No member and no client trusts the certificates that it signed, and it can't sign new \
-                     ones. {way}{restart}"
+                     ones. {advice}{restart}"
                 );
                 let severity = if is_user_supplied {
                     Severity::Error
                 } else {
                     Severity::Warning
                 };
-                let reported = Diagnostic::warning(code, "A CA has expired", detail).at(attribute_path.clone());
-                Diagnostic { severity, ..reported }
+                let diagnostic = Diagnostic::warning(code, "A CA has expired", detail).at(attribute_path.clone());
+                Diagnostic { severity, ..diagnostic }
             }
             SharedWarning::CaExpiresSoon {
                 subject,
@@ -535,14 +535,14 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 is_user_supplied,
                 days_left,
             } => {
-                let what = match is_user_supplied {
+                let advice = match is_user_supplied {
                     true => format!(
                         "Put the certificate of a new CA into {attribute_path}. Append its private key to the key of the old CA, one PEM block after the other"
                     ),
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {what}, and apply \
+                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {advice}, and apply \
                      three times. The first and the third apply each do a rolling restart of the members."
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
@@ -553,8 +553,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                      unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
                      directly."
                 );
-                let reported = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
-                Diagnostic { severity, ..reported }.at(CLUSTER.tls().client_ca_certificate())
+                let diagnostic = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
+                Diagnostic { severity, ..diagnostic }.at(CLUSTER.tls().client_ca_certificate())
             }
             SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca } => {
                 let detail = format!(

@@ -58,8 +58,8 @@ impl ListenUrl {
     /// Parses a URL as etcd writes it: with a port, and without a path. `None` if it is malformed.
     #[must_use]
     pub fn parse(url: &str) -> Option<Self> {
-        let (scheme, place) = url.trim().split_once("://")?;
-        let (host, port) = place.trim_end_matches('/').rsplit_once(':')?;
+        let (scheme, authority) = url.trim().split_once("://")?;
+        let (host, port) = authority.trim_end_matches('/').rsplit_once(':')?;
         Some(Self {
             is_https: match scheme {
                 "http" => false,
@@ -82,7 +82,7 @@ impl ListenUrl {
     #[must_use]
     pub fn is_reachable_from_own_machine(&self, addresses: &[IpAddr]) -> bool {
         match self.ip_address() {
-            Some(own) => own.is_unspecified() || own.is_loopback() || addresses.contains(&own),
+            Some(address) => address.is_unspecified() || address.is_loopback() || addresses.contains(&address),
             None => self.host == "localhost",
         }
     }
@@ -186,73 +186,28 @@ impl AdoptableMember {
     /// Every reason why the member can't be adopted.
     pub fn from_options(options: &Options, version: &Version) -> Result<Self, Vec<AdoptionBlocker>> {
         let mut blockers = Vec::new();
-        let option = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
-        let mut urls = |key: &'static str, default: &str| {
-            let value = option(key, default);
-            let urls: Option<Vec<ListenUrl>> = value.split(',').map(ListenUrl::parse).collect();
-            match urls {
-                Some(urls) if urls.iter().all(|url| url.is_https == urls[0].is_https) => urls,
-                Some(_) if key == "listen-client-urls" => {
-                    let plain: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
-                    blockers.push(AdoptionBlocker::AlsoServesClientsWithoutTls {
-                        plaintext_urls: plain.join(", "),
-                    });
-                    Vec::new()
-                }
-                _ => {
-                    blockers.push(AdoptionBlocker::InvalidListenUrls { option: key, value });
-                    Vec::new()
-                }
-            }
+        let listen_peer_urls = parse_listen_urls(options, "listen-peer-urls", "http://localhost:2380", &mut blockers);
+        let listen_client_urls =
+            parse_listen_urls(options, "listen-client-urls", "http://localhost:2379", &mut blockers);
+        let heartbeat_interval_ms = parse_milliseconds(options, "heartbeat-interval", "100", &mut blockers);
+        let election_timeout_ms = parse_milliseconds(options, "election-timeout", "1000", &mut blockers);
+
+        blockers.extend(check_partial_tls(&listen_peer_urls, &listen_client_urls));
+        let uses_tls = listen_peer_urls.first().is_some_and(|url| url.is_https);
+        let certificate_files = if uses_tls {
+            required_certificate_files(options, &mut blockers)
+        } else {
+            CertificateFiles::default()
         };
-        let listen_peer_urls = urls("listen-peer-urls", "http://localhost:2380");
-        let listen_client_urls = urls("listen-client-urls", "http://localhost:2379");
-        let mut milliseconds = |key: &'static str, default: &str| {
-            let value = option(key, default);
-            value.parse().unwrap_or_else(|_| {
-                blockers.push(AdoptionBlocker::InvalidTimingOption { option: key, value });
-                0
-            })
-        };
-        let heartbeat_interval_ms = milliseconds("heartbeat-interval", "100");
-        let election_timeout_ms = milliseconds("election-timeout", "1000");
-        let secured = |urls: &[ListenUrl]| urls.first().is_some_and(|url| url.is_https);
-        let uses_tls = secured(&listen_peer_urls);
-        if !listen_peer_urls.is_empty() && !listen_client_urls.is_empty() && uses_tls != secured(&listen_client_urls) {
-            let (side_with_tls, side_without_tls) = if uses_tls {
-                ("peers", "clients")
-            } else {
-                ("clients", "peers")
-            };
-            blockers.push(AdoptionBlocker::TlsForOnlyPeersOrOnlyClients {
-                side_with_tls,
-                side_without_tls,
-            });
-        }
-        let mut certificate_files = CertificateFiles::default();
-        if uses_tls {
-            // With a trusted CA, etcd demands client certificates even if client-cert-auth is off.
-            let mut file = |key: &'static str| {
-                if !options.contains_key(key) {
-                    blockers.push(AdoptionBlocker::MissingTlsOption { option: key });
-                }
-                option(key, "")
-            };
-            certificate_files = CertificateFiles {
-                peer_ca_file: file("peer-trusted-ca-file"),
-                client_ca_file: file("trusted-ca-file"),
-                cert_file: file("cert-file"),
-                key_file: file("key-file"),
-            };
-            file("peer-cert-file");
-        }
         let (config_attribute_options, options_not_needed_in_config) =
             options_for_config_attribute(options, version, &mut blockers);
         if !blockers.is_empty() {
             return Err(blockers);
         }
+
+        let value_or = |key: &str, default: &str| options.get(key).cloned().unwrap_or_else(|| default.to_owned());
         Ok(Self {
-            data_dir: option("data-dir", &format!("{}.etcd", option("name", "default"))),
+            data_dir: value_or("data-dir", &format!("{}.etcd", value_or("name", "default"))),
             uses_tls,
             listen_peer_urls,
             listen_client_urls,
@@ -261,13 +216,81 @@ impl AdoptableMember {
             certificate_files,
             config_attribute_options,
             options_not_needed_in_config,
-            client_cert_auth: option("client-cert-auth", "false") == "true",
+            client_cert_auth: value_or("client-cert-auth", "false") == "true",
             crl_files: ["client-crl-file", "peer-crl-file"]
                 .iter()
                 .filter_map(|key| options.get(*key).cloned())
                 .collect(),
         })
     }
+}
+
+/// Parses a list of URLs that all have one scheme. Otherwise adds a blocker, and returns no URL.
+fn parse_listen_urls(
+    options: &Options,
+    option: &'static str,
+    default: &str,
+    blockers: &mut Vec<AdoptionBlocker>,
+) -> Vec<ListenUrl> {
+    let value = options.get(option).map_or(default, String::as_str).to_owned();
+    let urls: Option<Vec<ListenUrl>> = value.split(',').map(ListenUrl::parse).collect();
+    let blocker = match urls {
+        Some(urls) if urls.iter().all(|url| url.is_https == urls[0].is_https) => return urls,
+        Some(_) if option == "listen-client-urls" => {
+            let http_urls: Vec<&str> = value.split(',').filter(|url| url.trim().starts_with("http:")).collect();
+            AdoptionBlocker::AlsoServesClientsWithoutTls {
+                plaintext_urls: http_urls.join(", "),
+            }
+        }
+        _ => AdoptionBlocker::InvalidListenUrls { option, value },
+    };
+    blockers.push(blocker);
+    Vec::new()
+}
+
+/// Parses a timing option. If it is invalid, adds a blocker and returns 0.
+fn parse_milliseconds(
+    options: &Options,
+    option: &'static str,
+    default: &str,
+    blockers: &mut Vec<AdoptionBlocker>,
+) -> u32 {
+    let value = options.get(option).map_or(default, String::as_str).to_owned();
+    value.parse().unwrap_or_else(|_| {
+        blockers.push(AdoptionBlocker::InvalidTimingOption { option, value });
+        0
+    })
+}
+
+fn check_partial_tls(peer_urls: &[ListenUrl], client_urls: &[ListenUrl]) -> Option<AdoptionBlocker> {
+    let (side_with_tls, side_without_tls) = match (peer_urls.first()?.is_https, client_urls.first()?.is_https) {
+        (true, false) => ("peers", "clients"),
+        (false, true) => ("clients", "peers"),
+        _ => return None,
+    };
+    Some(AdoptionBlocker::TlsForOnlyPeersOrOnlyClients {
+        side_with_tls,
+        side_without_tls,
+    })
+}
+
+/// The files that mTLS needs, with a blocker for each missing option. `client-cert-auth` is not needed: with a trusted
+/// CA, etcd demands client certificates anyway.
+fn required_certificate_files(options: &Options, blockers: &mut Vec<AdoptionBlocker>) -> CertificateFiles {
+    let mut require = |option: &'static str| {
+        options.get(option).cloned().unwrap_or_else(|| {
+            blockers.push(AdoptionBlocker::MissingTlsOption { option });
+            String::new()
+        })
+    };
+    let files = CertificateFiles {
+        peer_ca_file: require("peer-trusted-ca-file"),
+        client_ca_file: require("trusted-ca-file"),
+        cert_file: require("cert-file"),
+        key_file: require("key-file"),
+    };
+    require("peer-cert-file");
+    files
 }
 
 /// Selects the options that go into the attribute `config`. Also returns the names of those that became a feature gate
@@ -278,48 +301,46 @@ fn options_for_config_attribute(
     blockers: &mut Vec<AdoptionBlocker>,
 ) -> (Options, Vec<String>) {
     let mut config = Options::new();
-    let mut dropped = Vec::new();
+    let mut redundant_options = Vec::new();
     let mut gates = Vec::new();
-    let our_gates = provider_default_for_option(FEATURE_GATES_OPTION, version).unwrap_or_default();
+    let default_gates = provider_default_for_option(FEATURE_GATES_OPTION, version).unwrap_or_default();
+    let default_gates = default_gates.as_str().unwrap_or_default();
+
     for (key, value) in options {
         if OPTIONS_HANDLED_BY_PROVIDER.contains(&key.as_str()) || option_has_no_effect(key, value) {
             continue;
         }
-        if let Some(gate) = find_option(key)
-            .and_then(|option| option.replacing_feature_gate)
-            .filter(|_| version.nearest_known_minor() >= MinorVersion::V3_6)
+        if let Some(gate) = find_option(key).and_then(|option| option.replacing_feature_gate)
+            && version.nearest_known_minor() >= MinorVersion::V3_6
         {
             let gate = format!("{gate}={value}");
-            match our_gates
-                .as_str()
-                .unwrap_or_default()
-                .split(',')
-                .any(|ours| ours == gate)
-            {
-                true => dropped.push(key.clone()),
+            match default_gates.split(',').any(|default_gate| default_gate == gate) {
+                true => redundant_options.push(key.clone()),
                 false => gates.push(gate),
             }
             continue;
         }
-        let checked = match reason_if_reserved_for_provider(key) {
-            Some(owned) => Err(owned.reason.to_owned()),
+        let conversion = match reason_if_reserved_for_provider(key) {
+            Some(reservation) => Err(reservation.reason.to_owned()),
             None => check_and_convert_option(key, value, version).map_err(|error| error.to_string()),
         };
-        match checked {
+        match conversion {
             Err(reason) => blockers.push(AdoptionBlocker::UnsupportedOption {
                 option: key.clone(),
                 value: value.clone(),
                 reason,
             }),
-            Ok(typed) if provider_default_for_option(key, version).as_ref() == Some(&typed) => {}
-            Ok(_) => drop(config.insert(key.clone(), value.clone())),
+            Ok(typed_value) if provider_default_for_option(key, version).as_ref() == Some(&typed_value) => {}
+            Ok(_) => {
+                config.insert(key.clone(), value.clone());
+            }
         }
     }
     if !gates.is_empty() {
         gates.extend(config.remove(FEATURE_GATES_OPTION));
         config.insert(FEATURE_GATES_OPTION.to_owned(), gates.join(","));
     }
-    (config, dropped)
+    (config, redundant_options)
 }
 
 /// Advice on how to remove this option before the adoption, to be appended to a sentence: it begins with that
@@ -380,9 +401,9 @@ mod tests {
             expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             "what is ours by default is no option"
         );
-        let own = "10.0.0.11".parse().unwrap();
+        let address = "10.0.0.11".parse().unwrap();
         assert!(
-            foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&[own])
+            foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&[address])
                 && !foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&["10.0.0.12".parse().unwrap()])
         );
         assert_eq!(adoptable_member_from("").unwrap().data_dir, "default.etcd");

@@ -19,7 +19,7 @@ mod transport;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client, Error, GetOptions, MemberAddOptions};
@@ -94,8 +94,8 @@ impl Status {
 
     /// Whether the CORRUPT alarm is raised for this member.
     pub fn has_corrupt_alarm(&self) -> bool {
-        let names_it = |error: &String| rejection_reason::is_corrupt_alarm_of_member(error, self.member_id);
-        self.errors.iter().any(names_it)
+        let is_own_alarm = |error: &String| rejection_reason::is_corrupt_alarm_of_member(error, self.member_id);
+        self.errors.iter().any(is_own_alarm)
     }
 }
 
@@ -153,30 +153,11 @@ impl MemberApi {
         let dialer = MemberDialer::new(host, target)?;
         let connecting = async {
             // The first connection is made here, where its errors can be told apart; tonic makes the later ones.
-            let first = match tunnel {
+            let first_stream = match tunnel {
                 Some(tunnel) => dialer.tls_handshake(tunnel, AlpnProtocol::Grpc).await?,
                 None => dialer.dial(AlpnProtocol::Grpc).await?,
             };
-            let first = Arc::new(Mutex::new(Some(first)));
-            let again = dialer.clone();
-            let connector = tower::service_fn(move |_| {
-                let cached = first.lock().unwrap_or_else(PoisonError::into_inner).take();
-                let again = again.clone();
-                async move {
-                    match cached {
-                        Some(stream) => Ok::<_, ApiError>(TokioIo::new(stream)),
-                        None => again.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
-                    }
-                }
-            });
-            let unusable = |error: &dyn fmt::Display| ApiError::Unreachable {
-                member: member_name.clone(),
-                detail: error.to_string(),
-            };
-            // The name only fills a header: the connector knows where to go, and does the encryption.
-            let endpoint = Endpoint::from_static("http://member").http2_adaptive_window(true);
-            let channel = endpoint
-                .connect_with_connector(connector)
+            let channel = open_channel(first_stream, dialer.clone())
                 .await
                 .map_err(|error| errors::classify_connect_error(&member_name, &error))?;
             let client = Client::from_channel(
@@ -186,17 +167,21 @@ impl MemberApi {
                 ),
                 None,
             )
-            .await;
-            client.map(|client| (client, channel)).map_err(|error| unusable(&error))
+            .await
+            .map_err(|error| ApiError::Unreachable {
+                member: member_name.clone(),
+                detail: error.to_string(),
+            })?;
+            Ok::<_, ApiError>((client, channel))
         };
-        let late = |_| ApiError::Timeout {
+        let timeout_error = |_| ApiError::Timeout {
             member: member_name.clone(),
             call: "connect".to_owned(),
             waited: timeout,
         };
         let (client, channel) = tokio::time::timeout(timeout, connecting.boxed())
             .await
-            .map_err(late)??;
+            .map_err(timeout_error)??;
         Ok(Self {
             client,
             channel,
@@ -264,8 +249,8 @@ impl MemberApi {
     pub async fn confirm_quorum(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.raw_client();
         // The value of that key, if there is one, stays on the server.
-        let queried = client.get("health", Some(GetOptions::new().with_count_only()));
-        self.call_with_timeout("get", timeout, queried).await.map(drop)
+        let request = client.get("health", Some(GetOptions::new().with_count_only()));
+        self.call_with_timeout("get", timeout, request).await.map(drop)
     }
 
     /// Writes a key.
@@ -365,9 +350,9 @@ impl MemberApi {
     ///
     /// # Errors
     /// [`ApiError`].
-    pub async fn move_leader(&self, to: u64, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn move_leader(&self, new_leader_id: u64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.raw_client();
-        self.call_with_timeout("move-leader", timeout, client.move_leader(to))
+        self.call_with_timeout("move-leader", timeout, client.move_leader(new_leader_id))
             .await
             .map(drop)
     }
@@ -385,7 +370,7 @@ impl MemberApi {
                 client.alarm(AlarmAction::Get, AlarmType::None, None),
             )
             .await?;
-        let alarm_of = |kind| match kind {
+        let to_alarm = |kind| match kind {
             AlarmType::Nospace => Some(Alarm::NoSpace),
             AlarmType::Corrupt => Some(Alarm::Corrupt),
             AlarmType::None => None,
@@ -393,7 +378,7 @@ impl MemberApi {
         Ok(response
             .alarms()
             .iter()
-            .filter_map(|alarm| Some((alarm.member_id(), alarm_of(alarm.alarm())?)))
+            .filter_map(|alarm| Some((alarm.member_id(), to_alarm(alarm.alarm())?)))
             .collect())
     }
 
@@ -401,10 +386,10 @@ impl MemberApi {
         &'a self,
         call: &'a str,
         timeout: Duration,
-        asking: impl Future<Output = Result<T, Error>> + Send + 'a,
+        request: impl Future<Output = Result<T, Error>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
         let response = async move {
-            match tokio::time::timeout(timeout, asking).await {
+            match tokio::time::timeout(timeout, request).await {
                 Ok(Ok(response)) => Ok(response),
                 Ok(Err(error)) => Err(errors::classify_call_error(
                     self.member_name.clone(),
@@ -432,6 +417,27 @@ impl fmt::Debug for MemberApi {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Api({})", self.member_name)
     }
+}
+
+/// Opens a gRPC channel over `first_stream`. It uses `dialer` whenever it has to connect again.
+async fn open_channel(
+    first_stream: Box<dyn transport::Stream>,
+    dialer: MemberDialer,
+) -> Result<tonic::transport::Channel, tonic::transport::Error> {
+    let mut first_stream = Some(first_stream);
+    let connector = tower::service_fn(move |_| {
+        let open_stream = first_stream.take();
+        let dialer = dialer.clone();
+        async move {
+            match open_stream {
+                Some(stream) => Ok(TokioIo::new(stream)),
+                None => dialer.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
+            }
+        }
+    });
+    // The name only fills a header: the connector knows where to go, and does the encryption.
+    let endpoint = Endpoint::from_static("http://member").http2_adaptive_window(true);
+    endpoint.connect_with_connector(connector).await
 }
 
 fn sanitized_member_from_proto(member: &etcd_client::Member) -> Member {

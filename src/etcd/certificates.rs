@@ -133,18 +133,19 @@ impl Ca {
     ///
     /// [`CertificateError::GenerationFailed`].
     pub fn generate(cluster: &ClusterName, purpose: CaPurpose, now: OffsetDateTime) -> Result<Self, CertificateError> {
-        // A common name has 64 characters at most.
-        let cluster: String = cluster.as_str().chars().take(48).collect();
+        // A common name has 64 characters at most, with the text around the name.
+        const MAX_CLUSTER_CHARS: usize = 48;
+        let cluster: String = cluster.as_str().chars().take(MAX_CLUSTER_CHARS).collect();
         let common_name = match purpose {
             CaPurpose::Peers => format!("etcd {cluster} peer CA"),
             CaPurpose::Clients => format!("etcd {cluster} client CA"),
         };
-        let failed = |why: rcgen::Error| generation_error(&common_name, &why);
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let to_error = |error: rcgen::Error| generation_error(&common_name, &error);
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_error)?;
         let mut params = base_certificate_params(&common_name, now, now + CA_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let cert_pem = params.self_signed(&key).map_err(failed)?.pem();
+        let cert_pem = params.self_signed(&key).map_err(to_error)?.pem();
         let info = parse(&cert_pem)?;
         Ok(Self {
             cert_pem,
@@ -165,10 +166,10 @@ impl Ca {
         if !info.is_ca {
             return Err(CertificateError::NotACa { subject });
         }
-        let key = KeyPair::from_pem(key_pem.expose()).map_err(|why| CertificateError::UnreadableKey {
+        let key = KeyPair::from_pem(key_pem.expose()).map_err(|error| CertificateError::UnreadableKey {
             subject: subject.clone(),
             reason: find_common_mistake_in_key_text(key_pem.expose())
-                .map_or_else(|| why.to_string(), |flaw| flaw.to_string()),
+                .map_or_else(|| error.to_string(), |flaw| flaw.to_string()),
         })?;
         if rcgen::PublicKeyData::subject_public_key_info(&key) != info.public_key {
             return Err(CertificateError::KeyMismatch { subject });
@@ -184,11 +185,11 @@ impl Ca {
     /// A certificate that is borrowed from a server can't be trusted without this check.
     #[must_use]
     pub fn is_issued_by_cas_for_key(cas: &str, certificate: &str, key: &str) -> bool {
-        let same_key = |info: CertificateInfo| {
+        let matches_key = |info: CertificateInfo| {
             KeyPair::from_pem(key)
                 .is_ok_and(|key| rcgen::PublicKeyData::subject_public_key_info(&key) == info.public_key)
         };
-        parse(certificate).is_ok_and(same_key) && parse::is_signed_by_any(certificate, cas)
+        parse(certificate).is_ok_and(matches_key) && parse::is_signed_by_any(certificate, cas)
     }
 
     /// The CA's certificate in PEM, for members and clients to trust.
@@ -214,8 +215,8 @@ impl Ca {
                 not_after: self.info.not_after,
             });
         }
-        let failed = |why: rcgen::Error| generation_error(&request.common_name, &why);
-        let signing_key = KeyPair::from_pem(self.key_pem.expose()).map_err(failed)?;
+        let to_error = |error: rcgen::Error| generation_error(&request.common_name, &error);
+        let signing_key = KeyPair::from_pem(self.key_pem.expose()).map_err(to_error)?;
         let not_after = (now + request.lifetime).min(self.info.not_after);
         let mut params = base_certificate_params(&request.common_name, now, not_after);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -228,16 +229,16 @@ impl Ca {
             params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ClientAuth);
         }
         for name in &request.dns_names {
-            let name = name.as_str().try_into().map_err(failed)?;
+            let name = name.as_str().try_into().map_err(to_error)?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         for address in &request.ip_addresses {
             params.subject_alt_names.push(SanType::IpAddress(*address));
         }
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_error)?;
         Ok(LeafCertificate {
             cert_pem: exact_issuer_signing::sign_with_exact_issuer(&params, &key, &self.info, &signing_key)
-                .map_err(failed)?,
+                .map_err(to_error)?,
             key_pem: PrivateKeyPem(key.serialize_pem()),
         })
     }
@@ -269,9 +270,9 @@ impl LeafRequest {
     /// connections too, so there it lists every possible source address.
     #[must_use]
     pub fn for_incoming_peers(server: &Server, domain: &Domain, minor: MinorVersion) -> Self {
-        let both = minor < MinorVersion::V3_5;
+        let is_also_outgoing = minor < MinorVersion::V3_5;
         let mut ip_addresses = Vec::new();
-        if both {
+        if is_also_outgoing {
             ip_addresses.push(server.private_address);
             ip_addresses.extend(server.public_ip());
             ip_addresses.extend(&server.egress_addresses);
@@ -281,7 +282,7 @@ impl LeafRequest {
             dns_names: vec![domain.stable_dns_name_of(&server.name)],
             ip_addresses,
             allows_server_auth: true,
-            allows_client_auth: both,
+            allows_client_auth: is_also_outgoing,
             lifetime: DEFAULT_LEAF_LIFETIME,
         }
         .with_names_sorted()
@@ -393,10 +394,10 @@ impl fmt::Display for RenewalReason {
 /// not differ.
 #[must_use]
 pub fn was_issued_for_other_lifetime(info: &CertificateInfo, lifetime: Duration, ca: &CertificateInfo) -> bool {
-    let desired = (info.not_before + CLOCK_SKEW_ALLOWANCE)
+    let desired_expiry = (info.not_before + CLOCK_SKEW_ALLOWANCE)
         .saturating_add(lifetime)
         .min(ca.not_after);
-    (info.not_after - desired).abs() > Duration::MINUTE
+    (info.not_after - desired_expiry).abs() > Duration::MINUTE
 }
 
 /// Why a certificate must be issued again, or `None` if it need not be: it differs from `request`, `ca` didn't sign it,
@@ -418,12 +419,12 @@ pub fn renewal_reason(
         let issuer = info.issuer.clone();
         return Some(RenewalReason::SignedByOtherCa { issuer });
     }
-    let same = info.common_name == request.common_name
+    let matches_request = info.common_name == request.common_name
         && info.dns_names == request.dns_names
         && info.ip_addresses == request.ip_addresses
         && info.allows_server_auth == request.allows_server_auth
         && info.allows_client_auth == request.allows_client_auth;
-    if !same {
+    if !matches_request {
         return Some(RenewalReason::NamesOrUsagesDiffer);
     }
     // A lifetime shorter than the window must not cause a new certificate at every check.
@@ -447,10 +448,10 @@ fn base_certificate_params(common_name: &str, now: OffsetDateTime, not_after: Of
     params
 }
 
-fn generation_error(subject: &str, why: &rcgen::Error) -> CertificateError {
+fn generation_error(subject: &str, error: &rcgen::Error) -> CertificateError {
     CertificateError::GenerationFailed {
         subject: subject.to_owned(),
-        reason: why.to_string(),
+        reason: error.to_string(),
     }
 }
 

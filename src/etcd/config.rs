@@ -131,8 +131,13 @@ pub enum ConfigError {
 ///
 /// [`ConfigError::InvalidRaftTiming`].
 pub fn check_raft_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), ConfigError> {
-    let fits = heartbeat_ms >= 1 && u64::from(election_ms) >= 5 * u64::from(heartbeat_ms) && election_ms <= 50_000;
-    if fits {
+    const MIN_HEARTBEATS_PER_ELECTION: u64 = 5;
+    const MAX_ELECTION_MS: u32 = 50_000;
+
+    let is_valid = heartbeat_ms >= 1
+        && u64::from(election_ms) >= MIN_HEARTBEATS_PER_ELECTION * u64::from(heartbeat_ms)
+        && election_ms <= MAX_ELECTION_MS;
+    if is_valid {
         return Ok(());
     }
     Err(ConfigError::InvalidRaftTiming {
@@ -147,6 +152,20 @@ pub fn check_raft_timing(heartbeat_ms: u32, election_ms: u32) -> Result<(), Conf
 ///
 /// Every [`ConfigError`] that the configuration has.
 pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<ConfigError>> {
+    let user_options = validate(config, version)?;
+    let minor = version.nearest_known_minor();
+    let mut file = YamlWriter::default();
+    put_member_options(&mut file, config);
+    put_tls_sections(&mut file, config, minor);
+    put_default_and_user_options(&mut file, config, user_options, minor);
+    Ok(format!(
+        "# Managed by Terraform (terraform-provider-etcd) for etcd {minor}. Changes made here are overwritten.\n{}",
+        file.to_text()
+    ))
+}
+
+/// Checks the configuration, and returns the user's options with their types.
+fn validate<'a>(config: &'a MemberConfig, version: &Version) -> Result<BTreeMap<&'a str, Value>, Vec<ConfigError>> {
     let mut errors = Vec::new();
     for (option, urls) in [
         ("listen-peer-urls", &config.listen_peer_urls),
@@ -158,11 +177,11 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
         }));
     }
     errors.extend(check_raft_timing(config.heartbeat_interval_ms, config.election_timeout_ms).err());
-    let mut extra = BTreeMap::new();
+    let mut user_options = BTreeMap::new();
     for (key, value) in &config.extra_options {
         match check_and_convert_option(key, value, version) {
             Ok(value) => {
-                extra.insert(key.as_str(), value);
+                user_options.insert(key.as_str(), value);
             }
             Err(error) => errors.push(error.into()),
         }
@@ -170,24 +189,27 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     if !errors.is_empty() {
         return Err(errors);
     }
+    Ok(user_options)
+}
 
-    let minor = version.nearest_known_minor();
-    let mut file = YamlWriter(Vec::new());
-    let mut put = |key: &str, value: Value| file.put(key, value);
-    put("name", config.name.as_str().into());
-    put("data-dir", path_to_value(&config.data_dir));
-    put("listen-peer-urls", config.listen_peer_urls.join(",").into());
-    put("listen-client-urls", config.listen_client_urls.join(",").into());
-    put(
+fn put_member_options(file: &mut YamlWriter, config: &MemberConfig) {
+    file.put("name", config.name.as_str().into());
+    file.put("data-dir", path_to_value(&config.data_dir));
+    file.put("listen-peer-urls", config.listen_peer_urls.join(",").into());
+    file.put("listen-client-urls", config.listen_client_urls.join(",").into());
+    file.put(
         "initial-advertise-peer-urls",
         config.initial_advertise_peer_urls.join(",").into(),
     );
-    put("advertise-client-urls", config.advertise_client_urls.join(",").into());
-    put("initial-cluster", config.initial_cluster.as_str().into());
-    put("initial-cluster-state", config.initial_cluster_state.as_str().into());
-    put("initial-cluster-token", config.initial_cluster_token.as_str().into());
-    put("heartbeat-interval", config.heartbeat_interval_ms.into());
-    put("election-timeout", config.election_timeout_ms.into());
+    file.put("advertise-client-urls", config.advertise_client_urls.join(",").into());
+    file.put("initial-cluster", config.initial_cluster.as_str().into());
+    file.put("initial-cluster-state", config.initial_cluster_state.as_str().into());
+    file.put("initial-cluster-token", config.initial_cluster_token.as_str().into());
+    file.put("heartbeat-interval", config.heartbeat_interval_ms.into());
+    file.put("election-timeout", config.election_timeout_ms.into());
+}
+
+fn put_tls_sections(file: &mut YamlWriter, config: &MemberConfig, minor: MinorVersion) {
     if let Some(tls) = &config.peer_tls {
         file.put_section("peer-transport-security", peer_security_section(tls, minor));
     }
@@ -196,57 +218,64 @@ pub fn render(config: &MemberConfig, version: &Version) -> Result<String, Vec<Co
     }
     // There is no option for it in the file. But etcd reads into the structure that its flags are kept in too, and this
     // is that structure's name (seen with 3.4 to 3.7).
-    if let Some(revoked) = &config.crl_file {
+    if let Some(crl_file) = &config.crl_file {
         for side in ["ClientTLSInfo", "PeerTLSInfo"] {
-            file.put_section(side, vec![("CRLFile", path_to_value(revoked))]);
+            file.put_section(side, vec![("CRLFile", path_to_value(crl_file))]);
         }
     }
+}
+
+fn put_default_and_user_options(
+    file: &mut YamlWriter,
+    config: &MemberConfig,
+    mut user_options: BTreeMap<&str, Value>,
+    minor: MinorVersion,
+) {
     for (key, default) in provider_default_options(minor) {
-        let value = match extra.remove(key) {
-            Some(given) if key == FEATURE_GATES_OPTION => merge_feature_gates(&given, &default),
-            Some(given) => given,
+        let value = match user_options.remove(key) {
+            Some(user_value) if key == FEATURE_GATES_OPTION => merge_feature_gates(&user_value, &default),
+            Some(user_value) => user_value,
             None => default,
         };
         file.put(key, value);
     }
     let implies_mode = needs_explicit_compaction_mode(&config.extra_options, minor);
     if implies_mode {
-        extra.remove(COMPACTION_MODE_OPTION);
+        user_options.remove(COMPACTION_MODE_OPTION);
     }
-    for (key, value) in extra {
+    for (key, value) in user_options {
         file.put(key, value);
     }
     if implies_mode {
-        file.0.push(IMPLIED_COMPACTION_MODE_LINE.to_owned());
+        file.lines.push(IMPLIED_COMPACTION_MODE_LINE.to_owned());
     }
-    Ok(format!(
-        "# Managed by Terraform (terraform-provider-etcd) for etcd {minor}. Changes made here are overwritten.\n{}",
-        file.to_text()
-    ))
 }
 
 /// Collects the lines of etcd's configuration file in order. Every string is quoted: etcd reads YAML 1.1, where a plain
 /// `no` is false, `on` is true and `2001-01-01` a date, which would change a member's name. Libraries that write YAML
 /// 1.2 don't quote these.
-struct YamlWriter(Vec<String>);
+#[derive(Default)]
+struct YamlWriter {
+    lines: Vec<String>,
+}
 
 type Section = Vec<(&'static str, Value)>;
 
 impl YamlWriter {
     fn put(&mut self, key: &str, value: Value) {
-        self.0.push(yaml_line(key, &value));
+        self.lines.push(yaml_line(key, &value));
     }
 
     fn put_section(&mut self, key: &str, section: Section) {
-        self.0.push(format!("{key}:\n"));
+        self.lines.push(format!("{key}:\n"));
         let lines = section
             .iter()
             .map(|(key, value)| format!("  {}", yaml_line(key, value)));
-        self.0.extend(lines);
+        self.lines.extend(lines);
     }
 
     fn to_text(&self) -> String {
-        self.0.concat()
+        self.lines.concat()
     }
 }
 
@@ -273,11 +302,11 @@ pub const GRPC_GATEWAY_OPTION: &str = "enable-grpc-gateway";
 
 /// Whether the user set a compaction retention without a mode, for an etcd older than 3.6. There only the flag for the
 /// mode has a default, so with such a file etcd exits or never compacts.
-fn needs_explicit_compaction_mode(extra: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
-    let given = |key: &str| extra.get(key).map_or("", String::as_str);
+fn needs_explicit_compaction_mode(user_options: &BTreeMap<String, String>, minor: MinorVersion) -> bool {
+    let value_of = |key: &str| user_options.get(key).map_or("", String::as_str);
     minor < MinorVersion::V3_6
-        && given(COMPACTION_MODE_OPTION).is_empty()
-        && !["", "0"].contains(&given("auto-compaction-retention"))
+        && value_of(COMPACTION_MODE_OPTION).is_empty()
+        && !["", "0"].contains(&value_of("auto-compaction-retention"))
 }
 
 /// The provider's default options that differ from etcd's. The user's options override them.
@@ -304,14 +333,17 @@ fn provider_default_options(minor: MinorVersion) -> Vec<(&'static str, Value)> {
 /// The value that the provider writes for an option that the user leaves out.
 #[must_use]
 pub fn provider_default_for_option(key: &str, version: &Version) -> Option<Value> {
-    let ours = provider_default_options(version.nearest_known_minor());
-    ours.into_iter().find(|(ours, _)| *ours == key).map(|(_, value)| value)
+    let defaults = provider_default_options(version.nearest_known_minor());
+    defaults
+        .into_iter()
+        .find(|(option, _)| *option == key)
+        .map(|(_, value)| value)
 }
 
 /// Merges the user's feature gates with the provider's defaults, sorted by name. The user's settings win.
-fn merge_feature_gates(given: &Value, ours: &Value) -> Value {
+fn merge_feature_gates(user_value: &Value, defaults: &Value) -> Value {
     let mut gates = BTreeMap::new();
-    for text in [ours, given].into_iter().filter_map(Value::as_str) {
+    for text in [defaults, user_value].into_iter().filter_map(Value::as_str) {
         for (gate, setting) in text.split(',').filter_map(|entry| entry.split_once('=')) {
             gates.insert(gate.trim(), setting.trim());
         }

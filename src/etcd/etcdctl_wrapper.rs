@@ -20,13 +20,13 @@ pub fn wrapper_path(layout: &Layout) -> String {
 pub fn render_wrapper(layout: &Layout, etcd: &str, endpoint: &str) -> String {
     let dir = etcd.rsplit_once('/').map_or("", |(dir, _)| dir);
     let pki = layout.pki_dir();
-    let tls = match endpoint.starts_with("https:") {
+    let tls_flags = match endpoint.starts_with("https:") {
         true => format!(" --cacert={pki}/client-ca.crt --cert={pki}/operator.crt --key={pki}/operator.key"),
         false => String::new(),
     };
     format!(
         "#!/bin/sh\n# Managed by Terraform.\nunset ETCDCTL_API ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_ENDPOINTS ETCDCTL_KEY\n\
          case \" $* \" in *' --endpoints'*) ;; *) set -- '--endpoints={endpoint}' \"$@\" ;; esac\n\
-         exec {dir}/etcdctl{tls} \"$@\"\n"
+         exec {dir}/etcdctl{tls_flags} \"$@\"\n"
     )
 }

@@ -40,23 +40,23 @@ impl ServerPath {
     /// [`PathError`] if it isn't absolute, has `.` or `..` in it, or has characters that are special to a shell or to
     /// systemd.
     pub fn parse(text: &str) -> Result<Self, PathError> {
-        let bad = |reason| PathError {
+        let path_error = |reason| PathError {
             path: text.to_owned(),
             reason,
         };
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "._-+@/".contains(c);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-+@/".contains(c);
         if !text.starts_with('/') {
-            return Err(bad("it isn't absolute"));
+            return Err(path_error("it isn't absolute"));
         }
-        if !text.chars().all(allowed) {
-            return Err(bad("only letters, digits and . _ - + @ / are allowed"));
+        if !text.chars().all(is_allowed) {
+            return Err(path_error("only letters, digits and . _ - + @ / are allowed"));
         }
         let path = text.trim_end_matches('/');
         if path.is_empty() {
-            return Err(bad("it is the root directory"));
+            return Err(path_error("it is the root directory"));
         }
         if path.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
-            return Err(bad("one of its components is empty, . or .."));
+            return Err(path_error("one of its components is empty, . or .."));
         }
         Ok(Self(path.to_owned()))
     }
@@ -114,10 +114,10 @@ const HIDDEN_OR_VOLATILE_DIRS: &[&str] = &[
 /// from there.
 #[must_use]
 pub fn ancestor_hidden_by_sandbox(path: &str) -> Option<&'static str> {
-    let hidden = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev"];
-    hidden.into_iter().find(|dir| {
-        let below = path.strip_prefix(dir);
-        below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    let hidden_dirs = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev"];
+    hidden_dirs.into_iter().find(|dir| {
+        let suffix = path.strip_prefix(dir);
+        suffix.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
 }
 
@@ -181,7 +181,7 @@ impl Layout {
     /// # Errors
     /// [`PathError`] if the path is not usable as a data directory.
     pub fn new(cluster: &ClusterName, data_dir: Option<&str>) -> Result<Self, PathError> {
-        let data = match data_dir {
+        let data_dir = match data_dir {
             None => ServerPath(format!("/var/lib/etcd/{cluster}")),
             Some(text) => parse_data_dir(text)?,
         };
@@ -189,7 +189,7 @@ impl Layout {
             cluster: cluster.clone(),
             etc_dir: ServerPath(format!("/etc/etcd/{cluster}")),
             run_dir: ServerPath(format!("/run/etcd-{cluster}")),
-            data_dir: data,
+            data_dir,
         })
     }
 
@@ -388,7 +388,7 @@ pub fn fallback_binaries_dir(version: &Version) -> ServerPath {
 }
 
 fn check_not_hidden_by_sandbox(path: &ServerPath) -> Result<(), PathError> {
-    if HIDDEN_OR_VOLATILE_DIRS.iter().any(|hidden| path.is_within(hidden)) {
+    if HIDDEN_OR_VOLATILE_DIRS.iter().any(|dir| path.is_within(dir)) {
         return Err(PathError {
             path: path.to_string(),
             reason: "the member's sandbox hides home directories and temporary directories",
@@ -419,10 +419,10 @@ mod tests {
     #[test]
     fn only_paths_that_need_no_quoting_are_accepted() {
         assert_eq!(ServerPath::parse("/data/etcd/").unwrap().as_str(), "/data/etcd");
-        for bad in [
+        for path_error in [
             "", "x", "/", "//", "/a//b", "/a/../b", "/a/.", "/a b", "/a$b", "/a'b", "/a%b", "/a\nb", "/ä",
         ] {
-            assert!(ServerPath::parse(bad).is_err(), "{bad:?}");
+            assert!(ServerPath::parse(path_error).is_err(), "{path_error:?}");
         }
     }
 
@@ -431,7 +431,7 @@ mod tests {
         let main = cluster_name("main");
         assert!(Layout::new(&main, Some("/data")).is_ok());
         assert!(Layout::new(&main, Some("/mnt/disk1/etcd")).is_ok());
-        for bad in [
+        for path_error in [
             "/etc",
             "/var/lib/",
             "/home/admin/etcd",
@@ -439,7 +439,7 @@ mod tests {
             "/run/etcd",
             "/root",
         ] {
-            assert!(Layout::new(&main, Some(bad)).is_err(), "{bad}");
+            assert!(Layout::new(&main, Some(path_error)).is_err(), "{path_error}");
         }
         let why = Layout::new(&main, Some("/home/admin/etcd")).unwrap_err().to_string();
         assert!(why.contains("hides home directories"), "{why}");

@@ -38,13 +38,17 @@ pub fn script_and_unit_paths(layout: &Layout) -> [String; 3] {
 
 /// The contents of the files in [`script_and_unit_paths`], in the same order. An import reads the networks back from
 /// the script's comment, where JSON keeps them on one line.
-pub fn script_and_unit_contents(layout: &Layout, networks: &BTreeSet<&str>, servers: &BTreeSet<String>) -> [String; 3] {
+pub fn script_and_unit_contents(
+    layout: &Layout,
+    networks: &BTreeSet<&str>,
+    preferred_servers: &BTreeSet<String>,
+) -> [String; 3] {
     let cluster = layout.cluster();
-    let [file, ..] = script_and_unit_paths(layout);
+    let [script_path, ..] = script_and_unit_paths(layout);
     let script = format!(
         "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\n#leader_networks={}\ncluster={cluster}\npreferred={}\netcdctl={}\nhosts_file={}\n{HEAR_FUNCTION}{}",
         serde_json::json!(networks),
-        quote(&Vec::from_iter(servers.iter().map(String::as_str)).join(" ")),
+        quote(&Vec::from_iter(preferred_servers.iter().map(String::as_str)).join(" ")),
         etcdctl_wrapper::wrapper_path(layout),
         hosts_file::PATH,
         include_str!("leader_timer.sh")
@@ -54,7 +58,7 @@ pub fn script_and_unit_contents(layout: &Layout, networks: &BTreeSet<&str>, serv
     let service = Unit::service(&description, StartedWhen::Forked)
         .without_start_limit()
         .restart(RestartPolicy::Always, "10")
-        .exec_start(format!("/bin/sh {file}"))
+        .exec_start(format!("/bin/sh {script_path}"))
         .syslog_identifier("etcd-leader")
         .without_start_stop_logs()
         .unset_proxy_variables()

@@ -85,17 +85,19 @@ impl Lock {
         deadline: Instant,
     ) -> Result<Self, LockError> {
         loop {
-            let by_key = match Self::grant_lease_and_keep_alive(apis).await {
+            let key_lock = match Self::grant_lease_and_keep_alive(apis).await {
                 Ok(lock) => lock.retry_creating_key_until(apis, key, holder, deadline).await,
                 Err(error) => Err(error),
             };
-            match by_key {
+            match key_lock {
                 Err(LockError::Api(error)) if error.is_caused_by_alarm() => {}
-                taken => return taken,
+                result => return result,
             }
             match Self::acquire_as_lock_files(apis, servers, key, holder).await {
-                Err(last) if Instant::now() < deadline => tracing::debug!(%last, "waiting for the cluster's lock"),
-                taken => return taken,
+                Err(error) if Instant::now() < deadline => {
+                    tracing::debug!(last = %error, "waiting for the cluster's lock")
+                }
+                result => return result,
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -110,17 +112,18 @@ impl Lock {
     ) -> Result<Self, LockError> {
         let mut has_waited = false;
         loop {
-            let last = match self.try_create_key(apis, key, holder).await {
+            let error = match self.try_create_key(apis, key, holder).await {
                 Ok(()) => return Ok(self),
                 Err(error) => error,
             };
-            let full = matches!(&last, LockError::Api(error) if error.is_caused_by_alarm());
-            if full || Instant::now() >= deadline || self.may_have_expired() {
+            let is_alarm_raised = matches!(&error, LockError::Api(error) if error.is_caused_by_alarm());
+            if is_alarm_raised || Instant::now() >= deadline || self.may_have_expired() {
                 self.release().await;
-                return Err(last);
+                return Err(error);
             }
-            if !std::mem::replace(&mut has_waited, true) {
-                tracing::info!("waiting for the cluster's lock: {last}");
+            if !has_waited {
+                has_waited = true;
+                tracing::info!("waiting for the cluster's lock: {error}");
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -147,13 +150,15 @@ impl Lock {
         let LockMechanism::LeasedKey { lease_id, .. } = self.mechanism else {
             return Ok(());
         };
-        let created = try_each_member(apis, |api| async move {
+        let request = try_each_member(apis, |api| async move {
             api.create_leased_key(key, holder, lease_id, REQUEST_TIMEOUT).await
         });
-        match created.await? {
+        match request.await? {
             CreateKeyOutcome::Created => Ok(()),
             // A response got lost, and the key had been created.
-            CreateKeyOutcome::AlreadyExists { lease_id: own, .. } if own == lease_id => Ok(()),
+            CreateKeyOutcome::AlreadyExists {
+                lease_id: key_lease, ..
+            } if key_lease == lease_id => Ok(()),
             CreateKeyOutcome::AlreadyExists { value, .. } => Err(LockError::HeldByOther { holder: value }),
         }
     }
@@ -162,32 +167,28 @@ impl Lock {
         apis: &[MemberApi],
         servers: &VoterServers,
         key: &str,
-        who: &str,
+        description: &str,
     ) -> Result<Self, LockError> {
         // A lock key that was created before the alarm is still valid.
         if let Some(value) = try_each_member(apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await }).await? {
             let holder = String::from_utf8_lossy(&value).into_owned();
             return Err(LockError::HeldByOther { holder });
         }
-        let holder = LockHolder::new(who).map_err(|_| LockError::TooFewLockFilesGranted)?;
-        if let Err(held_by) = servers.acquire_or_renew_lock_files(&holder).await {
+        let holder = LockHolder::new(description).map_err(|_| LockError::TooFewLockFilesGranted)?;
+        if let Err(error) = servers.acquire_or_renew_lock_files(&holder).await {
             servers.release(&holder).await;
-            return Err(
-                held_by.map_or(LockError::TooFewLockFilesGranted, |holder| LockError::HeldByOther {
-                    holder,
-                }),
-            );
+            return Err(error);
         }
         tracing::debug!("an alarm is raised: the cluster's lock is held on its servers");
         let may_have_expired = Arc::new(AtomicBool::new(false));
-        let watched = LockFileRenewer {
+        let renewer = LockFileRenewer {
             apis: apis.to_vec(),
             etcd_lock_key: key.to_owned(),
             servers: servers.clone(),
             holder: holder.clone(),
         };
         Ok(Self {
-            renewal_task: tokio::spawn(watched.renew_until_lost(Arc::clone(&may_have_expired))),
+            renewal_task: tokio::spawn(renewer.renew_until_lost(Arc::clone(&may_have_expired))),
             mechanism: LockMechanism::LockFilesOnServers {
                 servers: servers.clone(),
                 holder,
@@ -229,25 +230,30 @@ impl Drop for Lock {
     }
 }
 
-/// Keeps the lock's lease alive through any member that responds. Sets `lost` and ends once the lease has or may have
+/// Keeps the lock's lease alive through any member that responds. Sets `is_lost` and ends once the lease has or may have
 /// expired.
-async fn keep_lease_alive(apis: Vec<MemberApi>, lease: i64, lost: Arc<AtomicBool>) {
-    let mut alive = Instant::now();
+async fn keep_lease_alive(apis: Vec<MemberApi>, lease_id: i64, is_lost: Arc<AtomicBool>) {
+    let mut renewed_at = Instant::now();
     loop {
         sleep(KEEP_ALIVE_INTERVAL).await;
-        let queried = Instant::now();
+        let requested_at = Instant::now();
         match try_each_member(&apis, |api| async move {
-            api.lease_keep_alive(lease, REQUEST_TIMEOUT).await
+            api.lease_keep_alive(lease_id, REQUEST_TIMEOUT).await
         })
         .await
         {
-            Ok(true) => alive = queried,
+            Ok(true) => renewed_at = requested_at,
             Ok(false) => break,
-            Err(_) if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL => break,
+            Err(_) if may_expire_soon(renewed_at) => break,
             Err(_) => {}
         }
     }
-    lost.store(true, Ordering::Relaxed);
+    is_lost.store(true, Ordering::Relaxed);
+}
+
+/// Whether a lock would expire within two more attempts to renew it.
+fn may_expire_soon(renewed_at: Instant) -> bool {
+    renewed_at.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL
 }
 
 /// Renews a lock that is held on the servers, and watches for the etcd key by which another run would supersede it.
@@ -260,37 +266,37 @@ struct LockFileRenewer {
 
 impl LockFileRenewer {
     /// Renews the lock. Once etcd accepts writes again, another run may hold the key. Then this lock is lost.
-    async fn renew_until_lost(self, lost: Arc<AtomicBool>) {
+    async fn renew_until_lost(self, is_lost: Arc<AtomicBool>) {
         let key = self.etcd_lock_key.as_str();
-        let mut alive = Instant::now();
+        let mut renewed_at = Instant::now();
         loop {
             sleep(KEEP_ALIVE_INTERVAL).await;
-            let queried = Instant::now();
+            let requested_at = Instant::now();
             if self.servers.acquire_or_renew_lock_files(&self.holder).await.is_ok() {
-                alive = queried;
-            } else if alive.elapsed() + KEEP_ALIVE_INTERVAL * 2 > LOCK_TTL {
+                renewed_at = requested_at;
+            } else if may_expire_soon(renewed_at) {
                 break;
             }
-            let there = try_each_member(&self.apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await });
-            if there.await.is_ok_and(|found| found.is_some()) {
+            let read_key = try_each_member(&self.apis, |api| async move { api.get(key, REQUEST_TIMEOUT).await });
+            if read_key.await.is_ok_and(|value| value.is_some()) {
                 break;
             }
         }
-        lost.store(true, Ordering::Relaxed);
+        is_lost.store(true, Ordering::Relaxed);
     }
 }
 
 /// Makes a call through one member after the other, and returns the first success or else the last error.
-async fn try_each_member<'a, T, F>(apis: &'a [MemberApi], ask: impl Fn(&'a MemberApi) -> F) -> Result<T, LockError>
+async fn try_each_member<'a, T, F>(apis: &'a [MemberApi], call: impl Fn(&'a MemberApi) -> F) -> Result<T, LockError>
 where
     F: Future<Output = Result<T, ApiError>>,
 {
-    let mut last = LockError::NoMemberResponds;
+    let mut last_error = LockError::NoMemberResponds;
     for api in apis {
-        match ask(api).await {
+        match call(api).await {
             Ok(response) => return Ok(response),
-            Err(error) => last = error.into(),
+            Err(error) => last_error = error.into(),
         }
     }
-    Err(last)
+    Err(last_error)
 }

@@ -55,13 +55,13 @@ pub fn cleanup_command(layout: &Layout) -> String {
     ];
     // The member there may have another data directory than the state knows. The data stays within it, since it may be
     // a disk of its own.
-    let data = format!(
+    let locate_data = format!(
         "d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); d=${{d:-{}}}/member",
         layout.config_file(),
         layout.data_dir()
     );
     format!(
-        "{}; {}; {data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
+        "{}; {}; {locate_data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ); rm -rf --one-file-system {}; userdel {}; {}; {}; {}; \
          ({}; {}) 2>/dev/null || true",
         manual_commands::stop_and_disable_on_any_init_system(&[
             layout.unit_name(),

@@ -76,7 +76,7 @@ impl Metrics {
     /// The member's WAL fsyncs since an earlier reading, or else since it started: their count, their mean in
     /// milliseconds, and how many took more than 64 ms. `None` if there were none.
     pub fn fsync_count_mean_and_slow_count(&self, since: Option<&Self>) -> Option<(u64, f64, u64)> {
-        let (all, quick) = match since {
+        let (fsyncs, fast_count) = match since {
             None => (self.wal_fsyncs, self.wal_fsync_count_within_64ms?),
             Some(before) => (
                 self.wal_fsyncs.increase_since(before.wal_fsyncs),
@@ -84,9 +84,9 @@ impl Metrics {
                     .saturating_sub(before.wal_fsync_count_within_64ms?),
             ),
         };
-        let count = all.count?;
-        let mean = all.mean_seconds()?;
-        Some((count, mean * 1000.0, count.saturating_sub(quick)))
+        let count = fsyncs.count?;
+        let mean_seconds = fsyncs.mean_seconds()?;
+        Some((count, mean_seconds * 1000.0, count.saturating_sub(fast_count)))
     }
 
     /// Parses the Prometheus text format. Lines that are unknown or malformed are skipped.
@@ -108,8 +108,9 @@ impl Metrics {
 
     /// The IDs of the peers that the member was connected to, but no longer is.
     pub fn disconnected_peer_ids(&self) -> BTreeSet<u64> {
-        let lost = self.is_active_by_member_id_pair.iter().filter(|(_, active)| !**active);
-        lost.filter_map(|((_, remote), _)| u64::from_str_radix(remote, 16).ok())
+        let inactive_streams = self.is_active_by_member_id_pair.iter().filter(|(_, active)| !**active);
+        inactive_streams
+            .filter_map(|((_, remote), _)| u64::from_str_radix(remote, 16).ok())
             .collect()
     }
 
@@ -121,10 +122,10 @@ impl Metrics {
     }
 
     fn record_sample(&mut self, sample: &Sample<'_>) {
-        fn entry_within_peer_limit<K: Ord, V: Default>(all: &mut BTreeMap<K, V>, key: K) -> Option<&mut V> {
-            (all.len() < MAX_PEERS || all.contains_key(&key)).then(|| all.entry(key).or_default())
+        fn entry_within_peer_limit<K: Ord, V: Default>(by_peer: &mut BTreeMap<K, V>, key: K) -> Option<&mut V> {
+            (by_peer.len() < MAX_PEERS || by_peer.contains_key(&key)).then(|| by_peer.entry(key).or_default())
         }
-        let pair = || {
+        let member_ids = || {
             (
                 sample.label("Local").unwrap_or_default(),
                 sample.label("Remote").unwrap_or_default(),
@@ -132,27 +133,27 @@ impl Metrics {
         };
         match sample.name {
             "etcd_network_active_peers" => {
-                if let Some(active) = entry_within_peer_limit(&mut self.is_active_by_member_id_pair, pair()) {
+                if let Some(active) = entry_within_peer_limit(&mut self.is_active_by_member_id_pair, member_ids()) {
                     *active = sample.value > 0.0;
                 }
             }
             "etcd_network_disconnected_peers_total" => {
-                if let Some(lost) = entry_within_peer_limit(&mut self.disconnects_by_peer, pair()) {
-                    *lost = sample.value_as_count();
+                if let Some(disconnects) = entry_within_peer_limit(&mut self.disconnects_by_peer, member_ids()) {
+                    *disconnects = sample.value_as_count();
                 }
             }
             "etcd_network_peer_round_trip_time_seconds_sum" => {
-                if let Some(all) =
+                if let Some(round_trips) =
                     entry_within_peer_limit(&mut self.round_trips_by_peer, sample.label("To").unwrap_or_default())
                 {
-                    all.sum_seconds = Some(sample.value);
+                    round_trips.sum_seconds = Some(sample.value);
                 }
             }
             "etcd_network_peer_round_trip_time_seconds_count" => {
-                if let Some(all) =
+                if let Some(round_trips) =
                     entry_within_peer_limit(&mut self.round_trips_by_peer, sample.label("To").unwrap_or_default())
                 {
-                    all.count = Some(sample.value_as_count());
+                    round_trips.count = Some(sample.value_as_count());
                 }
             }
             "etcd_server_has_leader" => self.has_leader = sample.value > 0.0,
@@ -174,15 +175,17 @@ impl Metrics {
 }
 
 /// For each member, the IDs of the peers to which it has an active stream.
-pub fn active_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
-    all.iter()
+pub fn active_peers_by_member(metrics_by_member: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
+    metrics_by_member
+        .iter()
         .map(|(name, metrics)| (name.clone(), metrics.active_peer_ids()))
         .collect()
 }
 
 /// For each member, the IDs of the peers that it was connected to, but no longer is.
-pub fn disconnected_peers_by_member(all: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
-    all.iter()
+pub fn disconnected_peers_by_member(metrics_by_member: &BTreeMap<String, Metrics>) -> BTreeMap<String, BTreeSet<u64>> {
+    metrics_by_member
+        .iter()
         .map(|(name, metrics)| (name.clone(), metrics.disconnected_peer_ids()))
         .collect()
 }
@@ -228,26 +231,26 @@ impl<'a> Sample<'a> {
     }
 
     /// The unescaped value of the label with this name.
-    fn label(&self, desired: &str) -> Option<String> {
+    fn label(&self, wanted_name: &str) -> Option<String> {
         let mut rest = self.labels;
         loop {
-            let (name, after) = rest.split_once("=\"")?;
+            let (name, after_quote) = rest.split_once("=\"")?;
             let mut value = String::new();
-            let mut characters = after.char_indices();
+            let mut characters = after_quote.char_indices();
             let end = loop {
                 match characters.next()? {
-                    (at, '"') => break at,
-                    (_, '\\') => match characters.next()?.1 {
-                        'n' => value.push('\n'),
-                        other => value.push(other),
+                    (index, '"') => break index,
+                    (_, '\\') => match characters.next()? {
+                        (_, 'n') => value.push('\n'),
+                        (_, other) => value.push(other),
                     },
                     (_, other) => value.push(other),
                 }
             };
-            if name.trim_start_matches([',', ' ']).trim() == desired {
+            if name.trim_start_matches([',', ' ']).trim() == wanted_name {
                 return Some(value);
             }
-            rest = &after[end + 1..];
+            rest = &after_quote[end + 1..];
         }
     }
 

@@ -18,21 +18,21 @@ use crate::host::Host;
 /// there is for. `None` if nothing responds, or if the certificate is for another name. The address must be known to
 /// respond: one that drops packets would hold up the SSH connection to the server.
 pub async fn identify_member_at(
-    from: &Host,
-    place: SocketAddr,
+    host: &Host,
+    address: SocketAddr,
     ca_pem: &str,
     names: &[String],
     time_limit: Duration,
 ) -> Option<String> {
-    let found: Arc<Mutex<Option<String>>> = Arc::default();
-    let parsed = names
+    let matched_name: Arc<Mutex<Option<String>>> = Arc::default();
+    let candidates = names
         .iter()
         .filter_map(|name| Some((name.clone(), ServerName::try_from(name.clone()).ok()?)));
-    let naming = CertificateNameRecorder {
-        candidate_names: parsed.collect(),
-        matched_name: Arc::clone(&found),
+    let recorder = CertificateNameRecorder {
+        candidate_names: candidates.collect(),
+        matched_name: Arc::clone(&matched_name),
     };
-    let verifier = name_recording_verifier(ca_pem, naming)?;
+    let verifier = name_recording_verifier(ca_pem, recorder)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let configuration = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -43,12 +43,12 @@ pub async fn identify_member_at(
     let connector = TlsConnector::from(Arc::new(configuration));
     let name = ServerName::try_from(names.first()?.clone()).ok()?;
     let handshake = async {
-        let tunnel = from.open_tunnel(&place.ip().to_string(), place.port()).await.ok()?;
+        let tunnel = host.open_tunnel(&address.ip().to_string(), address.port()).await.ok()?;
         // The member rejects the provider, which presents no certificate, but only after it has sent its own.
         connector.connect(name, tunnel).await.ok().map(drop)
     };
     let _ = timeout(time_limit, handshake).await;
-    found.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    matched_name.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 /// A name check that records which of several names a certificate is for, and then rejects the certificate.
@@ -61,10 +61,10 @@ impl NameCheck for CertificateNameRecorder {
     fn check_certificate_name(
         &self,
         _: &ServerName<'_>,
-        is_for: &VerifyCertificateForName<'_>,
+        verify_for: &VerifyCertificateForName<'_>,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let found = self.candidate_names.iter().find(|(_, name)| is_for(name).is_ok());
-        *self.matched_name.lock().unwrap_or_else(PoisonError::into_inner) = found.map(|(name, _)| name.clone());
+        let candidate = self.candidate_names.iter().find(|(_, name)| verify_for(name).is_ok());
+        *self.matched_name.lock().unwrap_or_else(PoisonError::into_inner) = candidate.map(|(name, _)| name.clone());
         // Nothing is ever sent there.
         Err(rustls::Error::General("seen".to_owned()))
     }
@@ -79,10 +79,10 @@ fn name_recording_verifier(
         roots.add(certificate.ok()?).ok()?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-    let usual = usual.build().ok()?;
+    let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+    let webpki_verifier = webpki_verifier.build().ok()?;
     Some(CustomNameVerifier {
-        webpki_verifier: usual,
+        webpki_verifier,
         name_check,
     })
 }

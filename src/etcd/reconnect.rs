@@ -37,21 +37,21 @@ const SERVICE_USER: &str = "etcd_reconnect";
 /// directories.
 const SCRIPT_DIR: &str = "/etc/etcd-reconnect";
 
-/// The unit name of the reconnect service. `name` is that of the cluster, with `k3s_` in front for k3s.
-pub fn unit_name(name: &str) -> String {
-    format!("etcd-reconnect@{name}.service")
+/// The unit name of the reconnect service. `instance_name` is that of the cluster, with `k3s_` in front for k3s.
+pub fn unit_name(instance_name: &str) -> String {
+    format!("etcd-reconnect@{instance_name}.service")
 }
 
-fn script_file(name: &str) -> String {
-    format!("{SCRIPT_DIR}/{name}")
+fn script_file(instance_name: &str) -> String {
+    format!("{SCRIPT_DIR}/{instance_name}")
 }
 
 /// The part of a command for users that removes the script, and the user if no other cluster needs it. The unit has to
 /// be removed first.
-pub fn manual_removal_command(name: &str) -> String {
+pub fn manual_removal_command(instance_name: &str) -> String {
     format!(
         "rm -f {}; rmdir {SCRIPT_DIR} 2>/dev/null && userdel {SERVICE_USER}",
-        script_file(name)
+        script_file(instance_name)
     )
 }
 
@@ -73,11 +73,11 @@ impl WatchedConnections {
         owner: String,
         idle_timeout_ms: u32,
     ) -> Self {
-        let dialed: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
+        let conditions: Vec<String> = ports.iter().map(|port| format!("dport = :{port}")).collect();
         Self {
             ss_filter: format!(
                 "( {} or sport = :{own_peer_port} ) and sport != :{client_port}",
-                dialed.join(" or ")
+                conditions.join(" or ")
             ),
             own_peer_port,
             socket_owner_user: Some(owner),
@@ -91,9 +91,9 @@ impl WatchedConnections {
         own_peer_port: u16,
         idle_timeout_ms: u32,
     ) -> Self {
-        let dialed: Vec<String> = peers.map(|peer| format!("dst {peer} or src {peer}")).collect();
+        let conditions: Vec<String> = peers.map(|peer| format!("dst {peer} or src {peer}")).collect();
         Self {
-            ss_filter: format!("( {} )", dialed.join(" or ")),
+            ss_filter: format!("( {} )", conditions.join(" or ")),
             own_peer_port,
             socket_owner_user: None,
             idle_timeout_ms,
@@ -153,22 +153,22 @@ impl ObservedReconnectService {
 }
 
 /// Extends a script so that it reports the state of the reconnect service.
-pub fn add_observe_steps(script: Script, name: &str) -> Script {
+pub fn add_observe_steps(script: Script, instance_name: &str) -> Script {
     script
-        .set("reconnect_unit", unit_name(name))
-        .set("reconnect_script", script_file(name))
+        .set("reconnect_unit", unit_name(instance_name))
+        .set("reconnect_script", script_file(instance_name))
         .include(OBSERVE_SCRIPT)
 }
 
 impl DesiredReconnectService {
     /// The texts of the service's script and of its unit, in that order.
-    fn render_script_and_unit(&self, watched: &WatchedConnections) -> [String; 2] {
+    fn render_script_and_unit(&self, connections: &WatchedConnections) -> [String; 2] {
         let script = format!(
             "#!/bin/sh\n{MANAGED_BY_TERRAFORM_HEADER}\nfilter={}\nuser={}\nown_port={}\nlimit={}\n{SILENT_CONNECTION_AWK_CODE}{}",
-            quote(&watched.ss_filter),
-            quote(watched.socket_owner_user.as_deref().unwrap_or_default()),
-            watched.own_peer_port,
-            watched.idle_timeout_ms,
+            quote(&connections.ss_filter),
+            quote(connections.socket_owner_user.as_deref().unwrap_or_default()),
+            connections.own_peer_port,
+            connections.idle_timeout_ms,
             include_str!("reconnect/service.sh")
         );
         let description = format!(
@@ -194,7 +194,7 @@ impl DesiredReconnectService {
     }
 
     pub fn drift(&self, observed: &ObservedReconnectService) -> Option<ReconnectServiceDrift> {
-        let Some(watched) = &self.watched_connections else {
+        let Some(connections) = &self.watched_connections else {
             return observed
                 .files_sha256
                 .as_ref()
@@ -202,7 +202,9 @@ impl DesiredReconnectService {
         };
         match &observed.files_sha256 {
             None => Some(ReconnectServiceDrift::Missing),
-            Some(sum) if *sum != HEXLOWER.encode(&Sha256::digest(self.render_script_and_unit(watched).concat())) => {
+            Some(sum)
+                if *sum != HEXLOWER.encode(&Sha256::digest(self.render_script_and_unit(connections).concat())) =>
+            {
                 Some(ReconnectServiceDrift::FilesDiffer)
             }
             Some(_) if !observed.is_enabled => Some(ReconnectServiceDrift::NotEnabled),
@@ -229,19 +231,19 @@ impl DesiredReconnectService {
     /// Extends a script so that it installs and starts the reconnect service, or removes it if it is not desired.
     pub fn add_install_or_remove_steps(&self, script: Script) -> Script {
         let script = script.set("reconnect", &self.unit_instance_name);
-        let Some(watched) = &self.watched_connections else {
+        let Some(connections) = &self.watched_connections else {
             return script
                 .include(REMOVE_SERVICE_SHELL_FUNCTION)
                 .line("remove_reconnect \"$reconnect\"");
         };
-        let [text, unit] = self.render_script_and_unit(watched);
+        let [service_script, unit] = self.render_script_and_unit(connections);
         script
             .include(INSTALL_SERVICE_SHELL_FUNCTIONS)
             .line("prepare_reconnect \"$reconnect\"")
             .write_file(&FileToWrite::owned_by_root(
                 script_file(&self.unit_instance_name),
                 0o644,
-                text,
+                service_script,
             ))
             .write_file(&FileToWrite::owned_by_root(
                 unit_path(&unit_name(&self.unit_instance_name)),

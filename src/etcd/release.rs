@@ -63,13 +63,13 @@ const BUILT_IN_CHECKSUMS: &str = include_str!("release/sums.txt");
 /// The checksum of the official archive for this version and architecture, if the provider knows it.
 #[must_use]
 pub fn built_in_checksum(version: &Version, arch: Arch) -> Option<Sha256Sum> {
-    let version = version.to_string();
-    let arch = arch.to_string();
-    let of_it = BUILT_IN_CHECKSUMS.lines().find_map(|line| {
-        let mut words = line.split(' ');
-        (words.next() == Some(&version) && words.next() == Some(&arch)).then(|| words.next())?
-    })?;
-    Sha256Sum::parse(of_it).ok()
+    let prefix = format!("{version} {arch} ");
+    let checksum = BUILT_IN_CHECKSUMS
+        .lines()
+        .find_map(|line| line.strip_prefix(&prefix))?
+        .split(' ')
+        .next()?;
+    Sha256Sum::parse(checksum).ok()
 }
 
 /// A SHA-256 checksum: 64 hexadecimal digits, kept in lowercase.
@@ -129,9 +129,9 @@ pub const FETCH_ETCD_FUNCTION: ShellFragment =
 #[must_use]
 pub fn fetch_etcd_shell_arguments(archive: &Archive, version: &Version, dir: &ServerPath) -> Vec<String> {
     let sum = archive.sha256.as_ref().map(Sha256Sum::as_str).unwrap_or_default();
-    let own = [dir.as_str(), &archive.url, sum].map(str::to_owned);
+    let arguments = [dir.as_str(), &archive.url, sum].map(str::to_owned);
     let programs = required_binaries(version).iter().map(|program| (*program).to_owned());
-    own.into_iter().chain(programs).collect()
+    arguments.into_iter().chain(programs).collect()
 }
 
 #[cfg(test)]

@@ -45,16 +45,16 @@ impl RestoreInstructions {
         )
     }
 
-    /// Parses the output of [`Self::render`]; `line` gives the value of a key.
+    /// Parses the output of [`Self::render`]; `value_of` gives the value of a key.
     #[must_use]
-    pub fn parse(line: impl Fn(&str) -> Option<String>) -> Option<Self> {
-        let number = |key| line(key).and_then(|text| text.parse().ok());
+    pub fn parse(value_of: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let number = |key| value_of(key).and_then(|text| text.parse().ok());
         Some(Self {
-            new_cluster_token: line("token")?,
-            snapshot_path: line("snapshot")?,
+            new_cluster_token: value_of("token")?,
+            snapshot_path: value_of("snapshot")?,
             bump_revision: number("bump"),
             min_etcd_minor_version: number("minor"),
-            starts_as_only_member: line("alone").is_some(),
+            starts_as_only_member: value_of("alone").is_some(),
         })
     }
 }

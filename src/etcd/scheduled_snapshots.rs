@@ -69,28 +69,28 @@ pub fn default_directory(cluster: &ClusterName) -> String {
 ///
 /// [`PathError`] if the service could not write there, if it is a system directory, or if it is moved or deleted with
 /// the member.
-pub fn validate_directory(layout: &Layout, chosen: &str) -> Result<ServerPath, PathError> {
-    let path = ServerPath::parse(chosen)?;
-    let bad = |reason| PathError {
-        path: chosen.to_owned(),
+pub fn validate_directory(layout: &Layout, text: &str) -> Result<ServerPath, PathError> {
+    let path = ServerPath::parse(text)?;
+    let path_error = |reason| PathError {
+        path: text.to_owned(),
         reason,
     };
     path.check_visible_to_services()?;
     if path.is_system_dir() {
-        return Err(bad(
+        return Err(path_error(
             "the system uses this directory; snapshots need a directory of their own",
         ));
     }
-    let own = path.as_str();
-    let data = layout.data_dir();
-    if path.is_within(data.as_str()) || data.is_within(own) {
-        return Err(bad(
+    let directory = path.as_str();
+    let data_dir = layout.data_dir();
+    if path.is_within(data_dir.as_str()) || data_dir.is_within(directory) {
+        return Err(path_error(
             "the data directory is renamed as a whole when the member leaves, but snapshots have to stay in place. Choose a directory next to the data \
              directory",
         ));
     }
-    if DIRS_DELETED_WITH_MEMBER.iter().any(|ours| path.is_within(ours)) {
-        return Err(bad(
+    if DIRS_DELETED_WITH_MEMBER.iter().any(|dir| path.is_within(dir)) {
+        return Err(path_error(
             "the files in this directory are deleted with the member, but snapshots have to be kept",
         ));
     }
@@ -143,66 +143,72 @@ pub fn render_timer(cluster: &ClusterName, schedule: &str) -> String {
 /// The text of the service unit that takes a snapshot. It runs as root, since only root can read the operator's
 /// certificate, but without any capabilities.
 #[must_use]
-pub fn render_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
+pub fn render_service(layout: &Layout, settings: &ScheduledSnapshotSettings) -> String {
     let cluster = layout.cluster();
-    let writable = what.writable_dirs();
+    let writable_dirs = settings.writable_dirs();
     let description = format!("Snapshot of the etcd cluster {cluster}, from this server's member");
     let mut unit = Unit::service(description, StartedWhen::Exited)
         .documentation("https://etcd.io/docs/")
         .after(&[&layout.unit_name()]);
-    if what.bucket.is_some() {
+    if settings.bucket.is_some() {
         unit = unit.wants(&[&bucket::copy_service_name(cluster)]);
     }
-    unit.requires_mounts_for(&what.directory)
+    unit.requires_mounts_for(&settings.directory)
         .without_start_limit()
         .exec_start(format!("/bin/sh {}", script_file(layout)))
         .start_timeout("1h")
         .syslog_identifier("etcd-snapshot")
         .low_priority()
         .unset_proxy_variables()
-        .sandbox(&sandbox(&writable, Some(etcd_binaries_dir(what))))
+        .sandbox(&sandbox(&writable_dirs, Some(etcd_binaries_dir(settings))))
         .to_string()
 }
 
 /// The sandbox of the services that take and copy snapshots.
-pub(crate) fn sandbox<'a>(writable: &'a [&'a str], tools: Option<&'a str>) -> Sandbox<'a> {
+pub(crate) fn sandbox<'a>(writable_dirs: &'a [&'a str], tools_dir: Option<&'a str>) -> Sandbox<'a> {
     Sandbox {
-        writable_paths: WritablePaths::Dirs(writable),
+        writable_paths: WritablePaths::Dirs(writable_dirs),
         allowed_programs: Some(AllowedPrograms {
             unit_file_comment: None,
             allows_system_programs: true,
-            extra_program_or_dir: tools,
-            no_exec_dirs: writable,
+            extra_program_or_dir: tools_dir,
+            no_exec_dirs: writable_dirs,
         }),
         ..Sandbox::default()
     }
 }
 
 /// The directory of the member's etcd binaries.
-fn etcd_binaries_dir(what: &ScheduledSnapshotSettings) -> &str {
-    what.etcd_binary.as_str().rsplit_once('/').map_or("", |(dir, _)| dir)
+fn etcd_binaries_dir(settings: &ScheduledSnapshotSettings) -> &str {
+    settings
+        .etcd_binary
+        .as_str()
+        .rsplit_once('/')
+        .map_or("", |(dir, _)| dir)
 }
 
 #[must_use]
-pub fn render_script(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
-    let tools = etcd_binaries_dir(what);
-    let pki = if what.uses_tls {
+pub fn render_script(layout: &Layout, settings: &ScheduledSnapshotSettings) -> String {
+    let tools_dir = etcd_binaries_dir(settings);
+    let pki = if settings.uses_tls {
         layout.pki_dir().to_string()
     } else {
         String::new()
     };
-    let mut first = String::new();
-    let mut after = String::new();
-    if what.bucket.is_some() {
-        after += bucket::RECORD_NEWEST_SNAPSHOT_SCRIPT;
+    let mut prologue = String::new();
+    let mut epilogue = String::new();
+    if settings.bucket.is_some() {
+        epilogue += bucket::RECORD_NEWEST_SNAPSHOT_SCRIPT;
     }
-    if what.publishes_metrics {
-        first = format!(
+    if settings.publishes_metrics {
+        prologue = format!(
             "{}count_attempt server\n",
             textfile_metrics::SNAPSHOT_METRICS_SHELL_FUNCTIONS
         );
-        first.extend(what.bucket.as_ref().map(|_| "count_attempt bucket\n"));
-        after += "publish_time server \"$(date +%s)\"\n";
+        if settings.bucket.is_some() {
+            prologue += "count_attempt bucket\n";
+        }
+        epilogue += "publish_time server \"$(date +%s)\"\n";
     }
     format!(
         "#!/bin/sh
@@ -214,15 +220,15 @@ keep={}
 reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 endpoint={}
 pki={pki}
-tools={tools}
+tools={tools_dir}
 reader={}
-{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{}{}{first}{}{after}",
+{DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{}{}{prologue}{}{epilogue}",
         layout.cluster(),
         layout.unit_name(),
-        what.directory,
-        what.keep,
-        what.local_client_url,
-        restore::restore_tool_name(&what.version),
+        settings.directory,
+        settings.keep,
+        settings.local_client_url,
+        restore::restore_tool_name(&settings.version),
         binary_version::BINARY_VERSION_FUNCTIONS,
         name::SNAPSHOT_NAME_FUNCTIONS,
         include_str!("scheduled_snapshots/snapshot.sh")

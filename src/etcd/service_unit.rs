@@ -22,6 +22,8 @@ use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, hosts_file};
 /// The exit status of a refused start (`EX_CONFIG`).
 pub const REFUSED_START_EXIT_STATUS: u8 = 78;
 
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
 /// The inputs of a service unit, apart from the layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSpec {
@@ -37,10 +39,10 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let cluster = layout.cluster();
     let user = layout.system_user_name();
     let guard = layout.start_guard_script_file();
-    let data = layout.data_dir();
-    let run = layout.run_dir();
+    let data_dir = layout.data_dir();
+    let run_dir = layout.run_dir();
     let binary = &spec.binary;
-    let capabilities = if spec.lowest_listen_port < 1024 {
+    let capabilities = if spec.lowest_listen_port < FIRST_UNPRIVILEGED_PORT {
         "CAP_NET_BIND_SERVICE"
     } else {
         ""
@@ -49,7 +51,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
         .documentation("https://etcd.io/docs/")
         .wants(&[NETWORK_ONLINE_TARGET])
         .after(&[NETWORK_ONLINE_TARGET, TIME_SYNC_TARGET])
-        .requires_mounts_for(data.as_str())
+        .requires_mounts_for(data_dir.as_str())
         .without_start_limit()
         .user(&user)
         .group(&user)
@@ -69,14 +71,14 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let sandbox = Sandbox {
         capabilities,
         inaccessible_dir: None,
-        writable_paths: WritablePaths::Dirs(&[data.as_str()]),
+        writable_paths: WritablePaths::Dirs(&[data_dir.as_str()]),
         allowed_programs: Some(AllowedPrograms {
             unit_file_comment: Some(
                 "# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
             ),
             allows_system_programs: false,
             extra_program_or_dir: Some(binary.as_str()),
-            no_exec_dirs: &[data.as_str(), run.as_str()],
+            no_exec_dirs: &[data_dir.as_str(), run_dir.as_str()],
         }),
         removes_ipc_objects_on_stop: true,
         address_families: "AF_INET AF_INET6 AF_UNIX AF_NETLINK",

@@ -41,7 +41,8 @@ impl SnapshotInfo {
     /// The oldest minor version of etcd that can read the snapshot. `None` if the snapshot does not record it.
     #[must_use]
     pub fn min_etcd_minor_version(&self) -> Option<u64> {
-        Some(Version::parse(self.storage_version.as_deref()?).ok()?.major_minor().1)
+        let (_, minor) = Version::parse(self.storage_version.as_deref()?).ok()?.major_minor();
+        Some(minor)
     }
 }
 
@@ -111,9 +112,9 @@ impl SnapshotHasher {
             self.possible_checksum_tail = tail.to_vec();
         } else {
             self.possible_checksum_tail.extend_from_slice(bytes);
-            let body = self.possible_checksum_tail.len().saturating_sub(CHECKSUM_LEN);
-            self.database_hash.update(&self.possible_checksum_tail[..body]);
-            self.possible_checksum_tail.drain(..body);
+            let body_len = self.possible_checksum_tail.len().saturating_sub(CHECKSUM_LEN);
+            self.database_hash.update(&self.possible_checksum_tail[..body_len]);
+            self.possible_checksum_tail.drain(..body_len);
         }
     }
 
@@ -132,12 +133,12 @@ impl SnapshotHasher {
         }
         let mut file_hash = self.database_hash.clone();
         file_hash.update(&self.possible_checksum_tail);
-        let found = self.database_hash.finish();
-        if found.as_ref() != self.possible_checksum_tail {
+        let checksum = self.database_hash.finish();
+        if checksum.as_ref() != self.possible_checksum_tail {
             return Err(SnapshotError::ChecksumMismatch {
                 path: path.to_owned(),
                 stored_checksum: HEXLOWER.encode(&self.possible_checksum_tail),
-                computed_checksum: HEXLOWER.encode(found.as_ref()),
+                computed_checksum: HEXLOWER.encode(checksum.as_ref()),
             });
         }
         Ok((size, HEXLOWER.encode(file_hash.finish().as_ref())))
@@ -170,26 +171,28 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut file = open_regular_file(path)?;
     // Check the format first, so that a file of another kind is not reported as truncated.
     bbolt_reader::Database::open(&mut file).map_err(|error| to_snapshot_error(&name, error))?;
-    let mut checking = SnapshotHasher::default();
+
+    let mut hasher = SnapshotHasher::default();
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
-    let mut piece = vec![0; READ_BUFFER_SIZE];
+    let mut buffer = vec![0; READ_BUFFER_SIZE];
     loop {
-        let count = file.read(&mut piece).map_err(unreadable)?;
+        let count = file.read(&mut buffer).map_err(unreadable)?;
         if count == 0 {
             break;
         }
-        checking.update(&piece[..count]);
+        hasher.update(&buffer[..count]);
     }
-    let (size, sha256) = checking.verify_into_size_and_sha256(&name)?;
-    let inside = read_metadata(path)?;
+    let (size, sha256) = hasher.verify_into_size_and_sha256(&name)?;
+
+    let metadata = read_metadata(path)?;
     Ok(SnapshotInfo {
         size,
         sha256,
-        revision: inside.revision,
-        storage_version: inside.storage_version,
-        cluster_version: inside.cluster_version,
-        has_corrupt_alarm: inside.has_corrupt_alarm,
-        is_auth_enabled: inside.is_auth_enabled,
+        revision: metadata.revision,
+        storage_version: metadata.storage_version,
+        cluster_version: metadata.cluster_version,
+        has_corrupt_alarm: metadata.has_corrupt_alarm,
+        is_auth_enabled: metadata.is_auth_enabled,
     })
 }
 
@@ -201,21 +204,24 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
 pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let name = path.display().to_string();
     let mut file = open_regular_file(path)?;
-    let looked = bbolt_reader::Database::open(&mut file).and_then(|pages| pages.read_metadata(&mut file));
-    looked.map_err(|error| to_snapshot_error(&name, error))
+    let metadata = bbolt_reader::Database::open(&mut file).and_then(|database| database.read_metadata(&mut file));
+    metadata.map_err(|error| to_snapshot_error(&name, error))
 }
 
 fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
     let name = path.display().to_string();
-    let opened = File::open(path).and_then(|file| Ok((file.metadata()?.is_file(), file)));
-    match opened {
-        Ok((true, file)) => Ok(file),
-        Ok((false, _)) => Err(SnapshotError::NotASnapshot {
+    let unreadable = |source| SnapshotError::Unreadable {
+        path: name.clone(),
+        source,
+    };
+    let file = File::open(path).map_err(unreadable)?;
+    if !file.metadata().map_err(unreadable)?.is_file() {
+        return Err(SnapshotError::NotASnapshot {
             path: name,
             reason: "it is not a file",
-        }),
-        Err(source) => Err(SnapshotError::Unreadable { path: name, source }),
+        });
     }
+    Ok(file)
 }
 
 fn to_snapshot_error(path: &str, error: bbolt_reader::DatabaseError) -> SnapshotError {

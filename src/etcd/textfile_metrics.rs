@@ -36,11 +36,11 @@ pub fn render_member_metrics(
         "# HELP etcd_certificate_expiry_timestamp_seconds When a certificate of the member expires.\n\
          # TYPE etcd_certificate_expiry_timestamp_seconds gauge\n",
     );
-    for (kind, end) in certificates {
-        let end = end.unix_timestamp();
+    for (kind, expiry) in certificates {
+        let expiry = expiry.unix_timestamp();
         let _ = writeln!(
             text,
-            "etcd_certificate_expiry_timestamp_seconds{{etcd_cluster=\"{cluster}\",certificate=\"{kind}\"}} {end}"
+            "etcd_certificate_expiry_timestamp_seconds{{etcd_cluster=\"{cluster}\",certificate=\"{kind}\"}} {expiry}"
         );
     }
     text += "# HELP etcd_snapshot_scheduled 1 for each place that is to get snapshots.\n# TYPE etcd_snapshot_scheduled gauge\n";

@@ -13,7 +13,7 @@ pub(super) type VerifyCertificateForName<'a> = dyn Fn(&ServerName<'_>) -> Result
 
 /// Decides which names a server's certificate may be for. Everything else is left to rustls' own check.
 pub(super) trait NameCheck: Send + Sync {
-    /// Accepts or rejects the presented certificate. `name` is the name that was dialed, and `is_for` verifies the
+    /// Accepts or rejects the presented certificate. `name` is the name that was dialed, and `verify_for` verifies the
     /// certificate for any name.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ pub(super) trait NameCheck: Send + Sync {
     fn check_certificate_name(
         &self,
         name: &ServerName<'_>,
-        is_for: &VerifyCertificateForName<'_>,
+        verify_for: &VerifyCertificateForName<'_>,
     ) -> Result<ServerCertVerified, Error>;
 }
 

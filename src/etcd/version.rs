@@ -71,15 +71,18 @@ impl fmt::Display for VersionWarning {
             ),
             Self::LacksPeerSecurityFix {
                 version,
-                first_secure_version: floor,
+                first_secure_version,
             } => {
                 write!(
                     f,
                     "etcd {version} lets anyone who reaches a peer port hold connections open in the TLS handshake \
                      (GHSA-6vch-q96h-7gc3); "
                 )?;
-                match floor {
-                    Some(floor) => write!(f, "use {floor} or later for peers that are reached over the internet"),
+                match first_secure_version {
+                    Some(first_secure_version) => write!(
+                        f,
+                        "use {first_secure_version} or later for peers that are reached over the internet"
+                    ),
                     None => {
                         f.write_str("use 3.5.33, 3.6.14, 3.7.1 or later for peers that are reached over the internet")
                     }
@@ -213,18 +216,21 @@ impl Version {
         if self.is_newer_than_known() {
             return Some(VersionWarning::NewerThanKnown { version });
         }
-        let floor = match self.nearest_known_minor() {
+        let first_secure_version = match self.nearest_known_minor() {
             MinorVersion::V3_4 => None,
             MinorVersion::V3_5 => Some(Self(semver::Version::new(3, 5, 33))),
             MinorVersion::V3_6 => Some(Self(semver::Version::new(3, 6, 14))),
             MinorVersion::V3_7 => Some(Self(semver::Version::new(3, 7, 1))),
         };
-        if floor.as_ref().is_some_and(|floor| self >= floor) {
+        if first_secure_version
+            .as_ref()
+            .is_some_and(|first_secure_version| self >= first_secure_version)
+        {
             return None;
         }
         Some(VersionWarning::LacksPeerSecurityFix {
             version,
-            first_secure_version: floor,
+            first_secure_version,
         })
     }
 
@@ -236,44 +242,46 @@ impl Version {
         if self == to {
             return Ok(VersionChange::None);
         }
-        let from_line = (self.0.major, self.0.minor);
-        let to_line = (to.0.major, to.0.minor);
-        if from_line == to_line {
+        let (major, minor) = self.major_minor();
+        let (to_major, to_minor) = to.major_minor();
+        if (major, minor) == (to_major, to_minor) {
             return Ok(VersionChange::Patch);
         }
-        let (from, to) = (self.clone(), to.clone());
-        if (to_line.0, to_line.1 + 1) == from_line {
+
+        let from = self.clone();
+        let to = to.clone();
+        if (to_major, to_minor + 1) == (major, minor) {
             return match to.classify_change_to(&from) {
                 Err(VersionRefusal::RunningPatchLevelTooOld {
-                    min_version_to_upgrade_from: floor,
+                    min_version_to_upgrade_from: min_version,
                     ..
                 }) => Err(VersionRefusal::TargetPatchLevelTooOld {
                     from,
                     to,
-                    min_target_version: floor,
+                    min_target_version: min_version,
                 }),
                 _ => Ok(VersionChange::PreviousMinor),
             };
         }
-        if to_line < from_line {
+        if (to_major, to_minor) < (major, minor) {
             return Err(VersionRefusal::DowngradeAfterDataConversion { from, to });
         }
-        if to_line != (from_line.0, from_line.1 + 1) {
-            let next_minor = format!("{}.{}", from_line.0, from_line.1 + 1);
+        if (to_major, to_minor) != (major, minor + 1) {
+            let next_minor = format!("{}.{}", major, minor + 1);
             return Err(VersionRefusal::SkipsMinor { from, to, next_minor });
         }
         // 3.5.26: the first that repairs a membership which 3.6 refuses to read; 3.6.11 likewise for 3.7.
-        let floor = match to_line {
+        let min_version = match (to_major, to_minor) {
             (3, 6) => semver::Version::new(3, 5, 26),
             (3, 7) => semver::Version::new(3, 6, 11),
             _ => return Ok(VersionChange::NextMinor),
         };
-        if self.0 < floor {
-            let floor = Self(floor);
+        if self.0 < min_version {
+            let min_version = Self(min_version);
             return Err(VersionRefusal::RunningPatchLevelTooOld {
                 from,
                 to,
-                min_version_to_upgrade_from: floor,
+                min_version_to_upgrade_from: min_version,
             });
         }
         Ok(VersionChange::NextMinor)

@@ -50,22 +50,20 @@ pub fn cluster_id_from_hex(text: &str) -> Option<u64> {
 fn parse_metadata(mut head: &[u8]) -> Option<WalMetadata> {
     loop {
         let (length, rest) = head.split_first_chunk::<8>()?;
-        let field = u64::from_le_bytes(*length);
+        let length_field = u64::from_le_bytes(*length);
         // The lower 56 bits are the record's length. If the top bit is set, the lowest three of the top byte are the
         // length of the padding.
-        let record = usize::try_from(field & 0x00ff_ffff_ffff_ffff).ok()?;
-        let padding = if field >> 63 == 1 {
-            usize::try_from(field >> 56 & 0x7).ok()?
+        let record_len = usize::try_from(length_field & 0x00ff_ffff_ffff_ffff).ok()?;
+        let padding = if length_field >> 63 == 1 {
+            usize::try_from(length_field >> 56 & 0x7).ok()?
         } else {
             0
         };
-        let record = rest.get(..record)?;
-        let next = rest.get(record.len() + padding..);
-        let record = WalRecord::decode(record).ok()?;
+        let record = WalRecord::decode(rest.get(..record_len)?).ok()?;
         if record.record_type == Some(METADATA_RECORD_TYPE) {
             return WalMetadata::decode(record.data?.as_slice()).ok();
         }
-        head = next?;
+        head = rest.get(record_len + padding..)?;
     }
 }
 

@@ -10,7 +10,7 @@ mod scalar;
 
 use std::collections::HashMap;
 
-use saphyr_parser::{Event, Parser, ScanError, Tag};
+use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use serde_json::Value;
 
 /// The options of a file, by name.
@@ -20,6 +20,10 @@ pub type Options = serde_json::Map<String, Value>;
 const MAX_FILE_BYTES: usize = 256 << 10;
 /// How deep lists and sections may nest. etcd's nest two levels deep.
 const MAX_NESTING_DEPTH: usize = 32;
+
+/// By how much aliases may multiply the size of a file.
+const MAX_EXPANSION_FACTOR: usize = 4;
+const MIN_SIZE_BUDGET: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum YamlError {
@@ -101,7 +105,7 @@ impl ValueBuilder {
         Self {
             open_collections: Vec::new(),
             anchors: HashMap::new(),
-            remaining_size_budget: 4 * length + 64,
+            remaining_size_budget: MAX_EXPANSION_FACTOR * length + MIN_SIZE_BUDGET,
             root_value: None,
         }
     }
@@ -110,29 +114,15 @@ impl ValueBuilder {
         let mut parser = Parser::new_from_str(text);
         let mut documents = 0;
         while let Some(event) = parser.next_event() {
-            match event?.0 {
+            let (event, _span) = event?;
+            match event {
                 Event::DocumentStart(_) => {
                     documents += 1;
                     if documents > 1 {
                         return Err(YamlError::MultipleDocuments);
                     }
                 }
-                Event::Scalar(text, style, anchor, tag) => {
-                    let left = self.remaining_size_budget;
-                    self.spend_size_budget(1 + text.len())?;
-                    if self.expects_key() {
-                        if text == "<<" && style == saphyr_parser::ScalarStyle::Plain {
-                            return Err(YamlError::UnsupportedMergeKey);
-                        }
-                        self.record_anchor(anchor, || Value::from(&*text), left);
-                        self.set_pending_key(text.into_owned())?;
-                    } else {
-                        let value =
-                            scalar::resolve_scalar(&text, style, tag.as_deref()).map_err(YamlError::UnsupportedTag)?;
-                        self.record_anchor(anchor, || value.clone(), left);
-                        self.add_value(value);
-                    }
-                }
+                Event::Scalar(text, style, anchor, tag) => self.add_scalar(&text, style, anchor, tag.as_deref())?,
                 Event::SequenceStart(anchor, tag) => {
                     self.begin_collection(CollectionContents::List(Vec::new()), anchor, tag.as_deref(), "seq")?
                 }
@@ -145,28 +135,47 @@ impl ValueBuilder {
                     )?;
                 }
                 Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
-                Event::Alias(anchor) => {
-                    // An alias inside its own anchor would expand forever.
-                    let Some(AnchoredValue {
-                        value,
-                        expanded_size: size,
-                    }) = self.anchors.get(&anchor)
-                    else {
-                        return Err(YamlError::AliasesExpandTooMuch);
-                    };
-                    let value = value.clone();
-                    let size = *size;
-                    self.spend_size_budget(1 + size)?;
-                    match value {
-                        Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
-                        _ if self.expects_key() => return Err(YamlError::KeyIsNotAString),
-                        value => self.add_value(value),
-                    }
-                }
+                Event::Alias(anchor) => self.add_alias(anchor)?,
                 Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
             }
         }
         Ok(self.root_value)
+    }
+
+    fn add_scalar(
+        &mut self,
+        text: &str,
+        style: ScalarStyle,
+        anchor: usize,
+        tag: Option<&Tag>,
+    ) -> Result<(), YamlError> {
+        let budget_at_start = self.remaining_size_budget;
+        self.spend_size_budget(1 + text.len())?;
+        if self.expects_key() {
+            if text == "<<" && style == ScalarStyle::Plain {
+                return Err(YamlError::UnsupportedMergeKey);
+            }
+            self.record_anchor(anchor, || Value::from(text), budget_at_start);
+            self.set_pending_key(text.to_owned())?;
+        } else {
+            let value = scalar::resolve_scalar(text, style, tag)?;
+            self.record_anchor(anchor, || value.clone(), budget_at_start);
+            self.add_value(value);
+        }
+        Ok(())
+    }
+
+    fn add_alias(&mut self, anchor_id: usize) -> Result<(), YamlError> {
+        // An alias inside its own anchor would expand forever.
+        let anchor = self.anchors.get(&anchor_id).ok_or(YamlError::AliasesExpandTooMuch)?;
+        let value = anchor.value.clone();
+        self.spend_size_budget(1 + anchor.expanded_size)?;
+        match value {
+            Value::String(name) if self.expects_key() => self.set_pending_key(name)?,
+            _ if self.expects_key() => return Err(YamlError::KeyIsNotAString),
+            value => self.add_value(value),
+        }
+        Ok(())
     }
 
     fn spend_size_budget(&mut self, size: usize) -> Result<(), YamlError> {
@@ -177,34 +186,40 @@ impl ValueBuilder {
         Ok(())
     }
 
-    fn record_anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, left_before: usize) {
+    fn record_anchor(&mut self, anchor: usize, value: impl FnOnce() -> Value, budget_at_start: usize) {
         if anchor > 0 {
             let value = value();
-            let expanded_size = left_before - self.remaining_size_budget;
+            let expanded_size = budget_at_start - self.remaining_size_budget;
             self.anchors.insert(anchor, AnchoredValue { value, expanded_size });
         }
     }
 
     fn expects_key(&self) -> bool {
-        matches!(self.open_collections.last(), Some(open) if matches!(open.contents, CollectionContents::Mapping(_, None)))
+        matches!(self.open_collections.last(), Some(collection) if matches!(collection.contents, CollectionContents::Mapping(_, None)))
     }
 
     fn set_pending_key(&mut self, name: String) -> Result<(), YamlError> {
-        if let Some(CollectionContents::Mapping(options, awaited)) =
-            self.open_collections.last_mut().map(|open| &mut open.contents)
+        if let Some(CollectionContents::Mapping(options, pending_key)) = self
+            .open_collections
+            .last_mut()
+            .map(|collection| &mut collection.contents)
         {
             if options.contains_key(&name) {
                 return Err(YamlError::DuplicateKey(name));
             }
-            *awaited = Some(name);
+            *pending_key = Some(name);
         }
         Ok(())
     }
 
     fn add_value(&mut self, value: Value) {
-        match self.open_collections.last_mut().map(|open| &mut open.contents) {
+        match self
+            .open_collections
+            .last_mut()
+            .map(|collection| &mut collection.contents)
+        {
             None => self.root_value = Some(value),
-            Some(CollectionContents::List(all)) => all.push(value),
+            Some(CollectionContents::List(items)) => items.push(value),
             Some(CollectionContents::Mapping(options, name)) => {
                 if let Some(name) = name.take() {
                     options.insert(name, value);
@@ -218,12 +233,12 @@ impl ValueBuilder {
         contents: CollectionContents,
         anchor_id: usize,
         tag: Option<&Tag>,
-        usual: &str,
+        allowed_tag: &str,
     ) -> Result<(), YamlError> {
         if self.expects_key() {
             return Err(YamlError::KeyIsNotAString);
         }
-        if let Some(tag) = tag.filter(|tag| !(tag.is_yaml_core_schema() && tag.suffix == usual)) {
+        if let Some(tag) = tag.filter(|tag| !(tag.is_yaml_core_schema() && tag.suffix == allowed_tag)) {
             return Err(YamlError::UnsupportedTag(tag.to_string()));
         }
         if self.open_collections.len() == MAX_NESTING_DEPTH {
@@ -249,7 +264,7 @@ impl ValueBuilder {
             return;
         };
         let value = match contents {
-            CollectionContents::List(all) => Value::Array(all),
+            CollectionContents::List(items) => Value::Array(items),
             CollectionContents::Mapping(options, _) => Value::Object(options),
         };
         self.record_anchor(anchor_id, || value.clone(), size_budget_at_start);

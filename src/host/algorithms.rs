@@ -108,20 +108,25 @@ impl ServerAlgorithmOffer {
             let line = &rest[..end];
             rest = &rest[end + 1..];
             if line.starts_with(b"SSH-") {
-                break;
+                return Self::parse_packets(rest);
             }
         }
+    }
+
+    /// Finds the offer in the packets that follow the version line.
+    fn parse_packets(mut rest: &[u8]) -> OfferParseResult {
         loop {
-            let Some((length, after)) = rest.split_first_chunk::<4>() else {
+            let Some((length, body)) = rest.split_first_chunk::<4>() else {
                 return OfferParseResult::Incomplete;
             };
             let length = u32::from_be_bytes(*length) as usize;
             if !(2..=MAX_PACKET_BYTES).contains(&length) {
                 return OfferParseResult::Invalid;
             }
-            let Some((packet, next)) = after.split_at_checked(length) else {
+            let Some((packet, next)) = body.split_at_checked(length) else {
                 return OfferParseResult::Incomplete;
             };
+            // The first byte is the length of the padding.
             match packet[1..] {
                 [KEXINIT_MESSAGE_TYPE, ref lists @ ..] => {
                     return Self::parse_name_lists(lists).map_or(OfferParseResult::Invalid, OfferParseResult::Complete);
@@ -135,49 +140,51 @@ impl ServerAlgorithmOffer {
     fn parse_name_lists(bytes: &[u8]) -> Option<Self> {
         // Sixteen random bytes come first.
         let mut rest = bytes.get(16..)?;
-        let mut list = || {
-            let (length, after) = rest.split_first_chunk::<4>()?;
-            let (names, next) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        let mut next_list = || {
+            let (length, body) = rest.split_first_chunk::<4>()?;
+            let (names, next) = body.split_at_checked(u32::from_be_bytes(*length) as usize)?;
             rest = next;
             let names = std::str::from_utf8(names).ok()?.split(',');
             // The names go into messages.
-            let sane = |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
-            Some(names.filter(sane).map(str::to_owned).collect::<Vec<_>>())
+            let is_printable = |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+            Some(names.filter(is_printable).map(str::to_owned).collect::<Vec<_>>())
         };
         Some(Self {
-            key_exchanges: list()?,
-            host_key_algorithms: list()?,
-            ciphers_per_direction: [list()?, list()?],
-            macs_per_direction: [list()?, list()?],
+            key_exchanges: next_list()?,
+            host_key_algorithms: next_list()?,
+            ciphers_per_direction: [next_list()?, next_list()?],
+            macs_per_direction: [next_list()?, next_list()?],
         })
     }
 
     /// Returns the kinds of algorithm for which the provider supports nothing that the server offers.
     #[must_use]
     pub fn mismatches(&self) -> Vec<AlgorithmMismatch> {
-        let mut gaps = Vec::new();
-        let mut compare = |kind, offered: &Vec<String>, supported: &'static [&'static str]| {
-            let agreed = supported.iter().find(|method| offered.iter().any(|one| one == *method));
-            let gap = AlgorithmMismatch {
+        let mut mismatches = Vec::new();
+        let mut negotiate = |kind, offered: &Vec<String>, supported: &'static [&'static str]| {
+            let common_method = supported
+                .iter()
+                .find(|method| offered.iter().any(|offer| offer == *method));
+            let mismatch = AlgorithmMismatch {
                 kind,
                 offered: offered.clone(),
                 supported,
             };
-            if agreed.is_none() && !gaps.contains(&gap) {
-                gaps.push(gap);
+            if common_method.is_none() && !mismatches.contains(&mismatch) {
+                mismatches.push(mismatch);
             }
-            agreed.copied()
+            common_method.copied()
         };
-        compare("key exchange", &self.key_exchanges, KEY_EXCHANGES);
-        compare("host key algorithm", &self.host_key_algorithms, HOST_KEY_ALGORITHMS);
+        negotiate("key exchange", &self.key_exchanges, KEY_EXCHANGES);
+        negotiate("host key algorithm", &self.host_key_algorithms, HOST_KEY_ALGORITHMS);
         for (ciphers, macs) in self.ciphers_per_direction.iter().zip(&self.macs_per_direction) {
-            let cipher = compare("cipher", ciphers, CIPHERS);
+            let cipher = negotiate("cipher", ciphers, CIPHERS);
             // AES in GCM mode needs no MAC of its own.
             if cipher.is_none_or(|cipher| !cipher.contains("-gcm@")) {
-                compare("MAC", macs, MACS);
+                negotiate("MAC", macs, MACS);
             }
         }
-        gaps
+        mismatches
     }
 }
 

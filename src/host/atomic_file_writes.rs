@@ -71,42 +71,47 @@ pub(super) const WRITE_FILE_FUNCTIONS: &str = concat!(include_str!("disk.sh"), i
 /// Returns the shell text that writes `files`, which must have different paths. On a failure it removes all temporary
 /// files and ends the script.
 pub(super) fn shell_text_to_write_files(files: &[FileToWrite]) -> String {
-    let temporary = |file: &FileToWrite| format!("{}.$$.new", quote(&file.path));
+    let temporary_path_of = |file: &FileToWrite| format!("{}.$$.new", quote(&file.path));
     let mut steps = Vec::new();
-    let mut modes: BTreeMap<u32, Vec<String>> = BTreeMap::new();
-    let mut owners: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut paths_by_mode: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+    let mut paths_by_owner: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for file in files {
-        let beside = temporary(file);
+        let temporary_path = temporary_path_of(file);
         steps.push(match file.contents.text_without_final_newline() {
-            Some(text) => format!("put_text {beside} {} &&\n", quote(text)),
-            None => shell_text_to_write_from_base64(&beside, &file.contents.0),
+            Some(text) => format!("put_text {temporary_path} {} &&\n", quote(text)),
+            None => shell_text_to_write_from_base64(&temporary_path, &file.contents.0),
         });
-        modes.entry(file.mode).or_default().push(beside.clone());
-        owners.entry(&file.owner).or_default().push(beside);
+        paths_by_mode.entry(file.mode).or_default().push(temporary_path.clone());
+        paths_by_owner.entry(&file.owner).or_default().push(temporary_path);
     }
     // The owner first: a change of owner may take bits of the mode away.
-    for (owner, files) in owners {
+    for (owner, files) in paths_by_owner {
         steps.push(format!("chown {} {} &&\n", quote(owner), files.join(" ")));
     }
-    for (mode, files) in modes {
+    for (mode, files) in paths_by_mode {
         steps.push(format!("chmod {mode:o} {} &&\n", files.join(" ")));
     }
-    let all = files.iter().map(temporary).collect::<Vec<_>>().join(" ");
-    steps.push(format!("sync_files {all} &&\n"));
+    let temporary_paths = files.iter().map(temporary_path_of).collect::<Vec<_>>().join(" ");
+    steps.push(format!("sync_files {temporary_paths} &&\n"));
     for file in files {
-        steps.push(format!("put_place {} {} &&\n", quote(&file.path), temporary(file)));
+        steps.push(format!(
+            "put_place {} {} &&\n",
+            quote(&file.path),
+            temporary_path_of(file)
+        ));
     }
     // Also for files that were there already: their writer may have been killed before its sync.
-    let places: Vec<String> = files.iter().map(|file| quote(&file.path)).collect();
-    steps.push(format!("sync_names {}", places.join(" ")));
-    format!("{{\n{}; }} || put_failed {all}\n", steps.concat())
+    let final_paths: Vec<String> = files.iter().map(|file| quote(&file.path)).collect();
+    steps.push(format!("sync_names {}", final_paths.join(" ")));
+    format!("{{\n{}; }} || put_failed {temporary_paths}\n", steps.concat())
 }
 
-fn shell_text_to_write_from_base64(beside: &str, contents: &[u8]) -> String {
-    let mut text = format!("put_bytes {beside} <<'END-OF-FILE' &&\n");
+fn shell_text_to_write_from_base64(temporary_path: &str, contents: &[u8]) -> String {
+    let mut text = format!("put_bytes {temporary_path} <<'END-OF-FILE' &&\n");
     let encoded = STANDARD.encode(contents);
     // Some implementations of base64 dislike long lines.
-    for line in encoded.as_bytes().chunks(76) {
+    const LINE_LEN: usize = 76;
+    for line in encoded.as_bytes().chunks(LINE_LEN) {
         let _ = writeln!(text, "{}", String::from_utf8_lossy(line));
     }
     text.push_str("END-OF-FILE\n");

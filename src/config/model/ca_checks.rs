@@ -29,49 +29,77 @@ pub(crate) const CA_STATE_AND_CONFIG_FIELDS: [(Field<CaModel>, Field<String>); 2
 /// Checks the peer CA and the client CA: the certificates in `tls`, or else those in the cluster's state.
 pub(crate) fn check_cas(prior: &Value, planned: &Value, now: OffsetDateTime) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let bundles = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
-        let given = planned.get(CLUSTER.tls()).get(attribute);
-        let (text, given) = match given {
-            Value::String(text) => (text.as_str(), true),
-            Value::Unknown => return None,
-            _ => (ca_in_state(prior, kind).known(CA.certificate())?, false),
-        };
-        let at = CLUSTER.tls().to_path().join(attribute);
-        let changes = |field| prior.get(CLUSTER.tls()).get(field) != planned.get(CLUSTER.tls()).get(field);
-        let replaced = changes(attribute) || changes(TLS.ca_rotation()) || !prior.get(CLUSTER.rotation()).is_null();
-        match parse_all(text) {
-            Ok(all) => {
-                let present = ca_in_state(prior, kind).get(CA.certificate());
-                let runs = present.as_str().map(normalize_whitespace) == Some(normalize_whitespace(text));
-                if given || !replaced {
-                    diagnostics.append(check_ca_validity(kind, &all[0], (given, runs), now, &at));
-                }
-                if given && !runs && all[0].is_ca && all[0].not_after > now {
-                    diagnostics.extend(
-                        check_ca_by_issuing_test_certificate(kind, text, planned, now).map(|refusal| refusal.at(at)),
-                    );
-                }
-                Some(all)
-            }
-            Err(error) => {
-                diagnostics
-                    .push(Diagnostic::error(format!("{attribute} can't be used"), error_as_sentence(&error)).at(at));
-                None
-            }
-        }
-    });
-    if let [Some(peers), Some(clients)] = &bundles {
-        let before = |attribute| prior.get(CLUSTER.tls()).get(attribute) == planned.get(CLUSTER.tls()).get(attribute);
-        let known = !prior.is_null()
-            && CA_STATE_AND_CONFIG_FIELDS
-                .iter()
-                .all(|(_, attribute)| before(*attribute));
-        diagnostics.append(check_cas_are_separate(peers, clients, known));
-        if !known && !diagnostics.has_errors() {
-            diagnostics.append(refuse_swapped_cas(prior, peers, clients));
-        }
+    let bundles = CA_STATE_AND_CONFIG_FIELDS
+        .map(|(kind, attribute)| check_ca(prior, planned, kind, attribute, now, &mut diagnostics));
+    let [Some(peer_cas), Some(client_cas)] = &bundles else {
+        return diagnostics;
+    };
+
+    let has_new_ca = prior.is_null()
+        || CA_STATE_AND_CONFIG_FIELDS
+            .iter()
+            .any(|(_, attribute)| tls_attribute_changes(prior, planned, *attribute));
+    // A cluster that already has these CAs must stay manageable.
+    let severity = if has_new_ca { Severity::Error } else { Severity::Warning };
+    diagnostics.append(check_cas_are_separate(peer_cas, client_cas, severity));
+    if has_new_ca && !diagnostics.has_errors() {
+        diagnostics.extend(refuse_swapped_cas(prior, peer_cas, client_cas));
     }
     diagnostics
+}
+
+fn tls_attribute_changes(prior: &Value, planned: &Value, attribute: Field<String>) -> bool {
+    prior.get(CLUSTER.tls()).get(attribute) != planned.get(CLUSTER.tls()).get(attribute)
+}
+
+/// Where the certificate of a CA comes from. Both may hold.
+#[derive(Clone, Copy)]
+struct CaOrigin {
+    is_user_supplied: bool,
+    is_used_by_cluster: bool,
+}
+
+/// Checks one of the two CAs, and returns its certificates if they are known and readable.
+fn check_ca(
+    prior: &Value,
+    planned: &Value,
+    kind: Field<CaModel>,
+    attribute: Field<String>,
+    now: OffsetDateTime,
+    diagnostics: &mut Diagnostics,
+) -> Option<Vec<CertificateInfo>> {
+    let configured_pem = planned.get(CLUSTER.tls()).get(attribute);
+    if configured_pem.is_unknown() {
+        return None;
+    }
+    let pem_in_state = ca_in_state(prior, kind).known(CA.certificate());
+    let pem = configured_pem.as_str().or(pem_in_state)?;
+    let path = CLUSTER.tls().to_path().join(attribute);
+    let bundle = match parse_all(pem) {
+        Ok(bundle) => bundle,
+        Err(error) => {
+            let summary = format!("{attribute} can't be used");
+            diagnostics.push(Diagnostic::error(summary, error_as_sentence(&error)).at(path));
+            return None;
+        }
+    };
+
+    let signer = &bundle[0];
+    let origin = CaOrigin {
+        is_user_supplied: configured_pem.as_str().is_some(),
+        is_used_by_cluster: pem_in_state.map(normalize_whitespace) == Some(normalize_whitespace(pem)),
+    };
+    let is_being_replaced = tls_attribute_changes(prior, planned, attribute)
+        || tls_attribute_changes(prior, planned, TLS.ca_rotation())
+        || !prior.get(CLUSTER.rotation()).is_null();
+    if origin.is_user_supplied || !is_being_replaced {
+        diagnostics.append(check_ca_validity(kind, signer, origin, now, &path));
+    }
+    if origin.is_user_supplied && !origin.is_used_by_cluster && signer.is_ca && signer.not_after > now {
+        let refusal = check_ca_by_issuing_test_certificate(kind, pem, planned, now);
+        diagnostics.extend(refusal.map(|refusal| refusal.at(path)));
+    }
+    Some(bundle)
 }
 
 /// Refuses a new CA if etcd would reject the certificates that it signs. If the servers are not known yet, the plan
@@ -83,22 +111,25 @@ fn check_ca_by_issuing_test_certificate(
     now: OffsetDateTime,
 ) -> Option<Diagnostic> {
     let topology = super::cluster::topology(planned, &Path::root(), &mut Diagnostics::new());
-    let extra = planned.known(CLUSTER.tls().extra_names()).unwrap_or_default();
-    let extra: Vec<String> = extra.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    let extra_names = planned.known(CLUSTER.tls().extra_names()).unwrap_or_default();
+    let extra_names: Vec<String> = extra_names
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect();
     let requests = topology.iter().flat_map(|topology| {
         topology
             .servers()
             .values()
             .map(|server| match kind == CLUSTER_CAS.peer() {
                 true => LeafRequest::for_incoming_peers(server, topology.domain(), MinorVersion::NEWEST),
-                false => {
-                    LeafRequest::for_serving_clients(server, topology.domain()).with_extra_names_and_addresses(&extra)
-                }
+                false => LeafRequest::for_serving_clients(server, topology.domain())
+                    .with_extra_names_and_addresses(&extra_names),
             })
     });
-    let unfit = ca_suitability::find_ca_problem(certificate, &requests.collect::<Vec<_>>(), now)?;
+    let problem = ca_suitability::find_ca_problem(certificate, &requests.collect::<Vec<_>>(), now)?;
     let detail = format!(
-        "etcd would reject the certificates that this CA signs: {unfit}. This step changed nothing on any server. Use a different CA certificate, or leave \
+        "etcd would reject the certificates that this CA signs: {problem}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
     Some(
@@ -108,24 +139,25 @@ fn check_ca_by_issuing_test_certificate(
 }
 
 /// Refuses to make the present peer CA the client CA, or the reverse: certificates that it signed are still in use.
-fn refuse_swapped_cas(prior: &Value, peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
-    let present = |kind: Field<CaModel>| {
-        let text = ca_in_state(prior, kind).known(CA.certificate());
-        text.and_then(|text| parse_all(text).ok()).unwrap_or_default()
+fn refuse_swapped_cas(
+    prior: &Value,
+    peer_cas: &[CertificateInfo],
+    client_cas: &[CertificateInfo],
+) -> Option<Diagnostic> {
+    let was_used_as = |kind: Field<CaModel>, ca: &CertificateInfo| {
+        let prior_pem = ca_in_state(prior, kind).known(CA.certificate());
+        let prior_cas = prior_pem.and_then(|pem| parse_all(pem).ok()).unwrap_or_default();
+        prior_cas.iter().any(|prior_ca| prior_ca.public_key == ca.public_key)
     };
-    let of_peers = present(CLUSTER_CAS.peer());
-    let of_clients = present(CLUSTER_CAS.client());
-    let is_in =
-        |one: &CertificateInfo, all: &[CertificateInfo]| all.iter().any(|other| other.public_key == one.public_key);
-    let was_others = [(peers, &of_peers, &of_clients), (clients, &of_clients, &of_peers)]
-        .into_iter()
-        .find_map(|(now, own, others)| now.iter().find(|one| is_in(one, others) && !is_in(one, own)));
-    let refused = was_others.map(|one| {
-        Diagnostic::from(SharedRefusal::PeerAndClientCaSwapped {
-            ca_subject: &one.subject,
-        })
-    });
-    refused.into_iter().collect()
+    let was_peer_ca = |ca: &CertificateInfo| was_used_as(CLUSTER_CAS.peer(), ca);
+    let was_client_ca = |ca: &CertificateInfo| was_used_as(CLUSTER_CAS.client(), ca);
+
+    let swapped_ca = peer_cas
+        .iter()
+        .find(|ca| was_client_ca(ca) && !was_peer_ca(ca))
+        .or_else(|| client_cas.iter().find(|ca| was_peer_ca(ca) && !was_client_ca(ca)))?;
+    let ca_subject = &swapped_ca.subject;
+    Some(SharedRefusal::PeerAndClientCaSwapped { ca_subject }.into())
 }
 
 fn error_as_sentence(error: &CertificateError) -> String {
@@ -138,18 +170,17 @@ fn error_as_sentence(error: &CertificateError) -> String {
     format!("{first}{}.", letters.as_str())
 }
 
-/// Checks that the certificate `first` is a CA, has not expired and does not expire soon. `is_user_supplied` means that
-/// the user supplied it, and `is_used_by_cluster` that the cluster already uses it.
+/// Checks that the certificate `ca` is a CA, has not expired and does not expire soon.
 fn check_ca_validity(
     kind: Field<CaModel>,
-    first: &CertificateInfo,
-    (is_user_supplied, is_used_by_cluster): (bool, bool),
+    ca: &CertificateInfo,
+    origin: CaOrigin,
     now: OffsetDateTime,
     attribute_path: &Path,
 ) -> Diagnostics {
-    let subject = &first.subject;
-    let expiry = first.not_after.format(&Rfc3339).unwrap_or_default();
-    if !first.is_ca {
+    let subject = &ca.subject;
+    let expiry = ca.not_after.format(&Rfc3339).unwrap_or_default();
+    if !ca.is_ca {
         let error = CertificateError::NotACa {
             subject: subject.clone(),
         };
@@ -158,25 +189,25 @@ fn check_ca_validity(
             .into();
     }
     let kind = kind.to_string();
-    if first.not_after <= now {
+    if ca.not_after <= now {
         return Diagnostic::from(SharedWarning::CaExpired {
             subject,
             peer_or_client: kind,
             expiry,
             attribute_path,
-            is_user_supplied,
-            is_used_by_cluster,
+            is_user_supplied: origin.is_user_supplied,
+            is_used_by_cluster: origin.is_used_by_cluster,
         })
         .into();
     }
-    if first.not_after - now < EXPIRY_WARNING_PERIOD {
-        let days_left = (first.not_after - now).whole_days();
+    if ca.not_after - now < EXPIRY_WARNING_PERIOD {
+        let days_left = (ca.not_after - now).whole_days();
         return Diagnostic::from(SharedWarning::CaExpiresSoon {
             subject,
             peer_or_client: kind,
             expiry,
             attribute_path,
-            is_user_supplied,
+            is_user_supplied: origin.is_user_supplied,
             days_left,
         })
         .into();
@@ -185,24 +216,24 @@ fn check_ca_validity(
 }
 
 /// Reports a peer CA and a client CA that are the same, or of which one signed the other. Members trust every
-/// certificate of a bundle, and what those signed: Go treats an intermediate one as a root. If the cluster already has
-/// these CAs (`known`), this is only a warning.
-fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo], known: bool) -> Diagnostics {
-    let signs = |one: &CertificateInfo, other: &CertificateInfo| {
-        one.public_key == other.public_key || other.names_as_issuer(one)
-    };
-    let pairs = peers
+/// certificate of a bundle, and what those signed: Go treats an intermediate one as a root.
+fn check_cas_are_separate(
+    peer_cas: &[CertificateInfo],
+    client_cas: &[CertificateInfo],
+    severity: Severity,
+) -> Diagnostics {
+    let pairs = peer_cas
         .iter()
-        .flat_map(|peer| clients.iter().map(move |client| (peer, client)));
+        .flat_map(|peer| client_cas.iter().map(move |client| (peer, client)));
     let mut reasons = pairs.filter_map(|(peer, client)| {
         if peer.public_key == client.public_key {
             Some(format!("{} is in both", peer.subject))
-        } else if signs(peer, client) {
+        } else if client.names_as_issuer(peer) {
             Some(format!(
                 "the peer CA {} signed the client CA {}",
                 peer.subject, client.subject
             ))
-        } else if signs(client, peer) {
+        } else if peer.names_as_issuer(client) {
             Some(format!(
                 "the client CA {} signed the peer CA {}",
                 client.subject, peer.subject
@@ -212,29 +243,28 @@ fn check_cas_are_separate(peers: &[CertificateInfo], clients: &[CertificateInfo]
         }
     });
     let Some(reason) = reasons.next() else {
-        return warn_if_client_ca_may_chain_to_peer_ca(peers, clients);
+        return warn_if_client_ca_may_chain_to_peer_ca(peer_cas, client_cas);
     };
-    let severity = if known { Severity::Warning } else { Severity::Error };
     Diagnostic::from(SharedWarning::PeersAndClientsShareCa { reason, severity }).into()
 }
 
 /// Warns if the client CA may chain to the peer CA through an intermediate CA that is in neither bundle. A client can
 /// send that one along.
-fn warn_if_client_ca_may_chain_to_peer_ca(peers: &[CertificateInfo], clients: &[CertificateInfo]) -> Diagnostics {
+fn warn_if_client_ca_may_chain_to_peer_ca(peer_cas: &[CertificateInfo], client_cas: &[CertificateInfo]) -> Diagnostics {
     // The chain would have two intermediates: the unknown CA and the client CA.
-    let leads_far = |peer: &&CertificateInfo| peer.max_intermediate_cas.is_none_or(|between| between >= 2);
-    let possible = clients.iter().find_map(|client| {
-        if client.names_as_issuer(client) || clients.iter().any(|other| client.names_as_issuer(other)) {
+    let allows_two_intermediates = |peer: &&CertificateInfo| peer.max_intermediate_cas.is_none_or(|limit| limit >= 2);
+    let possible_chain = client_cas.iter().find_map(|client| {
+        if client.names_as_issuer(client) || client_cas.iter().any(|other| client.names_as_issuer(other)) {
             return None;
         }
         // If both have the same issuer, that issuer is above the peer CA, not below it.
-        let peer = peers
+        let peer = peer_cas
             .iter()
-            .filter(leads_far)
+            .filter(allows_two_intermediates)
             .find(|peer| peer.issuer != client.issuer)?;
         Some((client, peer))
     });
-    let Some((client_ca, peer_ca)) = possible else {
+    let Some((client_ca, peer_ca)) = possible_chain else {
         return Diagnostics::new();
     };
     Diagnostic::from(SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca }).into()
@@ -251,52 +281,45 @@ pub fn check_ca_private_key(
     let keys = keys?;
     let name = cluster.known(CLUSTER.name())?;
     let certificate = ca_in_state(cluster, kind).known(CA.certificate())?;
-    let next = ca_in_state(cluster, kind).known(CA.next_certificate());
-    let flaw = find_common_mistake_in_key_text(keys);
-    let keys = PrivateKeyPem::new(keys.to_owned()).split_pem_blocks();
-    // The last reason, if none of them fits.
-    let fits = |certificate: &str| {
-        let mut why = None;
-        for key in &keys {
-            match Ca::from_pem(certificate, key) {
-                Ok(_) => return Ok(()),
-                Err(error) => why = Some(error),
-            }
-        }
-        Err(why)
-    };
-    let why = match [Some(certificate), next]
-        .into_iter()
-        .flatten()
-        .map(fits)
-        .collect::<Result<Vec<()>, _>>()
-    {
-        Ok(_) => return None,
-        Err(Some(error)) => error_as_sentence(&error),
-        Err(None) => flaw.map_or_else(
-            || "The key is not in PEM form.".to_owned(),
-            |flaw| format!("The key can't be read: {flaw}."),
-        ),
-    };
-    let (given, summary) = match attribute {
+    let next_certificate = ca_in_state(cluster, kind).known(CA.next_certificate());
+    let reason = explain_key_mismatch(certificate, keys).or_else(|| explain_key_mismatch(next_certificate?, keys))?;
+
+    let (key_source, summary) = match attribute {
         Some(attribute) => (attribute.to_string(), "A CA key of the member does not match its CA"),
         None => (
             format!("The provider's certificate_authorities.{name}.{kind}_private_key"),
             "A CA key in the provider's configuration does not match its CA",
         ),
     };
-    let way = match next {
+    let advice = match next_certificate {
         Some(_) => {
             "The CAs are being rotated, so set it to the keys of both the old and the new CA, one PEM block after the other. Then apply again."
         }
         None => "Set it to the private key of that CA, and apply again.",
     };
-    let text =
-        format!("{given} does not match the {kind} CA of the cluster {name}. {why} This step changed nothing. {way}");
-    let diagnostic = Diagnostic::error(summary, text).with_default_code(Some(RefusalCode::CaKeyMismatch.into()));
+    let detail = format!(
+        "{key_source} does not match the {kind} CA of the cluster {name}. {reason} This step changed nothing. {advice}"
+    );
+    let diagnostic = Diagnostic::error(summary, detail).with_default_code(Some(RefusalCode::CaKeyMismatch.into()));
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,
+    })
+}
+
+/// A sentence that says why the last of `keys` does not match the certificate. `None` if any of them matches.
+fn explain_key_mismatch(certificate: &str, keys: &str) -> Option<String> {
+    let mut last_error = None;
+    for key in PrivateKeyPem::new(keys.to_owned()).split_pem_blocks() {
+        match Ca::from_pem(certificate, &key) {
+            Ok(_) => return None,
+            Err(error) => last_error = Some(error),
+        }
+    }
+    Some(match (last_error, find_common_mistake_in_key_text(keys)) {
+        (Some(error), _) => error_as_sentence(&error),
+        (None, Some(flaw)) => format!("The key can't be read: {flaw}."),
+        (None, None) => "The key is not in PEM form.".to_owned(),
     })
 }
 

@@ -86,18 +86,18 @@ impl CaKeys {
 
 /// Builds a CA from its certificate and the matching key in `keys`, which holds several keys during a rotation.
 fn ca_with_matching_key(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, CaKeyError> {
-    let each = keys.split_pem_blocks();
-    if each.len() < 2 {
+    let pem_blocks = keys.split_pem_blocks();
+    if pem_blocks.len() < 2 {
         return Ok(Ca::from_pem(certificate, keys)?);
     }
-    let mut last = None;
-    for key in each {
+    let mut last_error = None;
+    for key in pem_blocks {
         match Ca::from_pem(certificate, &key) {
             Ok(ca) => return Ok(ca),
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.map_or(
+    Err(last_error.map_or(
         CaKeyError::MissingKey("this certificate", "*_ca_private_key_wo"),
         CaKeyError::from,
     ))

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::core::membership::leadership::LeaderPreference;
+use crate::core::topology::{Server, TopologyError};
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
@@ -40,12 +42,8 @@ pub fn parse_rfc3339(text: &str) -> Option<time::OffsetDateTime> {
 
 /// Parses `tls.certificate_lifetime`. `None` if it is malformed or out of range.
 pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
-    time::Duration::try_from(
-        crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE
-            .parse(text)
-            .ok()?,
-    )
-    .ok()
+    let lifetime = MEMBER_CERT_LIFETIME_RANGE.parse(text).ok()?;
+    lifetime.try_into().ok()
 }
 
 impl ClusterModel {
@@ -71,8 +69,10 @@ impl ClusterModel {
 
     /// The servers of the initial members, which bootstrap the cluster: `founders`, or all servers if that is not set.
     pub fn initial_member_servers(&self) -> BTreeSet<String> {
-        let named = self.founders.as_ref().map(|names| names.iter().cloned().collect());
-        named.unwrap_or_else(|| self.servers.keys().cloned().collect())
+        match &self.founders {
+            Some(founders) => founders.iter().cloned().collect(),
+            None => self.servers.keys().cloned().collect(),
+        }
     }
 
     pub fn leader_networks(&self) -> BTreeSet<&str> {
@@ -90,13 +90,13 @@ impl ClusterModel {
             .servers
             .iter()
             .filter(|(_, server)| networks.contains(server.network.as_str()));
-        let to_majority = self
+        let round_trips = self
             .measured
             .as_ref()
             .and_then(|measured| measured.majority_round_trip_ms.clone());
         LeaderPreference {
             preferred_servers: servers.map(|(name, _)| name.clone()).collect(),
-            round_trip_to_majority_ms: to_majority.unwrap_or_default(),
+            round_trip_to_majority_ms: round_trips.unwrap_or_default(),
         }
     }
 
@@ -118,8 +118,8 @@ impl ClusterModel {
 
     /// The serial numbers of the certificates in `tls.revoked`.
     pub fn revoked_serials(&self) -> BTreeSet<Serial> {
-        let listed = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
-        listed.flatten().filter_map(|text| Serial::parse(text).ok()).collect()
+        let entries = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
+        entries.flatten().filter_map(|text| Serial::parse(text).ok()).collect()
     }
 
     /// The cluster's server with this name.
@@ -141,19 +141,11 @@ impl ClusterModel {
 }
 
 /// Builds the topology of a cluster block or of a member's `cluster`, and adds errors to `diagnostics` below the path
-/// `at`. `None` while a needed value is unknown, or if there are errors.
-pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
-    let name = parse_name_attribute(block, CLUSTER.name(), at, diagnostics, ClusterName::parse);
-    let servers_at = at.join(CLUSTER.servers());
-    let mut servers = Vec::new();
-    let mut complete = block.known(CLUSTER.servers()).is_some();
-    for (key, value) in block.known(CLUSTER.servers()).into_iter().flatten() {
-        let server_at = servers_at.key(key);
-        match server::to_topology_server(value, &server_at, diagnostics) {
-            Some(server) => servers.push((key.clone(), server)),
-            None => complete = false,
-        }
-    }
+/// `path`. `None` while a needed value is unknown, or if there are errors.
+pub fn topology(block: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
+    let name = parse_name_attribute(block, CLUSTER.name(), path, diagnostics, ClusterName::parse);
+    let servers_path = path.join(CLUSTER.servers());
+    let servers = parse_servers(block.get(CLUSTER.servers()), &servers_path, diagnostics);
     let scheme = match block.get(CLUSTER.tls()) {
         Value::Unknown => return None,
         tls if tls.get(TLS.enabled()).is_unknown() => return None,
@@ -161,60 +153,73 @@ pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Opti
         _ => Scheme::Https,
     };
     let domain = match block.get(CLUSTER.domain()) {
-        Value::String(_) => parse_name_attribute(block, CLUSTER.domain(), at, diagnostics, Domain::parse)?,
+        Value::String(_) => parse_name_attribute(block, CLUSTER.domain(), path, diagnostics, Domain::parse)?,
         // Only a plan has it unknown, and only where the configuration leaves it to the default.
         _ => Domain::default_for_cluster(name.as_ref()?),
     };
-    if !complete {
-        return None;
-    }
-    let keys: BTreeMap<String, String> = servers
-        .iter()
-        .map(|(key, server)| (server.name.as_str().to_owned(), key.clone()))
-        .collect();
-    let misnamed: Vec<_> = servers
-        .iter()
-        .filter(|(key, server)| key != server.name.as_str())
-        .cloned()
-        .collect();
-    match Topology::new(
-        name?,
-        domain,
-        scheme,
-        servers.into_iter().map(|(_, server)| server).collect(),
-    ) {
+    let servers = servers?;
+
+    match Topology::new(name?, domain, scheme, servers.values().cloned().collect()) {
         Ok(topology) => {
-            for (key, server) in &misnamed {
-                diagnostics.push(
-                    Diagnostic::error(
-                        "A server's key is not its name",
-                        format!(
-                            "The server under the key {key:?} is named {:?}. Use the server's name as its key, since members and addresses are \
-                             looked up by name.",
-                            server.name.as_str()
-                        ),
-                    )
-                    .at(servers_at.key(key)),
-                );
+            let errors = check_server_keys(&servers, &servers_path);
+            if errors.is_empty() {
+                return Some(topology);
             }
-            misnamed.is_empty().then_some(topology)
+            diagnostics.append(errors);
         }
         Err(errors) => {
             for error in errors {
-                let path = error.server_and_field().map_or_else(
-                    || servers_at.clone(),
-                    |(server, field)| {
-                        let name = server.as_str();
-                        servers_at
-                            .key(keys.get(name).map_or(name, String::as_str))
-                            .join(server::attribute_for_topology_field(field))
-                    },
-                );
-                diagnostics.push(Diagnostic::error("These servers can't form a cluster", error.to_string()).at(path));
+                let error_path = path_of_error(&error, &servers, &servers_path);
+                diagnostics
+                    .push(Diagnostic::error("These servers can't form a cluster", error.to_string()).at(error_path));
             }
-            None
         }
     }
+    None
+}
+
+/// Parses a cluster's `servers`, by key, and reports the errors of all. `None` if any is unknown or invalid.
+fn parse_servers<'a>(
+    attribute: &'a Value,
+    path: &Path,
+    diagnostics: &mut Diagnostics,
+) -> Option<BTreeMap<&'a str, Server>> {
+    let values = attribute.as_map()?;
+    let mut servers = BTreeMap::new();
+    for (key, value) in values {
+        if let Some(server) = server::to_topology_server(value, &path.key(key), diagnostics) {
+            servers.insert(key.as_str(), server);
+        }
+    }
+    (servers.len() == values.len()).then_some(servers)
+}
+
+/// Refuses each server whose key in `servers` is not its name.
+fn check_server_keys(servers: &BTreeMap<&str, Server>, servers_path: &Path) -> Diagnostics {
+    let mut errors = Diagnostics::new();
+    for (&key, server) in servers {
+        if key != server.name.as_str() {
+            let detail = format!(
+                "The server under the key {key:?} is named {:?}. Use the server's name as its key, since members and \
+                 addresses are looked up by name.",
+                server.name.as_str()
+            );
+            errors.push(Diagnostic::error("A server's key is not its name", detail).at(servers_path.key(key)));
+        }
+    }
+    errors
+}
+
+/// The attribute that an error is about. If several servers have its name, that of the last one.
+fn path_of_error(error: &TopologyError, servers: &BTreeMap<&str, Server>, servers_path: &Path) -> Path {
+    let Some((name, field)) = error.server_and_field() else {
+        return servers_path.clone();
+    };
+    let entry = servers
+        .iter()
+        .rfind(|(_, server)| server.name.as_str() == name.as_str());
+    let key = entry.map_or(name.as_str(), |(key, _)| key);
+    servers_path.key(key).join(server::attribute_for_topology_field(field))
 }
 
 /// Builds the topology of a block's `cluster` argument, as [`topology`] does.
@@ -228,15 +233,15 @@ pub fn topology_of_cluster_argument(
 
 fn parse_name_attribute<T>(
     block: &Value,
-    name: Field<String>,
-    at: &Path,
+    field: Field<String>,
+    path: &Path,
     diagnostics: &mut Diagnostics,
     parse: impl Fn(&str) -> Result<T, crate::core::topology::NameError>,
 ) -> Option<T> {
-    match parse(block.known(name)?) {
+    match parse(block.known(field)?) {
         Ok(parsed) => Some(parsed),
         Err(error) => {
-            diagnostics.push(Diagnostic::error(format!("Invalid {name}"), error.to_string()).at(at.join(name)));
+            diagnostics.push(Diagnostic::error(format!("Invalid {field}"), error.to_string()).at(path.join(field)));
             None
         }
     }

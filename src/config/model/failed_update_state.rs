@@ -1,7 +1,7 @@
 //! Keeps a cluster's state accurate after an update that failed halfway. A server that was not written to keeps its
 //! prior entries, and one that could not be removed stays in the cluster. The next plan shows both.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::config::field::MapField;
 use crate::config::schema::cluster::CLUSTER;
@@ -17,25 +17,23 @@ pub fn restore_entries_of_failed_servers(
     unwritten: &BTreeSet<String>,
     remaining: &BTreeSet<String>,
 ) {
-    let names = |attribute: &MapField| {
-        let names = remaining
-            .iter()
-            .chain(unwritten.iter().filter(|_| *attribute != CLUSTER.servers()));
-        names.cloned().collect::<BTreeSet<String>>()
-    };
+    let failed_servers = remaining | unwritten;
     for attribute in by_server.iter().chain(&[CLUSTER.servers()]) {
-        let Some(now) = state.known(attribute) else {
+        let Some(mut entries) = state.known(attribute).cloned() else {
             continue;
         };
-        let mut now: BTreeMap<String, Value> = now.clone();
-        for name in names(attribute) {
-            let before = prior.get(attribute).entry(&name).clone();
-            match before {
-                Value::Null => drop(now.remove(&name)),
-                before => drop(now.insert(name, before)),
-            }
+        let names = if *attribute == CLUSTER.servers() {
+            remaining
+        } else {
+            &failed_servers
+        };
+        for name in names {
+            match prior.get(attribute).entry(name) {
+                Value::Null => entries.remove(name),
+                prior_entry => entries.insert(name.clone(), prior_entry.clone()),
+            };
         }
-        state.set(attribute, now);
+        state.set(attribute, entries);
     }
 }
 

@@ -113,21 +113,20 @@ impl FlowEndpoints<'_> {
     pub(crate) fn insert_flow_to_service(
         self,
         service: &ListeningService,
-        source: &str,
+        source_label: &str,
         flows: &mut BTreeMap<String, Value>,
     ) {
-        let key = format!(
-            "{} {} from {source}",
-            self.destination_name_and_server.0, service.purpose_label
-        );
+        let (source_name, source_server) = self.source_name_and_server;
+        let (destination_name, destination_server) = self.destination_name_and_server;
+        let key = format!("{} {} from {source_label}", destination_name, service.purpose_label);
         let flow = object!(FLOW {
-            from: self.source_name_and_server.0,
-            from_network: self.source_name_and_server.1.get(SERVER.network()).clone(),
-            to: self.destination_name_and_server.0,
-            to_network: self.destination_name_and_server.1.get(SERVER.network()).clone(),
+            from: source_name,
+            from_network: source_server.get(SERVER.network()).clone(),
+            to: destination_name,
+            to_network: destination_server.get(SERVER.network()).clone(),
             source_cidr: self.source_cidr,
             address: self.destination_address.clone(),
-            port: service.port.port_on_server(self.destination_name_and_server.1),
+            port: service.port.port_on_server(destination_server),
             protocol: service.protocol,
             purpose: service.purpose_label
         });
@@ -145,50 +144,65 @@ pub(crate) fn flows_between_servers(
     services: &[ListeningService],
 ) -> Result<Value, String> {
     let mut flows = BTreeMap::new();
-    for (to, server) in servers {
-        for (from, other) in servers.iter().filter(|(from, _)| *from != to) {
-            let same = server.get(SERVER.network()) == other.get(SERVER.network());
-            let destination_address = server.get(if same {
+    for (to, destination) in servers {
+        for (from, source) in servers.iter().filter(|(from, _)| *from != to) {
+            let same_network = destination.get(SERVER.network()) == source.get(SERVER.network());
+            let destination_address = destination.get(if same_network {
                 SERVER.private_address()
             } else {
                 SERVER.public_address()
             });
-            let Some(sources) = source_addresses(other, same) else {
+            let Some(addresses) = source_addresses(source, same_network) else {
                 return Ok(Value::Unknown);
             };
-            for (index, source) in sources.into_iter().enumerate() {
-                let name = match index {
+            for (index, address) in addresses.into_iter().enumerate() {
+                let source_label = match index {
                     0 => from.clone(),
                     _ => format!("{from} ({})", index + 1),
                 };
-                // Other networks do not connect to an `outbound_only` server. It connects to the servers that can be
-                // reached.
-                let by_link = !same && is_outbound_only(server);
-                let keeps =
-                    is_outbound_only(other) && !is_outbound_only(server) && has_peers_in_other_networks(servers, other);
-                let services = services.iter().filter(|service| {
-                    if service.purpose_label == SSH_LINK_SERVICE.purpose_label {
-                        keeps
-                    } else {
-                        !by_link
-                    }
-                });
-                for service in services {
+                for service in services
+                    .iter()
+                    .filter(|service| connects_to(source, destination, service, servers))
+                {
                     let flow = FlowEndpoints {
-                        source_name_and_server: (from, other),
-                        destination_name_and_server: (to, server),
-                        source_cidr: match source.is_null() && is_outbound_only(other) {
+                        source_name_and_server: (from, source),
+                        destination_name_and_server: (to, destination),
+                        source_cidr: match address.is_null() && is_outbound_only(source) {
                             true => "0.0.0.0/0".into(),
-                            false => single_address_cidr(source)?,
+                            false => single_address_cidr(address)?,
                         },
                         destination_address,
                     };
-                    flow.insert_flow_to_service(service, &name, &mut flows);
+                    flow.insert_flow_to_service(service, &source_label, &mut flows);
                 }
             }
         }
     }
     Ok(Value::Map(flows))
+}
+
+/// Whether `source` connects to this service of `destination`. Other networks do not connect to an `outbound_only`
+/// server: it keeps SSH links to the servers that can be reached.
+fn connects_to(
+    source: &Value,
+    destination: &Value,
+    service: &ListeningService,
+    servers: &BTreeMap<String, Value>,
+) -> bool {
+    if service.purpose_label == SSH_LINK_SERVICE.purpose_label {
+        is_outbound_only(source) && !is_outbound_only(destination) && has_peers_in_other_networks(servers, source)
+    } else {
+        !is_outbound_only(destination) || share_network([source, destination])
+    }
+}
+
+fn share_network<'a>(servers: impl IntoIterator<Item = &'a Value>) -> bool {
+    let networks: Vec<&Value> = servers.into_iter().map(|server| server.get(SERVER.network())).collect();
+    networks.windows(2).all(|pair| pair[0] == pair[1])
+}
+
+fn is_agent(node: &Value) -> bool {
+    *node.entry(K3S_AGENT_FLAG_ATTRIBUTE) == Value::from(true)
 }
 
 /// The flows between the nodes of a k3s cluster, and those from each node's own pods. `remote_agents` is the cluster's,
@@ -197,85 +211,101 @@ pub(crate) fn flows_between_k3s_nodes(
     nodes: &BTreeMap<String, Value>,
     remote_agents: Option<bool>,
 ) -> Result<Value, String> {
-    let share_network = |with_agents: bool| {
-        let counted = nodes
-            .values()
-            .filter(|node| with_agents || *node.entry(K3S_AGENT_FLAG_ATTRIBUTE) != Value::from(true));
-        let networks: Vec<&Value> = counted.map(|node| node.get(SERVER.network())).collect();
-        networks.windows(2).all(|pair| pair.first() == pair.last())
-    };
-    if remote_agents == Some(false) && share_network(false) && !share_network(true) {
+    let servers_share_network = share_network(nodes.values().filter(|node| !is_agent(node)));
+    let nodes_share_network = share_network(nodes.values());
+    if remote_agents == Some(false) && servers_share_network && !nodes_share_network {
         return Err("an agent is in a different network than the servers, but remote_agents is false: set it to true in the options of this function \
             call and in etcd_k3s_cluster".into());
     }
-    let is_one_network = share_network(true) && remote_agents != Some(true);
-    let vxlan = ListeningService {
-        purpose_label: "vxlan",
-        protocol: "udp",
-        port: ServicePort::Fixed(VXLAN_PORT),
-    };
-    let services: Vec<ListeningService> = K3S_SERVICES
-        .into_iter()
-        .chain(is_one_network.then_some(vxlan))
-        .collect();
-    let is_known = nodes
-        .values()
-        .all(|node| !node.entry(K3S_AGENT_FLAG_ATTRIBUTE).is_unknown());
-    let (Value::Map(mut flows), true) = (flows_between_servers(nodes, &services)?, is_known) else {
+
+    let is_one_network = nodes_share_network && remote_agents != Some(true);
+    let mut services = Vec::from(K3S_SERVICES);
+    if is_one_network {
+        services.push(ListeningService {
+            purpose_label: "vxlan",
+            protocol: "udp",
+            port: ServicePort::Fixed(VXLAN_PORT),
+        });
+    }
+    let Value::Map(mut flows) = flows_between_servers(nodes, &services)? else {
         return Ok(Value::Unknown);
     };
-    let is_agent = |name: &str| {
-        nodes
-            .get(name)
-            .is_some_and(|node| *node.entry(K3S_AGENT_FLAG_ATTRIBUTE) == Value::from(true))
-    };
-    for (to, node) in nodes {
+    if nodes
+        .values()
+        .any(|node| node.entry(K3S_AGENT_FLAG_ATTRIBUTE).is_unknown())
+    {
+        return Ok(Value::Unknown);
+    }
+
+    insert_pod_flows(nodes, &mut flows);
+    if !is_one_network {
+        insert_public_agent_flows(nodes, &services, &mut flows)?;
+    }
+    flows.retain(|_, flow| k3s_uses_flow(flow, nodes));
+    Ok(Value::Map(flows))
+}
+
+/// Adds the flows from each node's own pods to that node.
+fn insert_pod_flows(nodes: &BTreeMap<String, Value>, flows: &mut BTreeMap<String, Value>) {
+    for (name, node) in nodes {
         for service in &NODE_SERVICES_USED_BY_PODS {
             let flow = FlowEndpoints {
-                source_name_and_server: (to, node),
-                destination_name_and_server: (to, node),
+                source_name_and_server: (name, node),
+                destination_name_and_server: (name, node),
                 source_cidr: POD_CIDR.into(),
                 destination_address: node.get(SERVER.private_address()),
             };
-            flow.insert_flow_to_service(service, to, &mut flows);
+            flow.insert_flow_to_service(service, name, flows);
         }
-        // An agent has no translation: across networks it dials public addresses, also those of its own network.
-        let is_near = |(from, other): &(&String, &Value)| {
-            let has_public = [node, *other]
-                .iter()
-                .all(|one| !one.get(SERVER.public_address()).is_null());
-            let same = other.get(SERVER.network()) == node.get(SERVER.network());
-            *from != to && same && has_public && !is_one_network && (is_agent(from) || is_agent(to))
-        };
-        for (from, other) in nodes.iter().filter(is_near) {
+    }
+}
+
+/// Adds the flows between the public addresses of an agent and of the other nodes in its network. An agent has no
+/// translation: if there are several networks it dials public addresses, also those of its own network.
+fn insert_public_agent_flows(
+    nodes: &BTreeMap<String, Value>,
+    services: &[ListeningService],
+    flows: &mut BTreeMap<String, Value>,
+) -> Result<(), String> {
+    let public_nodes = nodes
+        .iter()
+        .filter(|(_, node)| !node.get(SERVER.public_address()).is_null());
+    for (to, destination) in public_nodes.clone() {
+        for (from, source) in public_nodes.clone() {
+            let involves_agent = is_agent(source) || is_agent(destination);
+            if from == to || !involves_agent || !share_network([source, destination]) {
+                continue;
+            }
             for service in services
                 .iter()
                 .filter(|service| service.purpose_label != SSH_LINK_SERVICE.purpose_label)
             {
                 let flow = FlowEndpoints {
-                    source_name_and_server: (from, other),
-                    destination_name_and_server: (to, node),
-                    source_cidr: single_address_cidr(other.get(SERVER.public_address()))?,
-                    destination_address: node.get(SERVER.public_address()),
+                    source_name_and_server: (from, source),
+                    destination_name_and_server: (to, destination),
+                    source_cidr: single_address_cidr(source.get(SERVER.public_address()))?,
+                    destination_address: destination.get(SERVER.public_address()),
                 };
-                flow.insert_flow_to_service(service, &format!("{from} (public)"), &mut flows);
+                flow.insert_flow_to_service(service, &format!("{from} (public)"), flows);
             }
         }
     }
-    flows.retain(|_, flow| {
-        let [from, to] = [FLOW.from(), FLOW.to()].map(|end| flow.known(end).is_some_and(is_agent));
-        // Across networks, etcd uses the links of an `outbound_only` server. It has no pods that would dial a kubelet.
-        let source = flow.known(FLOW.from()).and_then(|name| nodes.get(name));
-        let is_linked =
-            source.is_some_and(is_outbound_only) && flow.get(FLOW.from_network()) != flow.get(FLOW.to_network());
-        match flow.known(FLOW.purpose()) {
-            Some("client" | "peer" | "kubelet") if is_linked => false,
-            Some("client" | "peer" | "link") => !from && !to,
-            Some("kubernetes" | "pod-kubernetes") => !to,
-            _ => true,
-        }
-    });
-    Ok(Value::Map(flows))
+    Ok(())
+}
+
+/// Whether k3s makes the connections of this flow. An agent runs neither etcd nor an API server.
+fn k3s_uses_flow(flow: &Value, nodes: &BTreeMap<String, Value>) -> bool {
+    let source = flow.known(FLOW.from()).and_then(|name| nodes.get(name));
+    let destination = flow.known(FLOW.to()).and_then(|name| nodes.get(name));
+    // Across networks, etcd uses the links of an `outbound_only` server. It has no pods that would dial a kubelet.
+    let is_linked =
+        source.is_some_and(is_outbound_only) && flow.get(FLOW.from_network()) != flow.get(FLOW.to_network());
+    match flow.known(FLOW.purpose()) {
+        Some("client" | "peer" | "kubelet") if is_linked => false,
+        Some("client" | "peer" | "link") => !source.is_some_and(is_agent) && !destination.is_some_and(is_agent),
+        Some("kubernetes" | "pod-kubernetes") => !destination.is_some_and(is_agent),
+        _ => true,
+    }
 }
 
 pub(crate) fn is_outbound_only(server: &Value) -> bool {

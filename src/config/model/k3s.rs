@@ -10,6 +10,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 pub use crate::config::schema::k3s::{DEFAULT_VIRTUAL_ADDRESS_POOL, ExternalDatastoreModel, K3sClusterModel};
 use crate::config::schema::server::SERVER;
+use crate::core::topology::Server;
 use crate::core::topology::{K3sAddressTranslation, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -22,26 +23,47 @@ pub const KUBERNETES_API_PORT: u16 = 6443;
 /// Whether two values of `datastore` appear to be the same etcd cluster. They do if only ports and files differ, or if
 /// members changed while at least one member and the CA file stay. The members of one cluster have names in one domain.
 pub fn is_same_datastore(before: &Value, after: &Value) -> bool {
-    let hosts = |datastore: &Value| -> BTreeSet<String> {
-        let endpoints = datastore.known(DATASTORE.endpoint()).unwrap_or_default();
-        let host = |endpoint: &str| match endpoint.rsplit_once(':') {
-            Some((host, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
-            _ => endpoint.to_owned(),
-        };
-        endpoints.split(',').map(|endpoint| host(endpoint.trim())).collect()
-    };
-    let (old, new) = (hosts(before), hosts(after));
-    let same_authority = before.known(DATASTORE.ca_file()).is_some()
+    if before.is_null() != after.is_null() {
+        return false;
+    }
+    let old_hosts = endpoints_without_ports(before);
+    let new_hosts = endpoints_without_ports(after);
+    if old_hosts == new_hosts {
+        return true;
+    }
+
+    let keeps_ca = before.known(DATASTORE.ca_file()).is_some()
         && before.get(DATASTORE.ca_file()) == after.get(DATASTORE.ca_file());
-    let members = old.union(&new).filter(|host| *host != "https://127.0.0.1");
-    let domains: BTreeSet<Option<&str>> = members
-        .map(|host| Some(host.strip_prefix("https://")?.split_once('.')?.1))
-        .collect();
-    let named = |domain: &Option<&str>| domain.is_some_and(|domain| domain.contains(char::is_alphabetic));
-    let overlap = !old.is_disjoint(&new) && domains.len() == 1 && domains.iter().all(named);
+    let keeps_a_member = !old_hosts.is_disjoint(&new_hosts) && share_domain(&(&old_hosts | &new_hosts));
     // The endpoints of new servers may be unknown. Terraform plans again when it knows them.
-    let members_change = same_authority && (overlap || after.get(DATASTORE.endpoint()).is_unknown());
-    before.is_null() == after.is_null() && (old == new || members_change)
+    keeps_ca && (keeps_a_member || after.get(DATASTORE.endpoint()).is_unknown())
+}
+
+fn endpoints_without_ports(datastore: &Value) -> BTreeSet<&str> {
+    let endpoints = datastore.known(DATASTORE.endpoint()).unwrap_or_default();
+    endpoints
+        .split(',')
+        .map(str::trim)
+        .map(|endpoint| match endpoint.rsplit_once(':') {
+            Some((host, port)) if port.parse::<u16>().is_ok() => host,
+            _ => endpoint,
+        })
+        .collect()
+}
+
+/// Whether all endpoints but the loopback address are HTTPS URLs with names in one domain.
+fn share_domain(endpoints: &BTreeSet<&str>) -> bool {
+    let mut domains = endpoints
+        .iter()
+        .filter(|endpoint| **endpoint != "https://127.0.0.1")
+        .map(|endpoint| {
+            let (_, domain) = endpoint.strip_prefix("https://")?.split_once('.')?;
+            Some(domain)
+        });
+    let Some(first_domain) = domains.next().flatten() else {
+        return false;
+    };
+    first_domain.contains(char::is_alphabetic) && domains.all(|domain| domain == Some(first_domain))
 }
 
 impl K3sClusterModel {
@@ -88,59 +110,53 @@ impl K3sClusterModel {
 
 /// Builds the topology of a k3s cluster block, or of a server's `cluster`. `None` while a needed value is unknown, or
 /// if there are errors.
-pub fn topology(block: &Value, at: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
+pub fn topology(block: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
     // Members of k3s have no DNS names, so the domain doesn't matter.
     let as_cluster = object!(CLUSTER {
         name: block.get(K3S_CLUSTER.name()).clone(),
         servers: block.get(K3S_CLUSTER.servers()).clone()
     });
-    let topology = cluster::topology(&as_cluster, at, diagnostics)?;
-    if let Some(server) = topology.servers().values().find(|server| server.outbound_only)
+    let topology = cluster::topology(&as_cluster, path, diagnostics)?;
+    if let Some(refusal) = refuse_unsupported_server(block, &topology, path) {
+        diagnostics.push(refusal);
+        return None;
+    }
+    (!block.get(K3S_CLUSTER.remote_agents()).is_unknown()).then_some(topology)
+}
+
+/// Refuses the first server that could run an etcd member, but not k3s.
+fn refuse_unsupported_server(block: &Value, topology: &Topology, path: &Path) -> Option<Diagnostic> {
+    let server_path = |server: &Server| path.join(K3S_CLUSTER.servers()).key(server.name.as_str());
+    let servers = || topology.servers().values();
+
+    if let Some(server) = servers().find(|server| server.outbound_only)
         && has_embedded_etcd(block) == Some(false)
     {
         let detail = "Pods and agents can't reach an API server on an outbound_only server. With a `datastore`, run only an etcd_member on this \
             server, and leave the server out of the k3s cluster.";
-        let place = at
-            .join(K3S_CLUSTER.servers())
-            .key(server.name.as_str())
-            .join(SERVER.outbound_only());
-        diagnostics.push(
-            Diagnostic::error(
-                "A k3s cluster with a datastore can't have an outbound_only server",
-                detail,
-            )
-            .at(place),
-        );
-        return None;
+        let summary = "A k3s cluster with a datastore can't have an outbound_only server";
+        return Some(Diagnostic::error(summary, detail).at(server_path(server).join(SERVER.outbound_only())));
     }
-    let mut servers = topology.servers().values();
-    if let Some(server) = servers.find(|server| server.public_dns_name().is_some()) {
+
+    if let Some(server) = servers().find(|server| server.public_dns_name().is_some()) {
         let detail =
             "The public_address of a k3s server must be an IP address, because Kubernetes passes it to nodes and pods.";
-        let place = at
-            .join(K3S_CLUSTER.servers())
-            .key(server.name.as_str())
-            .join(SERVER.public_address());
-        diagnostics.push(Diagnostic::error("A k3s server can't have a DNS name as public_address", detail).at(place));
-        return None;
+        let summary = "A k3s server can't have a DNS name as public_address";
+        return Some(Diagnostic::error(summary, detail).at(server_path(server).join(SERVER.public_address())));
     }
-    let remote_agents = block.get(K3S_CLUSTER.remote_agents());
-    let mut servers = topology.servers().values();
-    if *remote_agents == Value::from(true)
-        && let Some(server) = servers.find(|server| !server.outbound_only && server.public_ip().is_none())
+
+    if block.known(K3S_CLUSTER.remote_agents()) == Some(true)
+        && let Some(server) = servers().find(|server| !server.outbound_only && server.public_ip().is_none())
     {
         let detail = format!(
             "With `remote_agents`, agents of other networks connect to every server. Give server {} a public_address.",
             server.name
         );
-        let place = at
-            .join(K3S_CLUSTER.servers())
-            .key(server.name.as_str())
-            .join(SERVER.public_address());
-        diagnostics.push(Diagnostic::error("Remote agents can't reach a server", detail).at(place));
-        return None;
+        let summary = "Remote agents can't reach a server";
+        return Some(Diagnostic::error(summary, detail).at(server_path(server).join(SERVER.public_address())));
     }
-    (!remote_agents.is_unknown()).then_some(topology)
+
+    None
 }
 
 /// Whether k3s runs etcd itself; `None` while that is not known.
@@ -157,7 +173,7 @@ pub fn build_virtual_address_translation(
     block: &Value,
     topology: &Topology,
     assigned: &Value,
-    at: &Path,
+    path: &Path,
     diagnostics: &mut Diagnostics,
 ) -> Option<K3sAddressTranslation> {
     let pool = match block.get(K3S_CLUSTER.pool()) {
@@ -167,7 +183,7 @@ pub fn build_virtual_address_translation(
     let pool = match pool {
         Ok(pool) => pool,
         Err(error) => {
-            diagnostics.push(Diagnostic::error("Invalid pool", error.to_string()).at(at.join(K3S_CLUSTER.pool())));
+            diagnostics.push(Diagnostic::error("Invalid pool", error.to_string()).at(path.join(K3S_CLUSTER.pool())));
             return None;
         }
     };
@@ -182,15 +198,15 @@ pub fn build_virtual_address_translation(
         Ok(translation) => Some(translation),
         Err(errors) => {
             for error in errors {
-                let path = match error.server_and_field() {
-                    None => at.join(K3S_CLUSTER.pool()),
-                    Some((server, field)) => at
+                let error_path = match error.server_and_field() {
+                    None => path.join(K3S_CLUSTER.pool()),
+                    Some((server, field)) => path
                         .join(K3S_CLUSTER.servers())
                         .key(server.as_str())
                         .join(server::attribute_for_topology_field(field)),
                 };
                 let summary = "The member addresses of these servers can't be translated";
-                diagnostics.push(Diagnostic::error(summary, error.to_string()).at(path));
+                diagnostics.push(Diagnostic::error(summary, error.to_string()).at(error_path));
             }
             None
         }
@@ -213,13 +229,13 @@ mod tests {
 
     #[test]
     fn another_port_is_the_same_datastore() {
-        let at = |endpoint: &str| Value::object([("endpoint", endpoint.into())]);
-        let before = at("https://127.0.0.1:2379");
+        let path = |endpoint: &str| Value::object([("endpoint", endpoint.into())]);
+        let before = path("https://127.0.0.1:2379");
         for (same, after) in [
-            (true, at("https://127.0.0.1:2389")),
-            (true, at("https://127.0.0.1:2379, https://127.0.0.1:2389")),
-            (false, at("https://10.0.0.2:2379")),
-            (false, at("postgres://k3s@127.0.0.1:5432/k3s")),
+            (true, path("https://127.0.0.1:2389")),
+            (true, path("https://127.0.0.1:2379, https://127.0.0.1:2389")),
+            (false, path("https://10.0.0.2:2379")),
+            (false, path("postgres://k3s@127.0.0.1:5432/k3s")),
             (false, Value::Null),
         ] {
             assert_eq!(is_same_datastore(&before, &after), same);
@@ -228,16 +244,16 @@ mod tests {
 
     #[test]
     fn changed_members_under_one_ca_are_the_same_datastore() {
-        let at =
+        let path =
             |endpoint: Value, authority: &str| Value::object([("endpoint", endpoint), ("ca_file", authority.into())]);
-        let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");
+        let before = path("https://a1.main:2379,https://b1.main:2379".into(), "ca");
         for (same, after) in [
-            (true, at("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
-            (false, at("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
-            (true, at(Value::Unknown, "ca")),
-            (false, at("https://a1.main:2379,https://c1.main:2379".into(), "other")),
-            (false, at("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
-            (false, at("https://a1.other:2379".into(), "ca")),
+            (true, path("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
+            (false, path("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
+            (true, path(Value::Unknown, "ca")),
+            (false, path("https://a1.main:2379,https://c1.main:2379".into(), "other")),
+            (false, path("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
+            (false, path("https://a1.other:2379".into(), "ca")),
         ] {
             assert_eq!(is_same_datastore(&before, &after), same, "{after:?}");
         }

@@ -17,9 +17,9 @@ impl PreflightModel {
     }
 
     /// Whether the preflight check with this name is enabled, as it is by default.
-    pub fn is_check_enabled(&self, check: &str) -> bool {
-        debug_assert!(CHECKS.iter().any(|known| known.name == check));
-        self.switches.get(check) != Some(&Some(false))
+    pub fn is_check_enabled(&self, name: &str) -> bool {
+        debug_assert!(CHECKS.iter().any(|check| check.name == name));
+        self.switches.get(name) != Some(&Some(false))
     }
 
     /// Whether the preflight has the servers connect to each other's peer ports.
@@ -36,12 +36,12 @@ impl PreflightModel {
 /// The servers that stay on their machine while the plan changes their peer port.
 pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
-    let moved = servers.filter(|(name, server)| {
-        let before = prior.get(CLUSTER.servers()).entry(name);
+    let changed_servers = servers.filter(|(name, server)| {
+        let prior_server = prior.get(CLUSTER.servers()).entry(name);
         let port = |block: &Value| block.known(SERVER.peer_port());
-        !before.is_null() && !may_be_another_machine(before, server) && port(before) != port(server)
+        !prior_server.is_null() && !may_be_another_machine(prior_server, server) && port(prior_server) != port(server)
     });
-    moved.map(|(name, _)| name.clone()).collect()
+    changed_servers.map(|(name, _)| name.clone()).collect()
 }
 
 /// The servers that a plan needs a preflight for: all of them if the cluster is to be bootstrapped, else those that are
@@ -49,12 +49,12 @@ pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<St
 pub fn servers_needing_preflight(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
     let servers = planned.known(CLUSTER.servers())?;
     let bootstraps = prior.is_null() || prior.known(CLUSTER.founding()) == Some(PHASE_NEEDS_NEW_PERMITS);
-    let fresh = servers.iter().filter(|(name, server)| {
-        let before = prior.get(CLUSTER.servers()).entry(name);
+    let changed_servers = servers.iter().filter(|(name, server)| {
+        let prior_server = prior.get(CLUSTER.servers()).entry(name);
         bootstraps
-            || before.is_null()
-            || may_be_another_machine(before, server)
-            || ssh_link_settings_change(before, server)
+            || prior_server.is_null()
+            || may_be_another_machine(prior_server, server)
+            || ssh_link_settings_change(prior_server, server)
     });
-    Some(fresh.map(|(name, _)| name.clone()).collect())
+    Some(changed_servers.map(|(name, _)| name.clone()).collect())
 }

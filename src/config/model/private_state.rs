@@ -106,7 +106,7 @@ impl PrivateFlag {
     }
 
     fn parse(code: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|note| note.stored_text() == code)
+        Self::ALL.into_iter().find(|flag| flag.stored_text() == code)
     }
 }
 
@@ -168,32 +168,22 @@ impl PrivateState {
 
     /// Decodes private state from JSON, or from the legacy format of space-separated tokens.
     pub fn decode(private: &[u8]) -> Self {
-        if let Some(written) = parse_if_json::<PrivateStateJson>(private) {
+        if let Some(json) = parse_if_json::<PrivateStateJson>(private) {
             return Self {
-                terraform_object_id: written
-                    .terraform_object_id
-                    .as_deref()
-                    .and_then(TerraformObjectId::parse),
-                access_resource_to_create: written.access_resource_to_create,
-                run_id_of_delete_plan: written.run_id_of_delete_plan,
-                planned_restart_reasons: written.planned_restart_reasons,
-                listed_at: written.listed_at,
-                flags: written
-                    .flags
-                    .iter()
-                    .filter_map(|code| PrivateFlag::parse(code))
-                    .collect(),
+                terraform_object_id: json.terraform_object_id.as_deref().and_then(TerraformObjectId::parse),
+                access_resource_to_create: json.access_resource_to_create,
+                run_id_of_delete_plan: json.run_id_of_delete_plan,
+                planned_restart_reasons: json.planned_restart_reasons,
+                listed_at: json.listed_at,
+                flags: json.flags.iter().filter_map(|code| PrivateFlag::parse(code)).collect(),
             };
         }
         let text = String::from_utf8_lossy(private);
-        let words = || text.split_ascii_whitespace();
+        let tokens = || text.split_ascii_whitespace();
         Self {
-            access_resource_to_create: None,
-            run_id_of_delete_plan: None,
-            planned_restart_reasons: None,
-            listed_at: None,
-            terraform_object_id: words().find_map(|word| TerraformObjectId::parse(word.strip_prefix("object=")?)),
-            flags: words().filter_map(PrivateFlag::parse).collect(),
+            terraform_object_id: tokens().find_map(|token| TerraformObjectId::parse(token.strip_prefix("object=")?)),
+            flags: tokens().filter_map(PrivateFlag::parse).collect(),
+            ..Self::default()
         }
     }
 
@@ -202,39 +192,39 @@ impl PrivateState {
         if *self == Self::default() {
             return Vec::new();
         }
-        let written = PrivateStateJson {
+        let json = PrivateStateJson {
             version: FORMAT_VERSION,
             terraform_object_id: self.terraform_object_id.as_ref().map(ToString::to_string),
             access_resource_to_create: self.access_resource_to_create.clone(),
             run_id_of_delete_plan: self.run_id_of_delete_plan.clone(),
             planned_restart_reasons: self.planned_restart_reasons.clone(),
             listed_at: self.listed_at,
-            flags: self.flags.iter().map(|note| note.stored_text().to_owned()).collect(),
+            flags: self.flags.iter().map(|flag| flag.stored_text().to_owned()).collect(),
         };
-        serde_json::to_vec(&written).unwrap_or_default()
+        serde_json::to_vec(&json).unwrap_or_default()
     }
 
-    pub fn has_flag(&self, note: PrivateFlag) -> bool {
-        self.flags.contains(&note)
+    pub fn has_flag(&self, flag: PrivateFlag) -> bool {
+        self.flags.contains(&flag)
     }
 
-    pub fn with_flag(mut self, note: PrivateFlag) -> Self {
-        self.flags.insert(note);
+    pub fn with_flag(mut self, flag: PrivateFlag) -> Self {
+        self.flags.insert(flag);
         self
     }
 
-    /// Sets the flag if `holds` is true, and clears it otherwise. A failed delete keeps its private state, so a flag
+    /// Sets the flag if `is_set` is true, and clears it otherwise. A failed delete keeps its private state, so a flag
     /// from an earlier plan may be there.
-    pub fn with_flag_set_to(self, holds: bool, note: PrivateFlag) -> Self {
-        if holds {
-            self.with_flag(note)
+    pub fn with_flag_set_to(self, is_set: bool, flag: PrivateFlag) -> Self {
+        if is_set {
+            self.with_flag(flag)
         } else {
-            self.without_flag(note)
+            self.without_flag(flag)
         }
     }
 
-    pub fn without_flag(mut self, note: PrivateFlag) -> Self {
-        self.flags.remove(&note);
+    pub fn without_flag(mut self, flag: PrivateFlag) -> Self {
+        self.flags.remove(&flag);
         self
     }
 
@@ -250,13 +240,12 @@ impl PrivateState {
     /// Returns the cluster plan that [`Self::with_cluster_plan_flags`] recorded, and the private state without it,
     /// since it holds for one run only.
     pub fn take_cluster_plan_flags(self) -> (PlannedClusterOutcome, Self) {
-        let plan = match (
-            self.has_flag(PrivateFlag::PlanKeepsCluster),
-            self.has_flag(PrivateFlag::ClusterNotPlannedYet),
-        ) {
-            (true, _) => PlannedClusterOutcome::Stays,
-            (false, true) => PlannedClusterOutcome::Unknown,
-            (false, false) => PlannedClusterOutcome::MayBeDestroyed,
+        let plan = if self.has_flag(PrivateFlag::PlanKeepsCluster) {
+            PlannedClusterOutcome::Stays
+        } else if self.has_flag(PrivateFlag::ClusterNotPlannedYet) {
+            PlannedClusterOutcome::Unknown
+        } else {
+            PlannedClusterOutcome::MayBeDestroyed
         };
         (
             plan,
@@ -338,8 +327,10 @@ impl ClusterPrivateState {
 /// Parses private state as JSON; malformed JSON gives the default. `None` for the legacy format, which never begins
 /// with a brace.
 fn parse_if_json<T: DeserializeOwned + Default>(private: &[u8]) -> Option<T> {
-    let read = private.starts_with(b"{").then(|| serde_json::from_slice(private))?;
-    Some(read.unwrap_or_else(|error| {
+    if !private.starts_with(b"{") {
+        return None;
+    }
+    Some(serde_json::from_slice(private).unwrap_or_else(|error| {
         tracing::warn!(%error, "the private state can't be read, and is taken to be empty");
         T::default()
     }))
@@ -367,8 +358,8 @@ mod tests {
         let less = private_state.without_flag(PrivateFlag::PlanCreatesResource);
         assert!(!less.has_flag(PrivateFlag::PlanCreatesResource) && less.has_flag(PrivateFlag::PlanKeepsCluster));
         assert_eq!(PrivateState::default().encode(), b"", "nothing to keep");
-        for note in PrivateFlag::ALL {
-            let one = PrivateState::default().with_flag(note);
+        for flag in PrivateFlag::ALL {
+            let one = PrivateState::default().with_flag(flag);
             assert_eq!(PrivateState::decode(&one.encode()), one);
         }
     }

@@ -8,48 +8,54 @@ use std::collections::BTreeMap;
 /// Maps each server name that the plan moves onto the machine of another name to that previous name, as far as
 /// addresses are known. A plain rename, to a new name from one that leaves the cluster, is not included.
 pub fn names_moved_to_other_servers_machines(prior: &Value, planned: &Value) -> BTreeMap<String, String> {
-    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
+    let (Some(prior_servers), Some(planned_servers)) =
+        (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers()))
+    else {
         return BTreeMap::new();
     };
-    let mut shifted = BTreeMap::new();
-    for (name, server) in after {
-        let own = before.get(name);
-        if own.is_some_and(|own| share_ssh_route_or_private_address(own, server)) {
+    let mut previous_names = BTreeMap::new();
+    for (name, server) in planned_servers {
+        let namesake = prior_servers.get(name);
+        if namesake.is_some_and(|namesake| share_ssh_route_or_private_address(namesake, server)) {
             continue;
         }
-        let there = before
-            .iter()
-            .find(|(other, there)| *other != name && share_ssh_route_or_private_address(there, server));
-        if let Some((other, _)) = there
-            && (own.is_some() || after.contains_key(other))
+        let same_machine = prior_servers.iter().find(|(prior_name, prior_server)| {
+            *prior_name != name && share_ssh_route_or_private_address(prior_server, server)
+        });
+        if let Some((prior_name, _)) = same_machine
+            && (namesake.is_some() || planned_servers.contains_key(prior_name))
         {
-            shifted.insert(name.clone(), other.clone());
+            previous_names.insert(name.clone(), prior_name.clone());
         }
     }
-    shifted
+    previous_names
 }
 
 /// Whether the plan gives an existing machine a server name that the cluster did not have.
 pub fn renames_a_machine(prior: &Value, planned: &Value) -> bool {
-    let (Some(before), Some(after)) = (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers())) else {
+    let (Some(prior_servers), Some(planned_servers)) =
+        (prior.known(CLUSTER.servers()), planned.known(CLUSTER.servers()))
+    else {
         return false;
     };
-    let mut new = after.iter().filter(|(name, _)| !before.contains_key(*name));
-    new.any(|(_, server)| {
-        before
+    let mut added_servers = planned_servers
+        .iter()
+        .filter(|(name, _)| !prior_servers.contains_key(*name));
+    added_servers.any(|(_, server)| {
+        prior_servers
             .values()
-            .any(|there| share_ssh_route_or_private_address(there, server))
+            .any(|prior_server| share_ssh_route_or_private_address(prior_server, server))
     })
 }
 
 /// Decodes the servers of a plan, by name. Servers whose required values are unknown are left out.
 pub fn planned_server_models(planned: &Value) -> BTreeMap<String, ServerModel> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();
-    let known = servers.filter_map(|(name, server)| {
+    let models = servers.filter_map(|(name, server)| {
         let model = from_value::<ServerModel>(&server.unknown_as_null()).ok()?;
         Some((name.clone(), model))
     });
-    known.collect()
+    models.collect()
 }
 
 #[cfg(test)]
@@ -68,46 +74,52 @@ mod tests {
         Value::object([("servers", Value::Map(servers.iter().map(server).collect()))])
     }
 
-    fn moved_name_pairs(before: &[(&str, u8)], after: &[(&str, u8)]) -> Vec<(String, String)> {
-        names_moved_to_other_servers_machines(&cluster_with_servers(before), &cluster_with_servers(after))
-            .into_iter()
-            .collect()
+    fn moved_name_pairs(prior_servers: &[(&str, u8)], planned_servers: &[(&str, u8)]) -> Vec<(String, String)> {
+        names_moved_to_other_servers_machines(
+            &cluster_with_servers(prior_servers),
+            &cluster_with_servers(planned_servers),
+        )
+        .into_iter()
+        .collect()
     }
 
     #[test]
     fn removing_the_first_of_a_count_shifts_all_names() {
         let pair = |one: &str, other: &str| (one.to_owned(), other.to_owned());
-        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
+        let prior_servers = [("s0", 10), ("s1", 11), ("s2", 12)];
         assert_eq!(
-            moved_name_pairs(&before, &[("s0", 11), ("s1", 12)]),
+            moved_name_pairs(&prior_servers, &[("s0", 11), ("s1", 12)]),
             [pair("s0", "s1"), pair("s1", "s2")]
         );
         assert_eq!(
-            moved_name_pairs(&before, &[("s0", 11), ("s1", 10), ("s2", 12)]),
+            moved_name_pairs(&prior_servers, &[("s0", 11), ("s1", 10), ("s2", 12)]),
             [pair("s0", "s1"), pair("s1", "s0")]
         );
         // A second name for a machine that keeps its first one.
         assert_eq!(
-            moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
+            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
             [pair("t", "s1")]
         );
     }
 
     #[test]
     fn plain_renames_and_new_machines_shift_no_name() {
-        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
-        assert_eq!(moved_name_pairs(&before, &[("s1", 11), ("s2", 12)]), []);
-        assert_eq!(moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("t", 12)]), []);
+        let prior_servers = [("s0", 10), ("s1", 11), ("s2", 12)];
+        assert_eq!(moved_name_pairs(&prior_servers, &[("s1", 11), ("s2", 12)]), []);
+        assert_eq!(
+            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 11), ("t", 12)]),
+            []
+        );
         assert!(renames_a_machine(
-            &cluster_with_servers(&before),
+            &cluster_with_servers(&prior_servers),
             &cluster_with_servers(&[("s0", 10), ("s1", 11), ("t", 12)])
         ));
         assert_eq!(
-            moved_name_pairs(&before, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
+            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
             []
         );
         assert!(!renames_a_machine(
-            &cluster_with_servers(&before),
+            &cluster_with_servers(&prior_servers),
             &cluster_with_servers(&[("s0", 10), ("s1", 21), ("t", 13)])
         ));
     }

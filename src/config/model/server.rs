@@ -24,15 +24,15 @@ pub fn servers_with_changed_ssh_route(
     before: &BTreeMap<String, ServerModel>,
     after: &BTreeMap<String, ServerModel>,
 ) -> BTreeSet<String> {
-    let way = |server: &ServerModel| {
+    let route = |server: &ServerModel| {
         let ssh = server.ssh.clone().unwrap_or_default();
         let host = ssh.host.unwrap_or_else(|| server.default_ssh_address().to_owned());
         (host, ssh.port, ssh.bastion.map(|bastion| bastion.host))
     };
-    let moved = after
+    let changed_servers = after
         .iter()
-        .filter(|(name, now)| before.get(*name).is_some_and(|old| way(old) != way(now)));
-    moved.map(|(name, _)| name.clone()).collect()
+        .filter(|(name, new)| before.get(*name).is_some_and(|old| route(old) != route(new)));
+    changed_servers.map(|(name, _)| name.clone()).collect()
 }
 
 /// The attribute of a server that a topology error refers to.
@@ -63,57 +63,64 @@ pub fn address_and_host_key_attributes() -> [Field; 6] {
 /// Whether the planned server may be a different machine than the prior one: its addresses, SSH route, host key,
 /// `instance_id` or `machine_revision` change.
 pub fn may_be_another_machine(prior: &Value, planned: &Value) -> bool {
-    let differs = |name: &Field| prior.get(name) != planned.get(name);
-    let moved = address_and_host_key_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
-    !prior.is_null() && (moved || has_another_instance_id(prior, planned))
+    let differs = |field: &Field| prior.get(field) != planned.get(field);
+    let has_moved =
+        address_and_host_key_attributes().iter().any(differs) || differs(&SERVER.machine_revision().untyped());
+    !prior.is_null() && (has_moved || has_another_instance_id(prior, planned))
 }
 
 /// Whether `instance_id` changes, by which the user declares a new machine. Only adding or removing the ID does not
 /// count.
 pub fn has_another_instance_id(prior: &Value, planned: &Value) -> bool {
-    let (before, after) = (prior.get(SERVER.instance_id()), planned.get(SERVER.instance_id()));
+    let before = prior.get(SERVER.instance_id());
+    let after = planned.get(SERVER.instance_id());
     !before.is_null() && !after.is_null() && before != after
 }
 
 /// Whether `outbound_only` or `ssh_link` changes, so that other networks start or stop reaching the server through an
 /// SSH link.
 pub fn ssh_link_settings_change(prior: &Value, planned: &Value) -> bool {
-    let is = |server: &Value, name: &Field<bool>| server.known(name) == Some(true);
-    let ways = [SERVER.outbound_only(), SERVER.ssh_link()];
-    !prior.is_null() && ways.iter().any(|name| is(prior, name) != is(planned, name))
+    let is_enabled = |server: &Value, field: &Field<bool>| server.known(field) == Some(true);
+    let fields = [SERVER.outbound_only(), SERVER.ssh_link()];
+    !prior.is_null()
+        && fields
+            .iter()
+            .any(|field| is_enabled(prior, field) != is_enabled(planned, field))
 }
 
 /// Whether two servers are known to be at the same location: the same SSH route, or the same private address in one
 /// network.
-pub fn share_ssh_route_or_private_address(one: &Value, other: &Value) -> bool {
-    let known = |value: &Value| value.as_str().map(str::to_owned);
-    let way = |server: &Value| {
-        let host = server.get(SERVER.ssh().host());
-        let public = server.get(SERVER.public_address());
-        let parts = [
-            host,
-            public,
-            server.get(SERVER.ssh().port()),
-            server.get(SERVER.ssh().bastion().host()),
-        ];
-        if parts.iter().any(|part| part.is_unknown()) {
-            return None;
-        }
-        let host = known(host).or_else(|| known(public));
-        Some((
-            host.or_else(|| known(server.get(SERVER.private_address())))?,
-            server.known(SERVER.ssh().port()),
-            known(server.get(SERVER.ssh().bastion().host())),
-        ))
-    };
-    let private = |server: &Value| {
-        Some((
-            known(server.get(SERVER.network()))?,
-            known(server.get(SERVER.private_address()))?,
-        ))
-    };
-    let same_way = way(one).is_some_and(|one| way(other) == Some(one));
-    same_way || private(one).is_some_and(|one| private(other) == Some(one))
+pub fn share_ssh_route_or_private_address(server: &Value, other: &Value) -> bool {
+    let shares = |field: Field<String>| server.known(field).is_some() && server.known(field) == other.known(field);
+    let shares_route = known_ssh_route(server).is_some_and(|route| known_ssh_route(other) == Some(route));
+    shares_route || (shares(SERVER.network()) && shares(SERVER.private_address()))
+}
+
+#[derive(PartialEq)]
+struct SshRoute<'a> {
+    host: &'a str,
+    port: Option<i64>,
+    bastion_host: Option<&'a str>,
+}
+
+/// How SSH reaches a server. `None` while a part of that is unknown.
+fn known_ssh_route(server: &Value) -> Option<SshRoute<'_>> {
+    let host = server.get(SERVER.ssh().host());
+    let public_address = server.get(SERVER.public_address());
+    let port = server.get(SERVER.ssh().port());
+    let bastion_host = server.get(SERVER.ssh().bastion().host());
+    if [host, public_address, port, bastion_host]
+        .into_iter()
+        .any(Value::is_unknown)
+    {
+        return None;
+    }
+    let private_address = server.known(SERVER.private_address());
+    Some(SshRoute {
+        host: host.as_str().or(public_address.as_str()).or(private_address)?,
+        port: port.as_i64(),
+        bastion_host: bastion_host.as_str(),
+    })
 }
 
 /// A server's addresses as text for a message, in the syntax of the configuration.
@@ -142,26 +149,22 @@ pub fn planned_bastion_host_key(prior: &Value, planned: &Value) -> Value {
 /// Converts a server's value, which may have unknowns, to the topology's [`Server`]. `None` if a needed value is
 /// unknown or invalid; errors are reported on the attributes below `path`.
 pub fn to_topology_server(server_value: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Server> {
-    let mut fields = ServerFieldParser {
+    let mut parser = ServerFieldParser {
         server_value,
         path,
         diagnostics,
         all_known_and_valid: true,
     };
-    let name = fields.parse(SERVER.name(), |text| {
-        ServerName::parse(text).map_err(|error| error.to_string())
-    });
-    let network = fields.parse(SERVER.network(), |text| {
-        NetworkName::parse(text).map_err(|error| error.to_string())
-    });
-    let private_address = fields.parse(SERVER.private_address(), parse_address);
-    let public_address = fields.parse(SERVER.public_address(), str::parse);
-    let egress_addresses = fields.parse_addresses(SERVER.egress_addresses());
-    let outbound_only = fields.parse_bool(SERVER.outbound_only());
-    let ssh_link_forwards_own_sshd = fields.parse_bool(SERVER.ssh_link());
-    let peer_port = fields.parse_port(SERVER.peer_port(), DEFAULT_PEER_PORT);
-    let client_port = fields.parse_port(SERVER.client_port(), DEFAULT_CLIENT_PORT);
-    if !fields.all_known_and_valid {
+    let name = parser.parse(SERVER.name(), ServerName::parse);
+    let network = parser.parse(SERVER.network(), NetworkName::parse);
+    let private_address = parser.parse(SERVER.private_address(), parse_address);
+    let public_address = parser.parse(SERVER.public_address(), str::parse);
+    let egress_addresses = parser.parse_addresses(SERVER.egress_addresses());
+    let outbound_only = parser.parse_bool(SERVER.outbound_only());
+    let ssh_link_forwards_own_sshd = parser.parse_bool(SERVER.ssh_link());
+    let peer_port = parser.parse_port(SERVER.peer_port(), DEFAULT_PEER_PORT);
+    let client_port = parser.parse_port(SERVER.client_port(), DEFAULT_CLIENT_PORT);
+    if !parser.all_known_and_valid {
         return None;
     }
     Some(Server {
@@ -191,40 +194,40 @@ struct ServerFieldParser<'a> {
 }
 
 impl ServerFieldParser<'_> {
-    fn parse<T>(&mut self, name: Field<String>, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        let value = self.server_value.get(name);
+    fn parse<T, E: ToString>(&mut self, field: Field<String>, parse: impl Fn(&str) -> Result<T, E>) -> Option<T> {
+        let value = self.server_value.get(field);
         self.all_known_and_valid &= !value.is_unknown();
         match parse(value.as_str()?) {
             Ok(parsed) => Some(parsed),
             Err(problem) => {
-                self.report_error(self.path.join(name), problem);
+                self.report_error(self.path.join(field), problem.to_string());
                 None
             }
         }
     }
 
-    fn parse_addresses(&mut self, name: Field<Vec<Value>>) -> Vec<IpAddr> {
-        let value = self.server_value.get(name);
+    fn parse_addresses(&mut self, field: Field<Vec<Value>>) -> Vec<IpAddr> {
+        let value = self.server_value.get(field);
         self.all_known_and_valid &= value.is_wholly_known();
         let mut addresses = Vec::new();
         for (position, item) in (0i64..).zip(value.as_list().unwrap_or_default()) {
             match item.as_str().map(parse_address) {
                 Some(Ok(address)) => addresses.push(address),
-                Some(Err(problem)) => self.report_error(self.path.join(name).index(position), problem),
+                Some(Err(problem)) => self.report_error(self.path.join(field).index(position), problem),
                 None => {}
             }
         }
         addresses
     }
 
-    fn parse_bool(&mut self, name: Field<bool>) -> bool {
-        let value = self.server_value.get(name);
+    fn parse_bool(&mut self, field: Field<bool>) -> bool {
+        let value = self.server_value.get(field);
         self.all_known_and_valid &= !value.is_unknown();
         value.as_bool() == Some(true)
     }
 
-    fn parse_port(&mut self, name: Field<i64>, default: i64) -> Option<u16> {
-        let value = self.server_value.get(name);
+    fn parse_port(&mut self, field: Field<i64>, default: i64) -> Option<u16> {
+        let value = self.server_value.get(field);
         self.all_known_and_valid &= !value.is_unknown();
         let number = match value {
             Value::Null => Some(default),
@@ -238,7 +241,7 @@ impl ServerFieldParser<'_> {
         if port.is_none() {
             let number = number.map_or("this number".to_owned(), |number| number.to_string());
             self.report_error(
-                self.path.join(name),
+                self.path.join(field),
                 format!("{number} is not a port: it has to be between 1 and 65535"),
             );
         }

@@ -28,15 +28,15 @@ const CLUSTER_ARGUMENT_COMPANION_NAMES: CompanionAttributeNames = CompanionAttri
 /// Marks `cluster` among a resource's attributes as remembered in private state, and adds the attributes of
 /// [`ClusterArgumentCompanions`].
 pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
-    let remember = |one: Attribute| {
-        if one.name == MEMBER.cluster().attribute_name() {
-            one.write_only_kept_in_private_state(CLUSTER_ARGUMENT_COMPANION_NAMES)
+    let mark_cluster = |attribute: Attribute| {
+        if attribute.name == MEMBER.cluster().attribute_name() {
+            attribute.write_only_kept_in_private_state(CLUSTER_ARGUMENT_COMPANION_NAMES)
         } else {
-            one
+            attribute
         }
     };
-    let next = REFERENCE.attributes();
-    attributes.into_iter().map(remember).chain(next).collect()
+    let companions = REFERENCE.attributes();
+    attributes.into_iter().map(mark_cluster).chain(companions).collect()
 }
 
 /// Whether this attribute is one of [`ClusterArgumentCompanions`], which only accompany `cluster`.

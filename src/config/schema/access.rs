@@ -146,12 +146,12 @@ fn check_prefix(value: &Value) -> Option<Diagnostic> {
 }
 
 fn check_key_name(value: &Value) -> Option<Diagnostic> {
-    let is_unfit = value
+    let is_invalid = value
         .as_str()
         .is_some_and(|key| key.is_empty() || key.starts_with(RESERVED_PREFIX));
     let detail = "A key can't be empty, and can't begin with \"terraform-provider-etcd/\", where the provider keeps its lock and its ownership \
         records. Choose a different key.";
-    is_unfit.then(|| Diagnostic::error("This key can't be managed", detail))
+    is_invalid.then(|| Diagnostic::error("This key can't be managed", detail))
 }
 
 /// Decodes base64, ignoring padding and the line breaks that tools and heredocs insert. `None` if the text is not valid

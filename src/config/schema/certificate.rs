@@ -10,7 +10,7 @@ attributes! {
     /// them.
     pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested(cluster_argument_attributes(true))],
+        cluster: ClusterModel [required, nested(cluster_argument_attributes(|key| key.write_only().sensitive()))],
         /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
         /// client's user. Leave it out for a client of etcd's HTTP gateway, such as Patroni: with authentication
         /// enabled, the gateway refuses certificates that have a common name, and such a client logs in with a
@@ -45,14 +45,14 @@ pub fn resource_attributes() -> Vec<Attribute> {
 }
 
 pub fn ephemeral_attributes() -> Vec<Attribute> {
-    let lifetime = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
+    let lifetime_description = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![
         CERTIFICATE
             .cluster()
             .attribute()
-            .nested(cluster_argument_attributes(false)),
+            .nested(cluster_argument_attributes(Attribute::sensitive)),
         CERTIFICATE.common_name().attribute(),
-        CERTIFICATE.lifetime().attribute().describe(lifetime),
+        CERTIFICATE.lifetime().attribute().describe(lifetime_description),
         CERTIFICATE.client_ca_private_key().attribute(),
         CERTIFICATE.certificate_pem().attribute(),
         CERTIFICATE.private_key_pem().attribute(),
@@ -61,21 +61,22 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
     ]
 }
 
-fn cluster_argument_attributes(write_only: bool) -> Vec<Attribute> {
-    let key = |key: Attribute| Attribute { write_only, ..key }.sensitive();
-    let client = CLUSTER_CAS.client().optional_input_schema().nested(vec![
-        CA.certificate().optional_input_schema(),
-        key(CA
-            .private_key()
-            .described_input_schema("The private key of the CA, in PEM. It is not stored in the state of this block.")),
-        CA.trusted()
-            .described_input_schema("The CA certificates that clients must trust, in PEM."),
-        CA.next_certificate().optional_input_schema(),
-        key(CA.next_private_key().optional_input_schema()),
-    ]);
-    let text = "The client CA of the cluster.";
+/// The nested attributes of `cluster`. `protect` marks those that hold a private key.
+fn cluster_argument_attributes(protect: fn(Attribute) -> Attribute) -> Vec<Attribute> {
+    let client =
+        CLUSTER_CAS.client().optional_input_schema().nested(vec![
+            CA.certificate().optional_input_schema(),
+            protect(CA.private_key().described_input_schema(
+                "The private key of the CA, in PEM. It is not stored in the state of this block.",
+            )),
+            CA.trusted()
+                .described_input_schema("The CA certificates that clients must trust, in PEM."),
+            CA.next_certificate().optional_input_schema(),
+            protect(CA.next_private_key().optional_input_schema()),
+        ]);
+    let description = "The client CA of the cluster.";
     cluster_argument_with([CLUSTER
         .certificate_authorities()
-        .described_input_schema(text)
+        .described_input_schema(description)
         .nested(vec![client])])
 }

@@ -319,35 +319,39 @@ impl AttributeRustType for AdvertisedClientUrlKind {
 }
 
 fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
-    let text = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
+    let detail = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
     from_value::<AdvertisedClientUrlKind>(value)
         .err()
-        .map(|_| Diagnostic::error("Invalid advertise_to_clients", text))
+        .map(|_| Diagnostic::error("Invalid advertise_to_clients", detail))
 }
 
 fn check_extra_names(value: &Value) -> Option<Diagnostic> {
-    let wrong = |name: &str| {
+    let find_problem = |name: &str| {
         let name = name.to_ascii_lowercase();
         let error = name.strip_prefix("*.").unwrap_or(&name).parse::<IpOrDnsName>().err();
         // Installers issue names without a domain, such as `etcd-1`.
         error.filter(|_| Domain::parse(&name).is_err())
     };
-    let why = value.as_list()?.iter().filter_map(Value::as_str).find_map(wrong)?;
-    Some(Diagnostic::error("Invalid extra_names", format!("{why}.")))
+    let problem = value
+        .as_list()?
+        .iter()
+        .filter_map(Value::as_str)
+        .find_map(find_problem)?;
+    Some(Diagnostic::error("Invalid extra_names", format!("{problem}.")))
 }
 
 fn check_bump_revision(value: &Value) -> Option<Diagnostic> {
-    let text = "`bump_revision` has to be a whole number from 0 to 1000000000000000, because etcd's revisions end at 2^63. 0 keeps the snapshot's \
+    let detail = "`bump_revision` has to be a whole number from 0 to 1000000000000000, because etcd's revisions end at 2^63. 0 keeps the snapshot's \
         revision.";
-    checks::check_whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", text)
+    checks::check_whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", detail)
 }
 
-/// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by `further`.
-pub fn cluster_argument_with(further: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
+/// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by `extra_attributes`.
+pub fn cluster_argument_with(extra_attributes: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
     let name = CLUSTER.name().optional_input_schema().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]
         .into_iter()
-        .chain(further)
+        .chain(extra_attributes)
         .collect()
 }
 
@@ -368,11 +372,11 @@ pub fn leader_choice_attributes() -> Vec<Attribute> {
 
 /// The nested attributes of the `cluster` argument of a block that only reads the cluster, with the given attributes
 /// for each CA.
-pub fn cluster_argument_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Attribute> {
+pub fn cluster_argument_with_ca_attributes(ca_attributes: Vec<Attribute>) -> Vec<Attribute> {
     let peer = CLUSTER_CAS
         .peer()
         .described_input_schema("The peer CA, for connections between members.");
-    let both = [peer, CLUSTER_CAS.client().optional_input_schema()].map(|one| one.nested(authority.clone()));
+    let cas = [peer, CLUSTER_CAS.client().optional_input_schema()].map(|ca| ca.nested(ca_attributes.clone()));
     cluster_argument_with([
         CLUSTER.token().described_input_schema("The token of the cluster."),
         CLUSTER
@@ -384,25 +388,25 @@ pub fn cluster_argument_with_ca_attributes(authority: Vec<Attribute>) -> Vec<Att
         CLUSTER
             .certificate_authorities()
             .described_input_schema("The CAs of the cluster, without their private keys.")
-            .nested(both.into()),
+            .nested(cas.into()),
     ])
 }
 
 /// The nested attributes of a `cluster` argument with the CAs' certificates but not their keys, which would get into
 /// the block's state.
 pub fn cluster_argument_without_ca_keys() -> Vec<Attribute> {
-    let trusted = "The CA certificates that members and clients must trust, in PEM.";
+    let trusted_description = "The CA certificates that members and clients must trust, in PEM.";
     cluster_argument_with_ca_attributes(vec![
         CA.certificate().optional_input_schema(),
-        CA.trusted().described_input_schema(trusted),
+        CA.trusted().described_input_schema(trusted_description),
     ])
 }
 
 /// [`cluster_argument_without_ca_keys`] plus `adopted_from` and `restored`, for a block that also reaches members
 /// before they are adopted.
 pub fn cluster_argument_for_api_access() -> Vec<Attribute> {
-    let mut all = cluster_argument_without_ca_keys();
-    all.push(
+    let mut attributes = cluster_argument_without_ca_keys();
+    attributes.push(
         CLUSTER
             .adopted_from()
             .described_input_schema("The service that ran the members before this provider adopted them."),
@@ -411,11 +415,11 @@ pub fn cluster_argument_for_api_access() -> Vec<Attribute> {
         RESTORED.sha256().optional_input_schema(),
         RESTORED.revision().optional_input_schema(),
     ];
-    all.push(
+    attributes.push(
         CLUSTER
             .restored()
             .described_input_schema("The snapshot that the cluster was restored from.")
             .nested(snapshot.into()),
     );
-    all
+    attributes
 }

@@ -1,7 +1,5 @@
 //! The password for a `url` from which servers download a binary. It is write-only, since plans and states show `url`.
 
-use std::fmt::Write as _;
-
 use crate::config::declare::attributes;
 use crate::config::field::Field;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -23,11 +21,12 @@ const URL_PASSWORD_FIELD: Field<String> = DOWNLOAD.url_password_wo();
 
 /// Refuses a `url` that contains a password, and a `url_password_wo` whose `url` has no user name. `source` has both
 /// attributes.
-pub fn validate_url_and_password(source: &Value, at: &Path) -> Diagnostics {
-    let (Some(url), password) = (source.known(DOWNLOAD.url()), source.get(URL_PASSWORD_FIELD)) else {
+pub fn validate_url_and_password(source: &Value, path: &Path) -> Diagnostics {
+    let Some(url) = source.known(DOWNLOAD.url()) else {
         return Diagnostics::new();
     };
-    let text = match split_url_user(url) {
+    let password = source.get(URL_PASSWORD_FIELD);
+    let detail = match split_url_user(url) {
         Some((user, _)) if user.contains(':') => {
             format!(
                 "Plans and states show `url`, so it must not contain a password. Write the password in {URL_PASSWORD_FIELD}."
@@ -38,28 +37,32 @@ pub fn validate_url_and_password(source: &Value, at: &Path) -> Diagnostics {
         }
         _ => return Diagnostics::new(),
     };
-    Diagnostic::error("Invalid url", text)
-        .at(at.join(DOWNLOAD.url()))
+    Diagnostic::error("Invalid url", detail)
+        .at(path.join(DOWNLOAD.url()))
         .into()
 }
 
 /// Inserts the `url_password_wo` of `source`, percent-encoded, into the URL that the server downloads from.
 pub fn insert_password_into_url(url: &mut Option<String>, source: &Value) {
-    if let (Some(address), Some(password)) = (url.as_mut(), source.known(URL_PASSWORD_FIELD))
-        && let Some((name, rest)) = split_url_user(address)
+    if let Some(url) = url
+        && let Some(password) = source.known(URL_PASSWORD_FIELD)
+        && let Some((scheme, _)) = url.split_once("://")
+        && let Some((user, host_and_path)) = split_url_user(url)
     {
-        let begin = address.len() - rest.len() - name.len() - 1;
-        let encoded = password.bytes().fold(String::new(), |mut text, byte| {
-            // Cannot fail: it is written to a string.
-            let _ = match byte.is_ascii_alphanumeric() {
-                true => write!(text, "{}", char::from(byte)),
-                false => write!(text, "%{byte:02X}"),
-            };
-            text
-        });
-        let name = name.replace('@', "%40");
-        *address = format!("{}{name}:{encoded}@{rest}", &address[..begin]);
+        let user = user.replace('@', "%40");
+        *url = format!("{scheme}://{user}:{}@{host_and_path}", percent_encode(password));
     }
+}
+
+fn percent_encode(text: &str) -> String {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    text.bytes().map(encode).collect()
 }
 
 /// Splits a URL into its user and what follows the `@`. `None` if it has no user.

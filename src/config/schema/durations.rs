@@ -8,12 +8,23 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
-/// The allowed range of a duration attribute. Each bound is given as text for messages and in seconds.
+/// The allowed range of a duration attribute.
 #[derive(Clone, Copy, Debug)]
 pub struct DurationRange {
-    min_text_and_seconds: (&'static str, u64),
-    max_text_and_seconds: (&'static str, u64),
+    min: Bound,
+    max: Bound,
     example_for_messages: &'static str,
+}
+
+/// An inclusive end of a range, as text for messages and in seconds.
+#[derive(Clone, Copy, Debug)]
+struct Bound {
+    text: &'static str,
+    seconds: u64,
+}
+
+const fn bound(text: &'static str, seconds: u64) -> Bound {
+    Bound { text, seconds }
 }
 
 const SECONDS_PER_HOUR: u64 = 3600;
@@ -21,53 +32,53 @@ const SECONDS_PER_DAY: u64 = 24 * SECONDS_PER_HOUR;
 
 /// The allowed range of the timeout of an operation or a response.
 pub const TIMEOUT_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("1s", 1),
-    max_text_and_seconds: ("7d", 7 * SECONDS_PER_DAY),
+    min: bound("1s", 1),
+    max: bound("7d", 7 * SECONDS_PER_DAY),
     example_for_messages: "90s",
 };
 /// The allowed range of the timeout of one SSH connection attempt.
 pub const CONNECT_TIMEOUT_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("1s", 1),
-    max_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    min: bound("1s", 1),
+    max: bound("1h", SECONDS_PER_HOUR),
     example_for_messages: "15s",
 };
 /// The allowed range of the SSH keep-alive interval. SSH counts it in seconds, and gives up a connection after three
 /// intervals. libssh2 raises one second to two.
 pub const KEEP_ALIVE_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("2s", 2),
-    max_text_and_seconds: ("1h", SECONDS_PER_HOUR),
+    min: bound("2s", 2),
+    max: bound("1h", SECONDS_PER_HOUR),
     example_for_messages: "15s",
 };
 /// The allowed range of a client certificate's lifetime: at most that of the CAs that the provider creates.
 pub const CLIENT_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("1m", 60),
-    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    min: bound("1m", 60),
+    max: bound("3650d", 3650 * SECONDS_PER_DAY),
     example_for_messages: "720h",
 };
 /// The allowed range of how long before its expiry a client certificate is renewed.
 pub const CLIENT_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("0s", 0),
-    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    min: bound("0s", 0),
+    max: bound("3650d", 3650 * SECONDS_PER_DAY),
     example_for_messages: "240h",
 };
 /// The allowed range of `tls.certificate_lifetime`. Without that attribute, a member's certificates last as long as
 /// their CA.
 pub const MEMBER_CERT_LIFETIME_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("1h", SECONDS_PER_HOUR),
-    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    min: bound("1h", SECONDS_PER_HOUR),
+    max: bound("3650d", 3650 * SECONDS_PER_DAY),
     example_for_messages: "365d",
 };
 
 /// The allowed range of how long before its expiry a member's certificate is renewed.
 pub const MEMBER_RENEW_BEFORE_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("0s", 0),
-    max_text_and_seconds: ("182d", 182 * SECONDS_PER_DAY),
+    min: bound("0s", 0),
+    max: bound("182d", 182 * SECONDS_PER_DAY),
     example_for_messages: "720h",
 };
 /// The allowed range of a snapshot's `max_age`. "1m" is a minute and not a month, so it is refused.
 pub const SNAPSHOT_MAX_AGE_RANGE: DurationRange = DurationRange {
-    min_text_and_seconds: ("1h", SECONDS_PER_HOUR),
-    max_text_and_seconds: ("3650d", 3650 * SECONDS_PER_DAY),
+    min: bound("1h", SECONDS_PER_HOUR),
+    max: bound("3650d", 3650 * SECONDS_PER_DAY),
     example_for_messages: "30d",
 };
 
@@ -78,43 +89,41 @@ impl DurationRange {
     ///
     /// A message for the user if the text is not a duration, or is too short or too long.
     pub fn parse(&self, text: &str) -> Result<Duration, String> {
-        let parsed = humantime::parse_duration(text).map_err(|error| {
+        let duration = humantime::parse_duration(text).map_err(|error| {
             let example = self.example_for_messages;
             format!("{text:?} is not a duration ({error}). Write a number with a unit, such as \"{example}\": {self}.")
         })?;
-        let shortest = Duration::from_secs(self.min_text_and_seconds.1);
-        let longest = Duration::from_secs(self.max_text_and_seconds.1);
-        if (shortest..=longest).contains(&parsed) {
-            Ok(parsed)
-        } else if parsed < shortest {
+        let shortest = Duration::from_secs(self.min.seconds);
+        let longest = Duration::from_secs(self.max.seconds);
+        if (shortest..=longest).contains(&duration) {
+            Ok(duration)
+        } else if duration < shortest {
             Err(format!("{text:?} is too short: {self}."))
         } else {
             Err(format!("{text:?} is too long: {self}."))
         }
     }
 
-    /// Parses a duration in this range, and reports an error as a diagnostic on the attribute `at`.
+    /// Parses a duration in this range, and reports an error as a diagnostic on the attribute `path`.
     ///
     /// # Errors
     ///
     /// As [`Self::parse`].
-    pub fn parse_attribute(&self, text: &str, summary: &str, at: Path) -> Result<Duration, Diagnostic> {
-        self.parse(text).map_err(|why| Diagnostic::error(summary, why).at(at))
+    pub fn parse_attribute(&self, text: &str, summary: &str, path: Path) -> Result<Duration, Diagnostic> {
+        self.parse(text)
+            .map_err(|problem| Diagnostic::error(summary, problem).at(path))
     }
 
     /// The validator of a duration attribute: an error if `value` is a string, but not a duration in this range.
     pub fn check(&self, value: &Value, summary: &str) -> Option<Diagnostic> {
-        Some(Diagnostic::error(summary, self.parse(value.as_str()?).err()?))
+        let problem = self.parse(value.as_str()?).err()?;
+        Some(Diagnostic::error(summary, problem))
     }
 }
 
 impl fmt::Display for DurationRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "it has to be from {} to {}",
-            self.min_text_and_seconds.0, self.max_text_and_seconds.0
-        )
+        write!(f, "it has to be from {} to {}", self.min.text, self.max.text)
     }
 }
 
@@ -136,10 +145,10 @@ mod tests {
     #[test]
     fn text_of_each_bound_matches_its_seconds() {
         for range in ALL_RANGES {
-            for (text, seconds) in [range.min_text_and_seconds, range.max_text_and_seconds] {
+            for Bound { text, seconds } in [range.min, range.max] {
                 assert_eq!(range.parse(text), Ok(Duration::from_secs(seconds)));
             }
-            let over = format!("{} 1ms", range.max_text_and_seconds.0);
+            let over = format!("{} 1ms", range.max.text);
             assert!(range.parse(&over).unwrap_err().contains("too long: it has to be from"));
             assert!(range.parse(range.example_for_messages).is_ok());
         }

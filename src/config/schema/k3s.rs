@@ -184,7 +184,8 @@ attributes! {
 }
 
 fn cluster_argument_attributes() -> Vec<Attribute> {
-    let token = "The token of the cluster. Write-only: it is stored only in the state of the `etcd_k3s_cluster`.";
+    let token_description =
+        "The token of the cluster. Write-only: it is stored only in the state of the `etcd_k3s_cluster`.";
     vec![
         K3S_CLUSTER.name().optional_input_schema().required(),
         K3S_CLUSTER.servers().attribute(),
@@ -195,7 +196,7 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
         K3S_CLUSTER.id().described_input_schema("The ID of the cluster."),
         K3S_CLUSTER
             .token()
-            .described_input_schema(token)
+            .described_input_schema(token_description)
             .write_only()
             .sensitive(),
         K3S_CLUSTER

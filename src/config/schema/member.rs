@@ -240,13 +240,13 @@ impl AttributeRustType for MetricsListenAddress {
 /// The nested attributes of a member's `cluster` argument. The CA keys are write-only, so that only the cluster's state
 /// has them.
 fn cluster_argument_attributes() -> Vec<Attribute> {
-    let authority = vec![
+    let ca_attributes = vec![
         CA.certificate().optional_input_schema(),
         CA.private_key().optional_input_schema().sensitive().write_only(),
         CA.trusted().optional_input_schema(),
     ];
-    let both =
-        [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].map(|one| one.optional_input_schema().nested(authority.clone()));
+    let cas =
+        [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].map(|ca| ca.optional_input_schema().nested(ca_attributes.clone()));
     cluster::cluster_argument_with([
         CLUSTER.token().described_input_schema("The token of the cluster."),
         CLUSTER.domain().described_input_schema("The domain of the members' host names."),
@@ -273,51 +273,51 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
         CLUSTER
             .certificate_authorities()
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
-            .nested(both.into()),
+            .nested(cas.into()),
     ].into_iter().chain(cluster::leader_choice_attributes()))
 }
 
 fn check_tcp_retries2(value: &Value) -> Option<Diagnostic> {
-    let text = "`tcp_retries2` has to be a whole number from 3 to 15. With fewer retries, Linux would close connections on a network that loses \
+    let detail = "`tcp_retries2` has to be a whole number from 3 to 15. With fewer retries, Linux would close connections on a network that loses \
         packets. The default of Linux is 15.";
-    checks::check_whole_number(value, 3..=15, "Invalid tcp_retries2", text)
+    checks::check_whole_number(value, 3..=15, "Invalid tcp_retries2", detail)
 }
 
 fn check_metrics_listen(value: &Value) -> Option<Diagnostic> {
-    let wrong = from_value::<MetricsListenAddress>(value).is_err();
-    wrong.then(|| Diagnostic::error("Invalid metrics", "`listen` has to be \"loopback\" or \"private\"."))
+    let is_invalid = from_value::<MetricsListenAddress>(value).is_err();
+    is_invalid.then(|| Diagnostic::error("Invalid metrics", "`listen` has to be \"loopback\" or \"private\"."))
 }
 
 fn check_metrics_port(value: &Value) -> Option<Diagnostic> {
-    let text = "`port` has to be a whole number from 1024 to 65535.";
-    checks::check_whole_number(value, 1024..=65535, "Invalid metrics", text)
+    let detail = "`port` has to be a whole number from 1024 to 65535.";
+    checks::check_whole_number(value, 1024..=65535, "Invalid metrics", detail)
 }
 
 fn check_schedule(value: &Value) -> Option<Diagnostic> {
     let schedule = value.as_str()?;
-    let why = calendar_expression::check(schedule).err()?;
-    let text = format!(
-        "{schedule:?} is not a systemd calendar expression: {why}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
+    let problem = calendar_expression::check(schedule).err()?;
+    let detail = format!(
+        "{schedule:?} is not a systemd calendar expression: {problem}. Examples: \"hourly\", \"*-*-* 03:30\" (every day), \
          \"Sun 04:00\", \"*:0/15\" (every quarter of an hour)."
     );
-    Some(Diagnostic::error("Invalid schedule", text))
+    Some(Diagnostic::error("Invalid schedule", detail))
 }
 
 fn check_keep_on_server(value: &Value) -> Option<Diagnostic> {
-    let text = "`keep` has to be a whole number, at least 1.";
-    checks::check_whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", text)
+    let detail = "`keep` has to be a whole number, at least 1.";
+    checks::check_whole_number(value, 1..=i64::from(u32::MAX), "Invalid keep", detail)
 }
 
 /// Checks `snapshots.s3.keep`. It has an upper limit because the script reads 200 pages of the bucket's listing, each
 /// with up to 1000 objects.
 fn check_keep_in_bucket(value: &Value) -> Option<Diagnostic> {
-    let text =
+    let detail =
         "`keep` has to be a whole number from 1 to 100000. To keep more, let the store itself delete old objects.";
-    checks::check_whole_number(value, 1..=100_000, "Invalid bucket for snapshots", text)
+    checks::check_whole_number(value, 1..=100_000, "Invalid bucket for snapshots", detail)
 }
 
-fn check_bucket_setting(value: &Value, part: BucketSettingKind) -> Option<Diagnostic> {
-    let text = value.as_str()?;
-    let detail = format!("{text:?} can't be used: {}.", part.check(text).err()?);
+fn check_bucket_setting(value: &Value, kind: BucketSettingKind) -> Option<Diagnostic> {
+    let setting = value.as_str()?;
+    let detail = format!("{setting:?} can't be used: {}.", kind.check(setting).err()?);
     Some(Diagnostic::error("Invalid bucket for snapshots", detail))
 }

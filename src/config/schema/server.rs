@@ -91,5 +91,5 @@ attributes! {
 /// resource computes.
 pub fn configurable_attributes() -> Vec<Attribute> {
     let computed = [SERVER.host_key(), SERVER.bastion_host_key(), SERVER.machine_revision()];
-    SERVER.attributes_without(&computed.map(|name| name.untyped()))
+    SERVER.attributes_without(&computed.map(|field| field.untyped()))
 }

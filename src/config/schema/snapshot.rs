@@ -76,12 +76,12 @@ pub fn check_directory(value: &Value) -> Option<Diagnostic> {
 }
 
 fn check_snapshot_path(value: &Value, summary: &str) -> Option<Diagnostic> {
-    let text = match value.as_str()? {
+    let detail = match value.as_str()? {
         "" => "The path is empty.".to_owned(),
         path if path.trim().contains('\n') => {
             "The value has several lines. Give the path of a file, not its contents.".to_owned()
         }
         path => Stores::default().store_for_path(path).reason_path_is_invalid(path)?,
     };
-    Some(Diagnostic::error(summary, text))
+    Some(Diagnostic::error(summary, detail))
 }

@@ -22,12 +22,12 @@ attributes! {
 
 /// The schema of `timeouts` with these operations and their descriptions, for `with_schema_of`.
 pub fn schema_for_operations(operations: &[(Field<String>, &'static str)]) -> Attribute {
-    let described = operations
+    let attributes = operations
         .iter()
-        .map(|(operation, text)| operation.attribute().describe(text));
+        .map(|(operation, description)| operation.attribute().describe(description));
     TIMEOUTS
         .described_input_schema("How long operations may take, as durations such as `90s` or `10m`, from `1s` to `7d`.")
-        .nested(described.collect())
+        .nested(attributes.collect())
 }
 
 /// Parses the timeout in `field`, or returns `default` if it is not set.

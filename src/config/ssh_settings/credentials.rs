@@ -30,11 +30,17 @@ fn read_text(path: &Path) -> io::Result<String> {
     input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
 }
 
+fn is_certificate_file(path: &Path) -> bool {
+    let text = read_text(path).unwrap_or_default();
+    let key_type = text.split(' ').next().unwrap_or_default();
+    key_type.ends_with("-cert-v01@openssh.com")
+}
+
 impl ConfiguredLoginKey {
     fn read(path: &Path, certificates: impl Iterator<Item = PathBuf>) -> io::Result<Self> {
         let key_file_text = read_text(path)?;
-        let public = read_text(&path_with_suffix(path, ".pub")).ok();
-        let public_key_from_pub_file = public.as_deref().and_then(LoginIdentity::from_public_key);
+        let pub_file_text = read_text(&path_with_suffix(path, ".pub")).ok();
+        let public_key_from_pub_file = pub_file_text.as_deref().and_then(LoginIdentity::from_public_key);
         let identity =
             LoginIdentity::from_private_key(&key_file_text).or_else(|| LoginIdentity::from_public_key(&key_file_text));
         let identity = identity.or_else(|| public_key_from_pub_file.clone());
@@ -50,136 +56,176 @@ impl ConfiguredLoginKey {
 }
 
 /// Reads the `IdentityFile` keys of ssh's configuration. Also returns a message for each file that could not be read.
-fn read_identity_files(reported: &OpenSshHostSettings) -> (Vec<ConfiguredLoginKey>, Vec<String>) {
+fn read_identity_files(openssh: &OpenSshHostSettings) -> (Vec<ConfiguredLoginKey>, Vec<String>) {
     let mut keys = Vec::new();
-    let mut unread = Vec::new();
-    let names = |name: &&str| reported.identity_files.iter().any(|path| path.ends_with(name));
-    let are_usual = DEFAULT_KEY_FILE_NAMES.iter().all(names);
-    let mut missing = Vec::new();
+    let mut problems = Vec::new();
+    let mut missing_paths = Vec::new();
     // One `IdentityFile` may name a certificate, and another one its key.
-    let is_certificate = |text: String| {
-        text.split(' ')
-            .next()
-            .is_some_and(|kind| kind.ends_with("-cert-v01@openssh.com"))
-    };
-    let mut named = reported.identity_files.clone();
-    named.retain(|path| read_text(path).is_ok_and(is_certificate));
-    for path in &reported.identity_files {
-        let others = named
+    let mut listed_certificates = openssh.identity_files.clone();
+    listed_certificates.retain(|path| is_certificate_file(path));
+    for path in &openssh.identity_files {
+        let other_certificates = listed_certificates
             .iter()
             .filter(|file| **file != path_with_suffix(path, "-cert.pub"));
-        let read = |file: &Path| {
+        let read_key = |file: &Path| {
             ConfiguredLoginKey::read(
                 file,
-                reported.certificate_paths_for(path).chain(others.clone().cloned()),
+                openssh
+                    .certificate_paths_for(path)
+                    .chain(other_certificates.clone().cloned()),
             )
         };
         // With only the public key there, an agent has the private one.
-        match read(path).or_else(|error| read(&path_with_suffix(path, ".pub")).map_err(|_| error)) {
+        match read_key(path).or_else(|error| read_key(&path_with_suffix(path, ".pub")).map_err(|_| error)) {
             Ok(key) => keys.push(key),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(path.display().to_string()),
-            Err(error) => unread.push(format!("IdentityFile {} can't be read: {error}", path.display())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => missing_paths.push(path.display().to_string()),
+            Err(error) => problems.push(format!("IdentityFile {} can't be read: {error}", path.display())),
         }
     }
-    let paired: Vec<String> = keys.iter().flat_map(|key| key.certificates.clone()).collect();
-    keys.retain(|key| !paired.contains(&key.key_file_text));
-    if !missing.is_empty() && (keys.is_empty() || !are_usual) {
-        unread.push(format!("IdentityFile: there is no file {}", missing.join(", ")));
+    let paired_certificates: Vec<String> = keys.iter().flat_map(|key| key.certificates.clone()).collect();
+    keys.retain(|key| !paired_certificates.contains(&key.key_file_text));
+
+    let is_listed = |name: &&str| openssh.identity_files.iter().any(|path| path.ends_with(name));
+    let lists_default_files = DEFAULT_KEY_FILE_NAMES.iter().all(is_listed);
+    if !missing_paths.is_empty() && (keys.is_empty() || !lists_default_files) {
+        problems.push(format!("IdentityFile: there is no file {}", missing_paths.join(", ")));
     }
-    let absent = reported.certificate_files.iter().filter(|path| !path.exists());
-    unread.extend(absent.map(|path| format!("CertificateFile: there is no file {}", path.display())));
-    (keys, unread)
+    let missing_certificates = openssh.certificate_files.iter().filter(|path| !path.exists());
+    problems.extend(missing_certificates.map(|path| format!("CertificateFile: there is no file {}", path.display())));
+    (keys, problems)
+}
+
+/// The configured keys, and what they need from an agent.
+#[derive(Default)]
+struct LoginKeys {
+    private_keys: Vec<Credential>,
+    identities: Vec<LoginIdentity>,
+    certificates: Vec<LoginIdentity>,
+    /// Whether a public key was given in place of a private one.
+    has_public_key: bool,
+    /// Whether only an agent can sign with one of the private keys: it is a FIDO key, or its passphrase is missing.
+    has_locked_key: bool,
+    has_locked_key_without_identity: bool,
+}
+
+impl LoginKeys {
+    fn add(&mut self, key: ConfiguredLoginKey, passphrase: Option<&str>) {
+        let certificates = key
+            .certificates
+            .iter()
+            .filter_map(|text| LoginIdentity::from_public_key(text));
+        self.certificates.extend(certificates);
+        if let Some(public_key) = LoginIdentity::from_public_key(&key.key_file_text) {
+            self.identities.push(public_key);
+            self.has_public_key = true;
+            return;
+        }
+
+        let identity = LoginIdentity::from_private_key(&key.key_file_text).or(key.public_key_from_pub_file);
+        let lacks_passphrase = passphrase.is_none() && LoginIdentity::private_key_needs_passphrase(&key.key_file_text);
+        if lacks_passphrase || identity.as_ref().is_some_and(LoginIdentity::is_fido_key) {
+            self.has_locked_key = true;
+            self.has_locked_key_without_identity |= identity.is_none();
+        }
+        self.identities.extend(identity);
+        self.private_keys.push(Credential::PrivateKey {
+            key: Secret::new(key.key_file_text),
+            passphrase: passphrase.map(Secret::new),
+            certificates: key.certificates,
+        });
+    }
+
+    /// Whether there are locked keys, and each can be told from the agent's other keys.
+    fn can_identify_locked_keys(&self) -> bool {
+        self.has_locked_key && !self.has_locked_key_without_identity
+    }
 }
 
 impl SshConfig {
-    /// The credentials to offer a host, in order. `reported` has the host's settings from the configuration of
+    /// The credentials to offer a host, in order. `openssh` has the host's settings from the configuration of
     /// OpenSSH's client.
-    pub(super) fn credentials(
-        &self,
-        reported: Option<&OpenSshHostSettings>,
-    ) -> Result<Vec<Credential>, SshConfigError> {
-        let mut credentials = Vec::new();
-        let mut named = Vec::new();
-        let mut agents = false;
-        let (of_ssh, unread) = reported.map(read_identity_files).unwrap_or_default();
-        let mut certificates = Vec::new();
-        // Whether only an agent can sign with a key, and whether each such key can be told from the agent's others.
-        let mut locked = false;
-        let mut all_named = true;
-        for key in self.read_configured_keys()?.into_iter().chain(of_ssh) {
-            certificates.extend(
-                key.certificates
-                    .iter()
-                    .filter_map(|text| LoginIdentity::from_public_key(text)),
-            );
-            if let Some(public) = LoginIdentity::from_public_key(&key.key_file_text) {
-                named.push(public);
-                agents = true;
-                continue;
-            }
-            let identity = LoginIdentity::from_private_key(&key.key_file_text).or(key.public_key_from_pub_file);
-            if identity.as_ref().is_some_and(LoginIdentity::is_fido_key)
-                || (self.private_key_passphrase.is_none()
-                    && LoginIdentity::private_key_needs_passphrase(&key.key_file_text))
-            {
-                (locked, all_named) = (true, all_named && identity.is_some());
-            }
-            named.extend(identity);
-            credentials.push(Credential::PrivateKey {
-                key: Secret::new(key.key_file_text),
-                passphrase: self.private_key_passphrase.clone().map(Secret::new),
-                certificates: key.certificates,
-            });
+    pub(super) fn credentials(&self, openssh: Option<&OpenSshHostSettings>) -> Result<Vec<Credential>, SshConfigError> {
+        let (identity_file_keys, unreadable_files) = openssh.map(read_identity_files).unwrap_or_default();
+        let mut keys = LoginKeys::default();
+        for key in self.read_configured_keys()?.into_iter().chain(identity_file_keys) {
+            keys.add(key, self.private_key_passphrase.as_deref());
         }
-        let wrong = |setting_name, value: bool, problem| SshConfigError::InvalidValue {
-            setting_name,
-            value: value.to_string(),
-            problem,
-        };
-        // Refusals of the agent's other keys must not use up the tries that a password needs.
-        let needs_agent = (locked && all_named) || ((locked || credentials.is_empty()) && self.password.is_none());
-        let (socket, there) = match reported.map(|reported| &reported.agent) {
-            Some(IdentityAgent::None) => (None, false),
-            Some(IdentityAgent::AtSocket(socket)) => (Some(socket.clone()), true),
-            Some(IdentityAgent::FromEnvironment) => (None, has_agent()),
-            None => (None, needs_agent && has_agent()),
-        };
-        let agent = self.agent.unwrap_or(agents || there);
-        if agents && !agent {
-            let problem =
-                "not possible with a public key as private_key or private_key_file: only an agent can sign with it";
-            return Err(wrong("ssh.agent", agent, problem));
-        }
-        if agent {
-            let only = self
-                .identities_only
-                .or(reported.map(|reported| reported.identities_only));
-            let only = only
-                .unwrap_or(agents || (locked && all_named && self.agent.is_none()))
-                .then(|| named.clone());
-            match only {
-                // ssh's configuration may allow named keys alone, and this machine have none of them.
-                Some(none) if none.is_empty() && reported.is_some() && self.identities_only.is_none() => {}
-                Some(none) if none.is_empty() => {
-                    let problem = "not possible with the agent unless a key is named. Set private_key_file to an OpenSSH private key, a public key, \
-                        or a key with its .pub file next to it";
-                    return Err(wrong("ssh.identities_only", true, problem));
-                }
-                only => {
-                    let preferred_keys = certificates.into_iter().chain(named).collect();
-                    credentials.push(Credential::Agent {
-                        socket,
-                        preferred_keys,
-                        allowed_keys: only,
-                    });
-                }
-            }
-        }
+        let agent = self.agent_credential(&keys, openssh)?;
+
+        let mut credentials = keys.private_keys;
+        credentials.extend(agent);
         if let Some(password) = &self.password {
             credentials.push(Credential::Password(Secret::new(password.clone())));
         }
-        credentials.extend(unread.into_iter().map(Credential::UnreadableFile));
+        credentials.extend(unreadable_files.into_iter().map(Credential::UnreadableFile));
         Ok(credentials)
+    }
+
+    /// Whether the login asks an agent if `ssh.agent` is not set.
+    fn uses_agent_by_default(&self, keys: &LoginKeys, openssh: Option<&OpenSshHostSettings>) -> bool {
+        if keys.has_public_key {
+            return true;
+        }
+        match openssh.map(|openssh| &openssh.agent) {
+            Some(IdentityAgent::None) => false,
+            Some(IdentityAgent::AtSocket(_)) => true,
+            Some(IdentityAgent::FromEnvironment) => has_agent(),
+            None => {
+                let lacks_usable_key = keys.has_locked_key || keys.private_keys.is_empty();
+                // Refusals of the agent's other keys must not use up the tries that a password needs.
+                let needs_agent = keys.can_identify_locked_keys() || (lacks_usable_key && self.password.is_none());
+                needs_agent && has_agent()
+            }
+        }
+    }
+
+    /// The agent that the login asks, if any, with the keys that it may offer.
+    fn agent_credential(
+        &self,
+        keys: &LoginKeys,
+        openssh: Option<&OpenSshHostSettings>,
+    ) -> Result<Option<Credential>, SshConfigError> {
+        let uses_agent = self.agent.unwrap_or(self.uses_agent_by_default(keys, openssh));
+        if !uses_agent && keys.has_public_key {
+            let problem =
+                "not possible with a public key as private_key or private_key_file: only an agent can sign with it";
+            return Err(SshConfigError::InvalidValue {
+                setting_name: "ssh.agent",
+                value: uses_agent.to_string(),
+                problem,
+            });
+        }
+        if !uses_agent {
+            return Ok(None);
+        }
+
+        let identities_only = self
+            .identities_only
+            .or(openssh.map(|openssh| openssh.identities_only))
+            .unwrap_or(keys.has_public_key || (keys.can_identify_locked_keys() && self.agent.is_none()));
+        if identities_only && keys.identities.is_empty() {
+            // ssh's configuration may allow named keys alone, and this machine have none of them.
+            if openssh.is_some() && self.identities_only.is_none() {
+                return Ok(None);
+            }
+            let problem = "not possible with the agent unless a key is named. Set private_key_file to an OpenSSH \
+                           private key, a public key, or a key with its .pub file next to it";
+            return Err(SshConfigError::InvalidValue {
+                setting_name: "ssh.identities_only",
+                value: identities_only.to_string(),
+                problem,
+            });
+        }
+
+        let socket = match openssh.map(|openssh| &openssh.agent) {
+            Some(IdentityAgent::AtSocket(socket)) => Some(socket.clone()),
+            _ => None,
+        };
+        Ok(Some(Credential::Agent {
+            socket,
+            preferred_keys: keys.certificates.iter().chain(&keys.identities).cloned().collect(),
+            allowed_keys: identities_only.then(|| keys.identities.clone()),
+        }))
     }
 
     /// Reads the keys that `private_key` and `private_key_file` give.

@@ -43,6 +43,21 @@ pub(super) enum IdentityAgent {
     None,
 }
 
+impl IdentityAgent {
+    fn parse(value: &str) -> Self {
+        if let Some(variable) = value.strip_prefix('$')
+            && !variable.starts_with('{')
+        {
+            return std::env::var_os(variable).map_or(Self::None, |path| Self::AtSocket(path.into()));
+        }
+        match value {
+            "none" => Self::None,
+            "SSH_AUTH_SOCK" => Self::FromEnvironment,
+            path => Self::AtSocket(with_home(&expand_environment_variables(path))),
+        }
+    }
+}
+
 /// One host of `ProxyJump`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct JumpHost {
@@ -72,23 +87,23 @@ impl HostSettingsCache {
     pub(super) fn get_cached_or_run_ssh(
         &self,
         file: &str,
-        queried: &HostQuery,
+        query: &HostQuery,
     ) -> Result<OpenSshHostSettings, SshConfigError> {
-        let responses = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = responses().get(queried) {
-            return Ok(known.clone());
+        let lock_cache = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(settings) = lock_cache().get(query) {
+            return Ok(settings.clone());
         }
-        let response = run_ssh_to_print_config(file, queried, None)?;
-        let mut settings = OpenSshHostSettings::parse(&response, queried);
-        settings.expand_missing_key_paths_via_ssh(&response, |option| {
-            run_ssh_to_print_config(file, queried, Some(option)).ok()
+        let config_text = run_ssh_to_print_config(file, query, None)?;
+        let mut settings = OpenSshHostSettings::parse(&config_text, query);
+        settings.expand_missing_key_paths_via_ssh(&config_text, |option| {
+            run_ssh_to_print_config(file, query, Some(option)).ok()
         });
-        responses().insert(queried.clone(), settings.clone());
+        lock_cache().insert(query.clone(), settings.clone());
         Ok(settings)
     }
 }
 
-fn run_ssh_to_print_config(file: &str, queried: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
+fn run_ssh_to_print_config(file: &str, query: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != DEFAULT_CONFIG_FILE {
@@ -97,133 +112,136 @@ fn run_ssh_to_print_config(file: &str, queried: &HostQuery, option: Option<&str>
     if let Some(option) = option {
         ssh.arg("-o").arg(option);
     }
-    if let Some(port) = queried.port {
+    if let Some(port) = query.port {
         ssh.arg("-p").arg(port.to_string());
     }
-    if let Some(user) = &queried.user {
+    if let Some(user) = &query.user {
         ssh.arg("-l").arg(user);
     }
-    let failed = |detail: String| SshConfigError::OpenSshConfigFailed {
-        host: queried.host.clone(),
+    let to_error = |detail: String| SshConfigError::OpenSshConfigFailed {
+        host: query.host.clone(),
         detail,
     };
-    let output = ssh.arg("--").arg(&queried.host).output();
-    let output = output.map_err(|error| failed(format!("the ssh binary can't be started: {error}")))?;
+    let output = ssh.arg("--").arg(&query.host).output();
+    let output = output.map_err(|error| to_error(format!("the ssh binary can't be started: {error}")))?;
     if !output.status.success() {
-        let reported = String::from_utf8_lossy(&output.stderr);
-        return Err(failed(to_single_line(reported.trim())));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(to_error(to_single_line(stderr.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 impl OpenSshHostSettings {
     /// Parses the output of `ssh -G`: a lowercase keyword and its value on each line.
-    fn parse(text: &str, queried: &HostQuery) -> Self {
-        let mut read = Self {
-            host: queried.host.clone(),
+    fn parse(text: &str, query: &HostQuery) -> Self {
+        let mut settings = Self {
+            host: query.host.clone(),
             ..Self::default()
         };
         for (keyword, value) in text.lines().filter_map(|line| line.split_once(' ')) {
-            let given = || Some(value.to_owned()).filter(|value| value != "none");
+            let unless_none = || Some(value.to_owned()).filter(|value| value != "none");
             match keyword {
-                "hostname" => read.host = value.trim_matches(['[', ']']).to_owned(),
-                "user" => read.user = given(),
-                "port" => read.port = value.parse().ok(),
-                "identityfile" => read.identity_files.extend(given().map(|path| with_home(&path))),
-                "certificatefile" => read.certificate_files.extend(given().map(|path| with_home(&path))),
-                "identitiesonly" => read.identities_only = value == "yes",
-                "identityagent" => {
-                    read.agent = match value {
-                        "none" => IdentityAgent::None,
-                        "SSH_AUTH_SOCK" => IdentityAgent::FromEnvironment,
-                        path => match path.strip_prefix('$').filter(|name| !name.starts_with('{')) {
-                            Some(name) => std::env::var_os(name)
-                                .map_or(IdentityAgent::None, |path| IdentityAgent::AtSocket(path.into())),
-                            None => IdentityAgent::AtSocket(with_home(&expand_environment_variables(path))),
-                        },
-                    }
-                }
-                "userknownhostsfile" | "globalknownhostsfile" => {
+                "hostname" => settings.host = value.trim_matches(['[', ']']).to_owned(),
+                "user" => settings.user = unless_none(),
+                "port" => settings.port = value.parse().ok(),
+                "identityfile" => settings
+                    .identity_files
+                    .extend(unless_none().map(|path| with_home(&path))),
+                "certificatefile" => settings
+                    .certificate_files
+                    .extend(unless_none().map(|path| with_home(&path))),
+                "identitiesonly" => settings.identities_only = value == "yes",
+                "identityagent" => settings.agent = IdentityAgent::parse(value),
+                "userknownhostsfile" => {
                     // The user's own come first: new keys go there.
-                    let at = if keyword == "userknownhostsfile" {
-                        0
-                    } else {
-                        read.known_hosts.len()
-                    };
-                    read.known_hosts
-                        .splice(at..at, paths::split_path_list(value, Path::is_file));
+                    settings
+                        .known_hosts
+                        .splice(..0, paths::split_path_list(value, Path::is_file));
                 }
-                "revokedhostkeys" => read.revoked_host_keys_file = given(),
-                "hostkeyalias" => read.host_key_alias = given(),
+                "globalknownhostsfile" => settings
+                    .known_hosts
+                    .extend(paths::split_path_list(value, Path::is_file)),
+                "revokedhostkeys" => settings.revoked_host_keys_file = unless_none(),
+                "hostkeyalias" => settings.host_key_alias = unless_none(),
                 "proxyjump" => {
-                    read.proxy_jumps = given()
+                    settings.proxy_jumps = unless_none()
                         .iter()
                         .flat_map(|list| list.split(',').map(JumpHost::parse))
                         .collect()
                 }
-                "proxycommand" => read.proxy_command = given(),
+                "proxycommand" => settings.proxy_command = unless_none(),
                 _ => {}
             }
         }
-        let expanded = |text: &str| read.expand_tokens(text, &queried.host);
-        let files = |files: &[PathBuf]| {
-            files
-                .iter()
-                .map(|file| expand_environment_variables(&expanded(&file.to_string_lossy())).into())
-                .collect()
-        };
-        let keys = files(&read.identity_files);
-        let certificates = files(&read.certificate_files);
-        let proxy_command = read.proxy_command.as_deref().map(expanded);
-        (read.identity_files, read.certificate_files, read.proxy_command) = (keys, certificates, proxy_command);
-        read
+        settings.with_tokens_expanded(&query.host)
+    }
+
+    /// Expands the paths of keys and certificates, and the proxy command.
+    fn with_tokens_expanded(self, original_host: &str) -> Self {
+        let expand = |text: &str| self.expand_tokens(text, original_host);
+        let expand_path =
+            |path: &PathBuf| PathBuf::from(expand_environment_variables(&expand(&path.to_string_lossy())));
+        Self {
+            identity_files: self.identity_files.iter().map(expand_path).collect(),
+            certificate_files: self.certificate_files.iter().map(expand_path).collect(),
+            proxy_command: self.proxy_command.as_deref().map(expand),
+            ..self
+        }
     }
 
     /// Has ssh expand the paths of keys and certificates that were not found. ssh knows further tokens and `~user`, and
     /// takes the home directory from the user database and not from `HOME`.
-    fn expand_missing_key_paths_via_ssh(&mut self, response: &str, ask: impl FnOnce(&str) -> Option<String>) {
-        let written = |keyword: &'static str| {
-            let values = response.lines().filter_map(move |line| line.strip_prefix(keyword));
+    fn expand_missing_key_paths_via_ssh(
+        &mut self,
+        config_text: &str,
+        run_ssh_with: impl FnOnce(&str) -> Option<String>,
+    ) {
+        let values_of = |keyword: &'static str| {
+            let values = config_text.lines().filter_map(move |line| line.strip_prefix(keyword));
             values.filter(|value| *value != "none")
         };
-        let is_there = |path: &Path| path.exists() || path_with_suffix(path, ".pub").exists();
-        let ours = self.identity_files.iter_mut().chain(&mut self.certificate_files);
-        let (missing, texts): (Vec<&mut PathBuf>, Vec<&str>) = ours
-            .zip(written("identityfile ").chain(written("certificatefile ")))
-            .filter(|(path, text)| text.contains(['~', '%']) && !is_there(path))
+        let key_exists = |path: &Path| path.exists() || path_with_suffix(path, ".pub").exists();
+        let key_paths = self.identity_files.iter_mut().chain(&mut self.certificate_files);
+        let (missing_paths, raw_paths): (Vec<&mut PathBuf>, Vec<&str>) = key_paths
+            .zip(values_of("identityfile ").chain(values_of("certificatefile ")))
+            .filter(|(path, text)| text.contains(['~', '%']) && !key_exists(path))
             .unzip();
-        if missing.is_empty() {
+        if missing_paths.is_empty() {
             return;
         }
-        let found = paths::parse_paths_expanded_by_ssh(&ask(&paths::path_expansion_option(&texts)).unwrap_or_default());
-        for (path, found) in missing.into_iter().zip(found) {
-            if is_there(&found) {
-                *path = found;
+
+        let expansion = run_ssh_with(&paths::path_expansion_option(&raw_paths)).unwrap_or_default();
+        for (path, expanded_path) in missing_paths
+            .into_iter()
+            .zip(paths::parse_paths_expanded_by_ssh(&expansion))
+        {
+            if key_exists(&expanded_path) {
+                *path = expanded_path;
             }
         }
     }
 
     /// Expands the common tokens of ssh_config(5), such as `%h`, in `line`. Other tokens stay as they are.
-    fn expand_tokens(&self, line: &str, name: &str) -> String {
-        let port = self.port.unwrap_or(22).to_string();
+    fn expand_tokens(&self, line: &str, original_host: &str) -> String {
+        let port = self.port.unwrap_or(super::DEFAULT_PORT).to_string();
         let mut text = String::new();
-        let mut rest = line.chars();
-        while let Some(next) = rest.next() {
-            if next != '%' {
-                text.push(next);
+        let mut characters = line.chars();
+        while let Some(character) = characters.next() {
+            if character != '%' {
+                text.push(character);
                 continue;
             }
-            match rest.next() {
+            match characters.next() {
                 Some('h') => text.push_str(&self.host),
-                Some('n') => text.push_str(name),
+                Some('n') => text.push_str(original_host),
                 Some('p') => text.push_str(&port),
                 Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
                 Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
-                Some('k') => text.push_str(self.host_key_alias.as_deref().unwrap_or(name)),
+                Some('k') => text.push_str(self.host_key_alias.as_deref().unwrap_or(original_host)),
                 Some('u') => text.extend(
                     ["USER", "LOGNAME", "USERNAME"]
                         .into_iter()
-                        .find_map(|name| std::env::var(name).ok()),
+                        .find_map(|variable| std::env::var(variable).ok()),
                 ),
                 Some('%') | None => text.push('%'),
                 Some(other) => text.extend(['%', other]),
@@ -243,10 +261,10 @@ fn expand_environment_variables(path: &str) -> String {
     let mut pieces = path.split("${");
     let first = pieces.next().unwrap_or_default().to_owned();
     pieces.fold(first, |text, piece| {
-        let replaced = piece
+        let expansion = piece
             .split_once('}')
             .and_then(|(name, rest)| Some(std::env::var(name).ok()? + rest));
-        text + &replaced.unwrap_or_else(|| format!("${{{piece}"))
+        text + &expansion.unwrap_or_else(|| format!("${{{piece}"))
     })
 }
 
@@ -254,15 +272,15 @@ impl JumpHost {
     /// Parses `[user@]host[:port]`, with or without `ssh://`. An IPv6 address with a port is in brackets.
     fn parse(text: &str) -> Self {
         let text = text.trim().trim_start_matches("ssh://").trim_end_matches('/');
-        let (user, place) = match text.rsplit_once('@') {
-            Some((user, place)) => (Some(user.to_owned()), place),
+        let (user, address) = match text.rsplit_once('@') {
+            Some((user, address)) => (Some(user.to_owned()), address),
             None => (None, text),
         };
-        let (host, port) = match place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        let (host, port) = match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, rest)) => (host, rest.strip_prefix(':')),
-            None => match place.split_once(':') {
+            None => match address.split_once(':') {
                 Some((host, port)) if !port.contains(':') => (host, Some(port)),
-                _ => (place, None),
+                _ => (address, None),
             },
         };
         Self {

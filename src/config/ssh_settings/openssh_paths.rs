@@ -13,11 +13,11 @@ pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Ve
     let words: Vec<&str> = line.split(' ').collect();
     let path = |from: usize, to: usize| with_home(&words[from..to].join(" "));
     let end_of_file = |from: usize| (from + 1..=words.len()).rev().find(|to| is_file(&path(from, *to)));
-    let begins = |at: &usize| path(*at, at + 1).is_absolute() || end_of_file(*at).is_some();
+    let starts_path = |index: &usize| path(*index, index + 1).is_absolute() || end_of_file(*index).is_some();
     let mut paths = Vec::new();
     let mut from = 0;
     while from < words.len() {
-        let to = end_of_file(from).or_else(|| (from + 1..words.len()).find(begins));
+        let to = end_of_file(from).or_else(|| (from + 1..words.len()).find(starts_path));
         let to = to.unwrap_or(words.len());
         paths.push(path(from, to));
         from = to;
@@ -29,12 +29,12 @@ pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Ve
 /// An `-o` option that makes `ssh -G` print these paths expanded. ssh expands only the paths of known_hosts files, from
 /// OpenSSH 8.4 on.
 pub(super) fn path_expansion_option(paths: &[&str]) -> String {
-    let quoted = paths
+    let quoted_paths = paths
         .iter()
         .map(|path| format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"")));
     format!(
         "UserKnownHostsFile={}",
-        quoted.collect::<Vec<_>>().join(PATH_LIST_SEPARATOR)
+        quoted_paths.collect::<Vec<_>>().join(PATH_LIST_SEPARATOR)
     )
 }
 
@@ -48,10 +48,10 @@ pub(super) fn parse_paths_expanded_by_ssh(response: &str) -> Vec<PathBuf> {
     })
 }
 
-/// The path of a key with `ending` appended, such as `id_ed25519.pub`.
-pub(super) fn path_with_suffix(key: &Path, ending: &str) -> PathBuf {
+/// The path of a key with `suffix` appended, such as `id_ed25519.pub`.
+pub(super) fn path_with_suffix(key: &Path, suffix: &str) -> PathBuf {
     let mut name = key.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn paths_with_spaces_stay_whole() {
-        let there = ["/home/John Doe/known", "/a  b /c", "near"];
+        let files = ["/home/John Doe/known", "/a  b /c", "near"];
         for desired in [
             &["/home/John Doe/known", "/home/John Doe/known2"][..],
             &["/not there/known", "near", "/a  b /c", "/etc/ssh/known"],
         ] {
             let paths = split_path_list(&desired.join(" "), |path| {
-                there.iter().any(|one| Path::new(one) == path)
+                files.iter().any(|file| Path::new(file) == path)
             });
             assert_eq!(paths, desired.iter().map(PathBuf::from).collect::<Vec<_>>());
         }

@@ -81,7 +81,8 @@ pub fn provider_ssh_attributes() -> Vec<Attribute> {
         SSH.sudo().untyped(),
         SSH.bastion().untyped(),
     ]);
-    let mut all = SSH.attributes_without(&[SSH.host().untyped(), SSH.host_key().untyped(), SSH.bastion().untyped()]);
-    all.push(SSH.bastion().attribute().nested(bastion));
-    all
+    let mut attributes =
+        SSH.attributes_without(&[SSH.host().untyped(), SSH.host_key().untyped(), SSH.bastion().untyped()]);
+    attributes.push(SSH.bastion().attribute().nested(bastion));
+    attributes
 }

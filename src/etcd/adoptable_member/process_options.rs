@@ -33,7 +33,7 @@ impl ProcessInvocation {
     /// If the configuration file is not YAML.
     pub fn effective_options(&self) -> Result<Options, String> {
         let mut options = match &self.config_file_text {
-            Some(file) => options_from_config_file(file)?,
+            Some(file) => options_from_config_file(file).map_err(|error| error.to_string())?,
             None => {
                 let mut options = options_from_environment(&self.etcd_environment_variables);
                 options.extend(options_from_arguments(self.arguments.get(1..).unwrap_or_default()));
@@ -50,12 +50,12 @@ impl ProcessInvocation {
     /// Whether an argument, a variable or the configuration file has this text.
     #[must_use]
     pub fn contains_text_anywhere(&self, text: &str) -> bool {
-        let mut all = self
+        let mut sources = self
             .arguments
             .iter()
             .chain(&self.etcd_environment_variables)
             .chain(&self.config_file_text);
-        all.any(|one| one.contains(text))
+        sources.any(|source| source.contains(text))
     }
 
     /// Returns the options that this etcd version obeys, and the names of those that it ignores. The first also include
@@ -109,7 +109,7 @@ fn normalize_flag_value(key: &str, value: &str) -> String {
 /// Parses command-line arguments into options, as Go's `flag` package does.
 fn options_from_arguments(arguments: &[String]) -> Options {
     let mut options = Options::new();
-    let mut rest = arguments.iter().peekable();
+    let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             break;
@@ -139,8 +139,8 @@ fn options_from_environment(variables: &[String]) -> Options {
     options.collect()
 }
 
-fn options_from_config_file(text: &str) -> Result<Options, String> {
-    let file = yaml::parse_options(text).map_err(|error| error.to_string())?;
+fn options_from_config_file(text: &str) -> Result<Options, yaml::YamlError> {
+    let file = yaml::parse_options(text)?;
     let mut options = Options::new();
     for (key, value) in &file {
         match (key.as_str(), value) {

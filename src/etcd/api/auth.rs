@@ -42,8 +42,8 @@ impl MemberApi {
             response_limits::MAX_RESPONSE_BYTES,
         ));
         let request = async {
-            let unready = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
-            client.ready().await.map_err(unready)?;
+            let to_status = |error: tower::BoxError| tonic::Status::unavailable(error.to_string());
+            client.ready().await.map_err(to_status)?;
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Auth/AuthStatus");
             let codec = tonic_prost::ProstCodec::<(), AuthStatus>::default();
             Ok(client
@@ -92,13 +92,13 @@ impl MemberApi {
         match self.call_with_timeout("role get", timeout, client.role_get(name)).await {
             Ok(response) => {
                 let permissions = response.permissions();
-                let one = |one: &Permission| {
+                let to_entry = |permission: &Permission| {
                     (
-                        KeyRange::from_bytes(one.key(), one.range_end()),
-                        access_level_from_proto(one.get_type()),
+                        KeyRange::from_bytes(permission.key(), permission.range_end()),
+                        access_level_from_proto(permission.get_type()),
                     )
                 };
-                Ok(Some(permissions.iter().map(one).collect()))
+                Ok(Some(permissions.iter().map(to_entry).collect()))
             }
             Err(error) if error.is_rejected_for(RejectionReason::NoSuchRole) => Ok(None),
             Err(error) => Err(error),

@@ -21,19 +21,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Those of sending the request and of reading the response's body.
 pub(super) async fn retry_on_old_auth_revision<F>(
     request: Request<Body>,
-    ask: impl Fn(Request<Body>) -> F,
+    send: impl Fn(Request<Body>) -> F,
 ) -> Result<Response<Body>, BoxError>
 where
     F: Future<Output = Result<Response<Body>, BoxError>>,
 {
     if !is_unary_call(request.uri().path()) {
-        return ask(request).await;
+        return send(request).await;
     }
-    let (question, body) = request.into_parts();
+    let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     loop {
-        let again = Request::from_parts(question.clone(), Body::new(Full::new(body.clone())));
-        let (response, body) = ask(again).await?.into_parts();
+        let attempt = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
+        let (response, body) = send(attempt).await?.into_parts();
         let body = body.collect().await?;
         if !is_old_auth_revision_error(&response.headers) && !body.trailers().is_some_and(is_old_auth_revision_error) {
             return Ok(Response::from_parts(response, Body::new(body)));

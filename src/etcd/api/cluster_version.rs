@@ -9,7 +9,8 @@ use crate::etcd::version::Version;
 
 /// The minor number of a version: 5 for `3.5.0`. `None` if the text is empty or not a version.
 pub(super) fn parse_minor_version(text: &str) -> Option<u64> {
-    Some(Version::parse(text).ok()?.major_minor().1)
+    let (_, minor) = Version::parse(text).ok()?.major_minor();
+    Some(minor)
 }
 
 impl MemberApi {
@@ -30,26 +31,23 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn is_cluster_newer_than_3_4(&self, timeout: Duration) -> Result<bool, ApiError> {
-        let ask = || async {
-            Ok(match parse_minor_version(&self.status(timeout).await?.version) {
-                Some(5) => {
-                    // With `listen-client-http-urls` the page is at another port.
-                    let page = self.get_http_page("/version", timeout).await.unwrap_or_default();
-                    let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
-                    versions["etcdcluster"].as_str().and_then(parse_minor_version) >= Some(5)
-                }
-                // Members are one minor version apart at most.
-                minor => minor > Some(5),
-            })
-        };
         if self.cluster_known_newer_than_3_4.get().is_some() {
             return Ok(true);
         }
-        let is_past: Result<bool, ApiError> = ask().await;
-        if matches!(is_past, Ok(true)) {
+        let is_newer = match parse_minor_version(&self.status(timeout).await?.version) {
+            Some(5) => {
+                // With `listen-client-http-urls` the page is at another port.
+                let page = self.get_http_page("/version", timeout).await.unwrap_or_default();
+                let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
+                versions["etcdcluster"].as_str().and_then(parse_minor_version) >= Some(5)
+            }
+            // Members are one minor version apart at most.
+            minor => minor > Some(5),
+        };
+        if is_newer {
             self.cluster_known_newer_than_3_4.get_or_init(|| ());
         }
-        is_past
+        Ok(is_newer)
     }
 
     /// Validates, begins or cancels a downgrade of the cluster.

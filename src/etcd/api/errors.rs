@@ -138,7 +138,7 @@ pub(super) fn classify_call_error(
     call: &str,
     waited: Duration,
     error: &Error,
-    objection: &LastTlsError,
+    last_tls_error: &LastTlsError,
 ) -> ApiError {
     let Error::GRpcStatus(status) = error else {
         return ApiError::Unreachable {
@@ -167,7 +167,7 @@ pub(super) fn classify_call_error(
     }
     // Only an error of the connection has a source.
     if let Some(source) = std::error::Error::source(status) {
-        return match tls_error_message(source).or_else(|| objection.take()) {
+        return match tls_error_message(source).or_else(|| last_tls_error.take()) {
             Some(reason) => ApiError::Tls { member, reason },
             None => ApiError::Unreachable {
                 member,

@@ -55,14 +55,16 @@ impl HttpPageClient {
     /// Any [`ApiError`] except `NoLeader` and `Rejected`.
     pub async fn connect(&self, timeout: Duration) -> Result<(), ApiError> {
         let connecting = async {
-            let mut open = self.connection.lock().await;
-            if open.as_ref().is_none_or(HttpRequestSender::is_closed) {
-                *open = Some(self.dial().await?);
+            let mut connection = self.connection.lock().await;
+            if connection.as_ref().is_none_or(HttpRequestSender::is_closed) {
+                *connection = Some(self.dial().await?);
             }
             Ok(())
         };
-        let late = |_| self.timeout_error("connect", timeout);
-        tokio::time::timeout(timeout, connecting.boxed()).await.map_err(late)?
+        let timeout_error = |_| self.timeout_error("connect", timeout);
+        tokio::time::timeout(timeout, connecting.boxed())
+            .await
+            .map_err(timeout_error)?
     }
 
     /// Fetches the page at `path` as text.
@@ -72,26 +74,26 @@ impl HttpPageClient {
     /// [`ApiError`]; an HTTP error status is `Rejected`, with the response's text.
     pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
         let call = format!("GET {path}");
-        let late = |_| self.timeout_error(&call, timeout);
+        let timeout_error = |_| self.timeout_error(&call, timeout);
         tokio::time::timeout(timeout, self.get_reusing_connection(path, &call).boxed())
             .await
-            .map_err(late)?
+            .map_err(timeout_error)?
     }
 
     async fn get_reusing_connection(&self, path: &str, call: &str) -> Result<String, ApiError> {
-        let mut open = self.connection.lock().await;
+        let mut connection = self.connection.lock().await;
         // The connection is taken out, so a caller that gives up in the middle of a response leaves nothing that could
         // be mistaken for the next response.
-        if let Some(mut cached) = open.take()
-            && cached.ready().await.is_ok()
-            && let Ok(text) = self.send_get_request(&mut cached, path, call).await
+        if let Some(mut sender) = connection.take()
+            && sender.ready().await.is_ok()
+            && let Ok(text) = self.send_get_request(&mut sender, path, call).await
         {
-            *open = Some(cached);
+            *connection = Some(sender);
             return Ok(text);
         }
-        let mut fresh = self.dial().await?;
-        let text = self.send_get_request(&mut fresh, path, call).await?;
-        *open = Some(fresh);
+        let mut new_sender = self.dial().await?;
+        let text = self.send_get_request(&mut new_sender, path, call).await?;
+        *connection = Some(new_sender);
         Ok(text)
     }
 
@@ -119,36 +121,40 @@ impl HttpPageClient {
             .await
             .map_err(|error| self.connection_error(&error))?;
         let status = response.status();
-        let packed = response
+        let text = self.read_text(response, call).await?;
+        if status.is_success() {
+            Ok(text)
+        } else {
+            Err(self.rejection_error(call, status.as_str(), &text))
+        }
+    }
+
+    /// Reads and decompresses the body of a response, up to [`MAX_HTTP_PAGE_BYTES`].
+    async fn read_text(&self, response: http::Response<hyper::body::Incoming>, call: &str) -> Result<String, ApiError> {
+        let is_gzipped = response
             .headers()
             .get(http::header::CONTENT_ENCODING)
             .is_some_and(|encoding| encoding == "gzip");
-        let too_much = || ApiError::ResponseTooLarge {
+        let too_large_error = || ApiError::ResponseTooLarge {
             member: self.member_name.clone(),
             call: call.to_owned(),
             limit_bytes: Some(MAX_HTTP_PAGE_BYTES),
         };
         let body = response_limits::read_limited_body(response.into_body()).await;
         let body = body.map_err(|error| match response_limits::is_size_limit_error(&*error) {
-            true => too_much(),
+            true => too_large_error(),
             false => self.connection_error(&*error),
         })?;
-        let bytes = if packed {
+        let bytes = if is_gzipped {
             gunzip_limited(&body)
                 .map_err(|error| self.rejection_error(call, "it can't be decompressed", &error.to_string()))?
         } else {
             Vec::from(body)
         };
         if bytes.len() > MAX_HTTP_PAGE_BYTES {
-            return Err(too_much());
+            return Err(too_large_error());
         }
-        let text =
-            String::from_utf8(bytes).unwrap_or_else(|error| server_text_sanitizing::decode_lossy(error.as_bytes()));
-        if status.is_success() {
-            Ok(text)
-        } else {
-            Err(self.rejection_error(call, status.as_str(), &text))
-        }
+        Ok(String::from_utf8(bytes).unwrap_or_else(|error| server_text_sanitizing::decode_lossy(error.as_bytes())))
     }
 
     fn connection_error(&self, error: &(dyn std::error::Error + 'static)) -> ApiError {
@@ -186,7 +192,7 @@ impl HttpPageClient {
 /// 100 kB of metrics would take an idle connection several round trips; gzip makes them a tenth.
 fn gunzip_limited(body: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let max = MAX_HTTP_PAGE_BYTES as u64 + 1;
-    GzDecoder::new(body).take(max).read_to_end(&mut bytes)?;
+    let limit = MAX_HTTP_PAGE_BYTES as u64 + 1;
+    GzDecoder::new(body).take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

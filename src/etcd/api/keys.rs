@@ -18,6 +18,9 @@ pub const MAX_LISTING_BYTES: usize = 2 << 20;
 /// The number of keys in the first page of a listing. It is small, since etcd builds a whole page in memory and the
 /// sizes of the values are not known yet.
 const FIRST_PAGE_KEYS: i64 = 16;
+const PAGE_GROWTH_FACTOR: i64 = 4;
+/// The room in a response for everything but keys and values.
+const LISTING_OVERHEAD_BYTES: usize = 256 << 10;
 const MAX_PAGE_KEYS: i64 = 1024;
 const CONCURRENT_READS: usize = 10;
 
@@ -66,6 +69,21 @@ pub struct Transaction<'a> {
     pub changes: Vec<(&'a str, Option<&'a [u8]>)>,
 }
 
+/// The smallest key that sorts after `key`.
+fn key_after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+fn key_value(pair: etcd_client::KeyValue) -> KeyValue {
+    let mod_revision = pair.mod_revision();
+    let (key, value) = pair.into_key_value();
+    KeyValue {
+        key,
+        value,
+        mod_revision,
+    }
+}
+
 fn stored_key(pair: etcd_client::KeyValue) -> (Vec<u8>, StoredKey) {
     let revision = pair.mod_revision();
     let has_lease = pair.lease() != 0;
@@ -83,7 +101,10 @@ fn stored_key(pair: etcd_client::KeyValue) -> (Vec<u8>, StoredKey) {
 impl MemberApi {
     async fn client_for_large_values(&self) -> Result<Client, ApiError> {
         let client = Client::from_channel(
-            response_limits::with_size_limits_and_auth_retries(self.channel.clone(), MAX_LISTING_BYTES + (256 << 10)),
+            response_limits::with_size_limits_and_auth_retries(
+                self.channel.clone(),
+                MAX_LISTING_BYTES + LISTING_OVERHEAD_BYTES,
+            ),
             None,
         );
         client.await.map_err(|error| ApiError::Unreachable {
@@ -100,9 +121,9 @@ impl MemberApi {
     pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
         let mut keys = Vec::new();
-        let mut bytes = 0;
+        let mut total_bytes = 0;
         let mut revision = 0;
-        let mut from = key.to_vec();
+        let mut start_key = key.to_vec();
         let mut limit = FIRST_PAGE_KEYS;
         loop {
             let options = GetOptions::new()
@@ -110,7 +131,7 @@ impl MemberApi {
                 .with_limit(limit)
                 .with_revision(revision);
             let mut page = match self
-                .call_with_timeout("get", timeout, client.get(from, Some(options)))
+                .call_with_timeout("get", timeout, client.get(start_key, Some(options)))
                 .await
             {
                 Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
@@ -119,32 +140,24 @@ impl MemberApi {
             if revision == 0 {
                 revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
             }
+
             let pairs = page.take_kvs();
-            bytes += pairs
+            total_bytes += pairs
                 .iter()
                 .map(|pair| pair.key().len() + pair.value().len())
                 .sum::<usize>();
-            let left = usize::try_from(page.count()).unwrap_or(0).max(pairs.len());
-            if bytes > MAX_LISTING_BYTES || keys.len().saturating_add(left) > MAX_LISTING_KEYS {
+            let remaining_keys = usize::try_from(page.count()).unwrap_or(0).max(pairs.len());
+            if total_bytes > MAX_LISTING_BYTES || keys.len().saturating_add(remaining_keys) > MAX_LISTING_KEYS {
                 return Ok(KeyListing::TooLarge);
             }
-            let next = pairs
-                .last()
-                .filter(|_| page.more())
-                .map(|last| [last.key(), &[0]].concat());
-            keys.extend(pairs.into_iter().map(|pair| {
-                let revision = pair.mod_revision();
-                let (key, value) = pair.into_key_value();
-                KeyValue {
-                    key,
-                    value,
-                    mod_revision: revision,
-                }
-            }));
-            let Some(next) = next else {
+
+            let next_key = pairs.last().filter(|_| page.more()).map(|last| key_after(last.key()));
+            keys.extend(pairs.into_iter().map(key_value));
+            let Some(next_key) = next_key else {
                 return Ok(KeyListing::Complete { keys, revision });
             };
-            (from, limit) = (next, MAX_PAGE_KEYS.min(limit * 4));
+            start_key = next_key;
+            limit = MAX_PAGE_KEYS.min(limit * PAGE_GROWTH_FACTOR);
         }
     }
 
@@ -155,14 +168,14 @@ impl MemberApi {
     /// [`ApiError`].
     pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<ValueAndRevision>, ApiError> {
         if let KeyListing::Complete { mut keys, .. } = self.list_keys(key.as_bytes(), &[], timeout).await? {
-            return Ok(keys.pop().map(|stored| ValueAndRevision {
-                value: Some(stored.value),
-                mod_revision: stored.mod_revision,
+            return Ok(keys.pop().map(|entry| ValueAndRevision {
+                value: Some(entry.value),
+                mod_revision: entry.mod_revision,
             }));
         }
         let mut client = self.client_for_large_values().await?;
-        let queried = client.get(key, Some(GetOptions::new().with_keys_only()));
-        let response = self.call_with_timeout("get", timeout, queried).await?;
+        let request = client.get(key, Some(GetOptions::new().with_keys_only()));
+        let response = self.call_with_timeout("get", timeout, request).await?;
         Ok(response.kvs().first().map(|pair| ValueAndRevision {
             value: None,
             mod_revision: pair.mod_revision(),
@@ -185,7 +198,7 @@ impl MemberApi {
             .await?;
         let last = page.kvs().last().filter(|_| page.more());
         Ok(NamePage {
-            rest: last.map(|last| KeyRange::from_bytes(&[last.key(), &[0]].concat(), range.end())),
+            rest: last.map(|last| KeyRange::from_bytes(&key_after(last.key()), range.end())),
             revision: page.header().map_or(0, etcd_client::ResponseHeader::revision),
             keys: page.take_kvs().into_iter().take(limit.into()).map(stored_key).collect(),
         })
@@ -203,39 +216,40 @@ impl MemberApi {
         max_bytes: usize,
         timeout: Duration,
     ) -> Result<Option<BTreeMap<String, StoredKey>>, ApiError> {
-        let get = |(key, with_value): (&&str, &bool)| {
+        let to_operation = |(key, with_value): (&&str, &bool)| {
             TxnOp::get(*key, (!with_value).then(|| GetOptions::new().with_keys_only()))
         };
-        let gets: Vec<TxnOp> = keys.iter().map(get).collect();
+        let gets: Vec<TxnOp> = keys.iter().map(to_operation).collect();
         let mut batch_size = DEFAULT_MAX_OPERATIONS;
-        'smaller: loop {
+        'with_smaller_batches: loop {
             let requests: Vec<_> = gets
                 .chunks(batch_size)
                 .map(|batch| self.get_batch(batch, timeout))
                 .collect();
             let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_READS);
-            let mut found = BTreeMap::new();
-            let mut bytes = 0;
+            let mut entries = BTreeMap::new();
+            let mut total_bytes = 0;
             while let Some(response) = responses.next().await {
                 let exceeds_limit = |error: &ApiError| {
                     error.has_too_many_operations() || matches!(error, ApiError::ResponseTooLarge { .. })
                 };
                 if batch_size > 1 && response.as_ref().is_err_and(exceeds_limit) {
                     batch_size /= 2;
-                    continue 'smaller;
+                    continue 'with_smaller_batches;
                 }
-                for (key, stored) in response? {
-                    bytes += stored.value.len();
-                    let key = String::from_utf8(key)
-                        .ok()
-                        .filter(|key| keys.contains_key(key.as_str()));
-                    found.extend(key.map(|key| (key, stored)));
+                for (key, entry) in response? {
+                    total_bytes += entry.value.len();
+                    if let Ok(key) = String::from_utf8(key)
+                        && keys.contains_key(key.as_str())
+                    {
+                        entries.insert(key, entry);
+                    }
                 }
-                if bytes > max_bytes {
+                if total_bytes > max_bytes {
                     return Ok(None);
                 }
             }
-            return Ok(Some(found));
+            return Ok(Some(entries));
         }
     }
 
@@ -244,14 +258,14 @@ impl MemberApi {
         let response = self
             .call_with_timeout("get", timeout, client.txn(Txn::new().and_then(gets)))
             .await?;
-        let found = response
+        let entries = response
             .op_responses()
             .into_iter()
             .filter_map(|response| match response {
                 TxnOpResponse::Get(mut response) => response.take_kvs().pop(),
                 _ => None,
             });
-        Ok(found.map(stored_key).collect())
+        Ok(entries.map(stored_key).collect())
     }
 
     /// Commits a [`Transaction`] of these conditions and changes.
@@ -279,24 +293,24 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn commit(&self, transaction: &Transaction<'_>, timeout: Duration) -> Result<Option<i64>, ApiError> {
-        let unchanged = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
-        let mut conditions: Vec<Compare> = transaction.unchanged.iter().map(unchanged).collect();
+        let to_condition = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
+        let mut conditions: Vec<Compare> = transaction.unchanged.iter().map(to_condition).collect();
         if let Some((prefix, revision)) = transaction.nothing_new {
             conditions
                 .push(Compare::create_revision(prefix, CompareOp::Less, revision.saturating_add(1)).with_prefix());
         }
-        let change = |(key, value): &(&str, Option<&[u8]>)| match value {
+        let to_operation = |(key, value): &(&str, Option<&[u8]>)| match value {
             Some(value) => TxnOp::put(*key, *value, None),
             None => TxnOp::delete(*key, None),
         };
         let txn = Txn::new()
             .when(conditions)
-            .and_then(transaction.changes.iter().map(change).collect::<Vec<_>>());
+            .and_then(transaction.changes.iter().map(to_operation).collect::<Vec<_>>());
         let mut client = self.client_for_large_values().await?;
         let response = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
-        Ok(response
-            .header()
-            .filter(|_| response.succeeded())
-            .map(etcd_client::ResponseHeader::revision))
+        if !response.succeeded() {
+            return Ok(None);
+        }
+        Ok(response.header().map(etcd_client::ResponseHeader::revision))
     }
 }

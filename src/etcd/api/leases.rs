@@ -25,8 +25,8 @@ impl MemberApi {
     pub async fn lease_grant(&self, ttl: Duration, timeout: Duration) -> Result<i64, ApiError> {
         let mut client = self.raw_client();
         let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        let queried = client.lease_grant(seconds, None);
-        Ok(self.call_with_timeout("lease grant", timeout, queried).await?.id())
+        let request = client.lease_grant(seconds, None);
+        Ok(self.call_with_timeout("lease grant", timeout, request).await?.id())
     }
 
     /// Renews a lease for its full TTL. Returns `false` if it has already expired.
@@ -34,16 +34,16 @@ impl MemberApi {
     /// # Errors
     ///
     /// [`ApiError`].
-    pub async fn lease_keep_alive(&self, lease: i64, timeout: Duration) -> Result<bool, ApiError> {
+    pub async fn lease_keep_alive(&self, lease_id: i64, timeout: Duration) -> Result<bool, ApiError> {
         let mut client = self.raw_client();
-        let queried = async {
-            match client.lease_keep_alive(lease).await {
+        let request = async {
+            match client.lease_keep_alive(lease_id).await {
                 Ok(_) => Ok(true),
                 Err(Error::LeaseKeepAliveError(_)) => Ok(false),
                 Err(error) => Err(error),
             }
         };
-        self.call_with_timeout("lease keep-alive", timeout, queried).await
+        self.call_with_timeout("lease keep-alive", timeout, request).await
     }
 
     /// Revokes a lease, which deletes its keys.
@@ -51,10 +51,10 @@ impl MemberApi {
     /// # Errors
     ///
     /// [`ApiError`].
-    pub async fn lease_revoke(&self, lease: i64, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn lease_revoke(&self, lease_id: i64, timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.raw_client();
-        let queried = client.lease_revoke(lease);
-        self.call_with_timeout("lease revoke", timeout, queried).await.map(drop)
+        let request = client.lease_revoke(lease_id);
+        self.call_with_timeout("lease revoke", timeout, request).await.map(drop)
     }
 
     /// Creates a key that is attached to a lease, unless the key exists.
@@ -66,27 +66,30 @@ impl MemberApi {
         &self,
         key: &str,
         value: &str,
-        lease: i64,
+        lease_id: i64,
         timeout: Duration,
     ) -> Result<CreateKeyOutcome, ApiError> {
         let mut client = self.raw_client();
-        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
+        let create = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease_id)));
         let txn = Txn::new()
             .when([Compare::create_revision(key, CompareOp::Equal, 0)])
             .and_then([create])
             .or_else([TxnOp::get(key, None)]);
-        let answer = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
-        if answer.succeeded() {
+        let txn_response = self.call_with_timeout("txn", timeout, client.txn(txn)).await?;
+        if txn_response.succeeded() {
             return Ok(CreateKeyOutcome::Created);
         }
-        let there = answer.op_responses().into_iter().find_map(|response| match response {
-            TxnOpResponse::Get(found) => found
-                .kvs()
-                .first()
-                .map(|kv| (String::from_utf8_lossy(kv.value()).into_owned(), kv.lease())),
-            _ => None,
-        });
-        let (value, lease) = there.unwrap_or_default();
-        Ok(CreateKeyOutcome::AlreadyExists { value, lease_id: lease })
+        let existing_entry = txn_response
+            .op_responses()
+            .into_iter()
+            .find_map(|response| match response {
+                TxnOpResponse::Get(range) => range
+                    .kvs()
+                    .first()
+                    .map(|kv| (String::from_utf8_lossy(kv.value()).into_owned(), kv.lease())),
+                _ => None,
+            });
+        let (value, lease_id) = existing_entry.unwrap_or_default();
+        Ok(CreateKeyOutcome::AlreadyExists { value, lease_id })
     }
 }

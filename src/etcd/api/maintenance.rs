@@ -67,8 +67,8 @@ impl MemberApi {
         let mut client = self.raw_client();
         let options = CompactionOptions::new();
         let options = if physical { options.with_physical() } else { options };
-        let queried = client.compact(revision, Some(options));
-        self.call_with_timeout("compact", timeout, queried).await.map(drop)
+        let request = client.compact(revision, Some(options));
+        self.call_with_timeout("compact", timeout, request).await.map(drop)
     }
 
     /// Defragments this member's database, which releases its free space. The member serves no requests until that is
@@ -89,15 +89,15 @@ impl MemberApi {
     /// # Errors
     ///
     /// [`ApiError`].
-    pub async fn disarm_alarm(&self, member: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
+    pub async fn disarm_alarm(&self, member_id: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
             Alarm::Corrupt => AlarmType::Corrupt,
         };
         let mut options = AlarmOptions::new();
-        options.with_member(member);
+        options.with_member(member_id);
         let mut client = self.raw_client();
-        let queried = client.alarm(AlarmAction::Deactivate, kind, Some(options));
-        self.call_with_timeout("alarm disarm", timeout, queried).await.map(drop)
+        let request = client.alarm(AlarmAction::Deactivate, kind, Some(options));
+        self.call_with_timeout("alarm disarm", timeout, request).await.map(drop)
     }
 }

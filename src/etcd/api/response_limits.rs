@@ -24,11 +24,11 @@ const SNAPSHOT_METHOD_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Wraps a channel so that its responses are limited in size, and calls that race with a change of users or roles are
 /// retried.
-pub(super) fn with_size_limits_and_auth_retries(channel: tonic::transport::Channel, largest: usize) -> Channel {
+pub(super) fn with_size_limits_and_auth_retries(channel: tonic::transport::Channel, default_limit: usize) -> Channel {
     let service = tower::service_fn(move |request: http::Request<Body>| {
         let channel = channel.clone();
         retry_on_old_auth_revision(request, move |request| {
-            call_with_size_limit(channel.clone(), request, largest)
+            call_with_size_limit(channel.clone(), request, default_limit)
         })
     });
     Channel::Custom(BoxCloneSyncService::new(service))
@@ -37,22 +37,22 @@ pub(super) fn with_size_limits_and_auth_retries(channel: tonic::transport::Chann
 async fn call_with_size_limit(
     mut channel: tonic::transport::Channel,
     request: http::Request<Body>,
-    largest: usize,
+    default_limit: usize,
 ) -> Result<http::Response<Body>, BoxError> {
-    let max = response_limit(request.uri().path(), largest);
+    let limit = response_limit(request.uri().path(), default_limit);
     let response = channel.ready().await?.call(request).await?;
-    Ok(match max {
-        Some(max) => response.map(|body| Body::new(Limited::new(body, max))),
+    Ok(match limit {
+        Some(limit) => response.map(|body| Body::new(Limited::new(body, limit))),
         None => response,
     })
 }
 
 /// The maximum size in bytes of the response to the gRPC method at `path`. `None` if it has no limit.
-fn response_limit(path: &str, largest: usize) -> Option<usize> {
+fn response_limit(path: &str, default_limit: usize) -> Option<usize> {
     match path {
         SNAPSHOT_METHOD_PATH => None,
         path if path.starts_with(AUTH_SERVICE_PATH) => Some(MAX_AUTH_RESPONSE_BYTES),
-        _ => Some(largest),
+        _ => Some(default_limit),
     }
 }
 

@@ -47,13 +47,13 @@ impl RunningClientPortLookup {
 
     /// The client port in the configuration that the member runs with. `None` if that is the desired port, or is
     /// unknown.
-    pub(super) async fn running_port_if_different(&self, host: &Host, desired: u16) -> Option<u16> {
+    pub(super) async fn running_port_if_different(&self, host: &Host, desired_port: u16) -> Option<u16> {
         if !self.0.is_enabled.load(Ordering::Relaxed) {
             return None;
         }
-        let mut known = self.0.last_lookup_time_and_port.lock().await;
-        if let Some((queried, port)) = *known
-            && queried.elapsed() < LOOKUP_RESULT_CACHE_TTL
+        let mut last_lookup = self.0.last_lookup_time_and_port.lock().await;
+        if let Some((looked_up_at, port)) = *last_lookup
+            && looked_up_at.elapsed() < LOOKUP_RESULT_CACHE_TTL
         {
             return port;
         }
@@ -63,8 +63,8 @@ impl RunningClientPortLookup {
             .include(REPORT_CLIENT_PORT_SCRIPT);
         let output = host.run_checked(&script).await.ok();
         let port = output.and_then(|output| output.value("port")?.parse().ok());
-        let port = port.filter(|port| *port != desired);
-        *known = Some((Instant::now(), port));
+        let port = port.filter(|port| *port != desired_port);
+        *last_lookup = Some((Instant::now(), port));
         port
     }
 }

@@ -42,10 +42,10 @@ impl SnapshotStream {
     ///
     /// [`ApiError`].
     pub async fn next_chunk(&mut self) -> Result<Option<(Vec<u8>, u64)>, ApiError> {
-        let piece = self
+        let chunk = self
             .api
             .call_with_timeout(SNAPSHOT_CALL_NAME, self.chunk_timeout, self.stream.message())
             .await?;
-        Ok(piece.map(|piece| (piece.blob().to_vec(), piece.remaining_bytes())))
+        Ok(chunk.map(|chunk| (chunk.blob().to_vec(), chunk.remaining_bytes())))
     }
 }

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use anyhow::{anyhow, ensure};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerified;
 use rustls::pki_types::pem::PemObject as _;
@@ -68,8 +69,8 @@ impl LastTlsError {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    fn record(&self, why: String) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+    fn record(&self, reason: String) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
     }
 }
 
@@ -87,9 +88,9 @@ impl AsyncRead for TlsErrorRecordingStream {
     ) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Poll::Ready(Err(error)) = &result
-            && let Some(why) = tls_error_message(error)
+            && let Some(reason) = tls_error_message(error)
         {
-            self.last_tls_error.record(why);
+            self.last_tls_error.record(reason);
         }
         result
     }
@@ -113,7 +114,8 @@ impl AsyncWrite for TlsErrorRecordingStream {
 #[derive(Clone)]
 pub(super) struct MemberDialer {
     host: Host,
-    candidate_addresses: Vec<String>,
+    listen_address: IpAddr,
+    fallback_addresses: Vec<IpAddr>,
     port: u16,
     running_port_lookup: Option<RunningClientPortLookup>,
     member_name: String,
@@ -128,35 +130,32 @@ struct TlsConfigs {
     http_config: Arc<rustls::ClientConfig>,
 }
 
+impl TlsConfigs {
+    fn new(target: &ApiTarget, credentials: &ClientTlsCredentials) -> anyhow::Result<Self> {
+        let other_names = target.alternative_certificate_names();
+        Ok(Self {
+            server_name: ServerName::try_from(target.tls_server_name.clone())?,
+            grpc_config: Arc::new(tls_client_config(credentials, b"h2", &other_names)?),
+            http_config: Arc::new(tls_client_config(credentials, b"http/1.1", &other_names)?),
+        })
+    }
+}
+
 impl MemberDialer {
     pub(super) fn new(host: &Host, target: &ApiTarget) -> Result<Self, ApiError> {
-        let unusable = |reason: String| ApiError::Tls {
-            member: target.tls_server_name.clone(),
-            reason,
-        };
-        let tls = match &target.tls {
-            None => None,
-            Some(material) => {
-                let server_name = ServerName::try_from(target.tls_server_name.clone())
-                    .map_err(|error| unusable(error.to_string()))?;
-                let grpc =
-                    tls_client_config(material, b"h2", &target.alternative_certificate_names()).map_err(unusable)?;
-                let http = tls_client_config(material, b"http/1.1", &target.alternative_certificate_names())
-                    .map_err(unusable)?;
-                Some(TlsConfigs {
-                    server_name,
-                    grpc_config: Arc::new(grpc),
-                    http_config: Arc::new(http),
-                })
-            }
-        };
+        let tls = target
+            .tls
+            .as_ref()
+            .map(|credentials| TlsConfigs::new(target, credentials))
+            .transpose()
+            .map_err(|error| ApiError::Tls {
+                member: target.tls_server_name.clone(),
+                reason: error.to_string(),
+            })?;
         Ok(Self {
             host: host.clone(),
-            candidate_addresses: [target.listen_address]
-                .iter()
-                .chain(&target.fallback_addresses)
-                .map(IpAddr::to_string)
-                .collect(),
+            listen_address: target.listen_address,
+            fallback_addresses: target.fallback_addresses.clone(),
             port: target.port,
             running_port_lookup: target.running_port_lookup.clone(),
             member_name: target.tls_server_name.clone(),
@@ -167,8 +166,8 @@ impl MemberDialer {
 
     async fn open_tunnel(&self) -> Result<Tunnel, TunnelError> {
         let outcome = self.open_tunnel_to_port(self.port).await;
-        if let (Err(TunnelError::Refused { .. }), Some(elsewhere)) = (&outcome, &self.running_port_lookup)
-            && let Some(port) = elsewhere.running_port_if_different(&self.host, self.port).await
+        if let (Err(TunnelError::Refused { .. }), Some(lookup)) = (&outcome, &self.running_port_lookup)
+            && let Some(port) = lookup.running_port_if_different(&self.host, self.port).await
         {
             return self.open_tunnel_to_port(port).await.or(outcome);
         }
@@ -177,16 +176,12 @@ impl MemberDialer {
 
     /// Opens a tunnel to `port` at the first of the member's addresses that accepts the connection.
     async fn open_tunnel_to_port(&self, port: u16) -> Result<Tunnel, TunnelError> {
-        let (first, others) = self
-            .candidate_addresses
-            .split_first()
-            .map_or(("", &[][..]), |(one, all)| (one.as_str(), all));
-        let mut outcome = self.host.open_tunnel(first, port).await;
-        for address in others {
+        let mut outcome = self.host.open_tunnel(&self.listen_address.to_string(), port).await;
+        for address in &self.fallback_addresses {
             if outcome.is_ok() {
                 break;
             }
-            outcome = self.host.open_tunnel(address, port).await.or(outcome);
+            outcome = self.host.open_tunnel(&address.to_string(), port).await.or(outcome);
         }
         outcome
     }
@@ -256,29 +251,30 @@ impl NameCheck for AlternativeNamesCheck {
     fn check_certificate_name(
         &self,
         name: &ServerName<'_>,
-        is_for: &VerifyCertificateForName<'_>,
+        verify_for: &VerifyCertificateForName<'_>,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let usual = is_for(name);
-        if usual.is_err() && self.0.iter().any(|other| is_for(other).is_ok()) {
+        let verdict = verify_for(name);
+        if verdict.is_err() && self.0.iter().any(|other| verify_for(other).is_ok()) {
             return Ok(ServerCertVerified::assertion());
         }
-        usual
+        verdict
     }
 }
 
 fn tls_client_config(
-    material: &ClientTlsCredentials,
+    credentials: &ClientTlsCredentials,
     protocol: &[u8],
     other_names: &[ServerName<'static>],
-) -> Result<rustls::ClientConfig, String> {
+) -> anyhow::Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in parse_pem_certificates(&material.ca_pem, "authority")? {
+    for certificate in parse_pem_certificates(&credentials.ca_pem, "authority")? {
         roots
             .add(certificate)
-            .map_err(|error| format!("CA certificate: {error}"))?;
+            .map_err(|error| anyhow!("CA certificate: {error}"))?;
     }
-    let key = PrivateKeyDer::from_pem_slice(material.key_pem.expose().as_bytes())
-        .map_err(|_| "the provider's client key is not in PEM".to_owned())?;
+    let key = PrivateKeyDer::from_pem_slice(credentials.key_pem.expose().as_bytes())
+        .map_err(|_| anyhow!("the provider's client key is not in PEM"))?;
+
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // A newer etcd prefers this group, and would request it in a further round trip. As the first one, its share is
     // sent at once, with that of X25519.
@@ -286,34 +282,30 @@ fn tls_client_config(
         .kx_groups
         .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519MLKEM768);
     let provider = Arc::new(provider);
-    let webpki_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        .build()
-        .map_err(|error| error.to_string())?;
+    let webpki_verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build()?;
     let name_check = AlternativeNamesCheck(other_names.to_vec());
     let verifier = CustomNameVerifier {
         webpki_verifier,
         name_check,
     };
+
     let mut configuration = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_client_auth_cert(parse_pem_certificates(&material.cert_pem, "client")?, key)
-        .map_err(|error| format!("the provider's client certificate and its key: {error}"))?;
+        .with_client_auth_cert(parse_pem_certificates(&credentials.cert_pem, "client")?, key)
+        .map_err(|error| anyhow!("the provider's client certificate and its key: {error}"))?;
     configuration.alpn_protocols = vec![protocol.to_vec()];
     Ok(configuration)
 }
 
-fn parse_pem_certificates(pem: &str, whose: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_pem_certificates(pem: &str, owner: &str) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let certificates: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(crate::input::normalize_whitespace(pem).as_bytes()).collect();
-    let certificates = certificates.map_err(|error| format!("{whose} certificate: {error}"))?;
-    if certificates.is_empty() {
-        Err(format!("{whose} certificate: no certificate in PEM"))
-    } else {
-        Ok(certificates)
-    }
+    let certificates = certificates.map_err(|error| anyhow!("{owner} certificate: {error}"))?;
+    ensure!(!certificates.is_empty(), "{owner} certificate: no certificate in PEM");
+    Ok(certificates)
 }
 
 /// The message of the rustls error among an error's causes, or `None` if it is not a TLS error. A member's rejection of
@@ -325,8 +317,8 @@ pub(super) fn tls_error_message(error: &(dyn std::error::Error + 'static)) -> Op
             return Some(describe_tls_error(reason));
         }
         // An I/O error hides what it holds from `source`.
-        let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        if let Some(reason) = held.and_then(|held| held.downcast_ref::<rustls::Error>()) {
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        if let Some(reason) = inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             return Some(describe_tls_error(reason));
         }
         next = error.source();

@@ -17,6 +17,9 @@ use super::{Ca, CaPurpose, LeafRequest, parse};
 use crate::core::topology::ClusterName;
 use crate::input::normalize_whitespace;
 
+/// How far in the future a CA's validity may begin, since clocks differ.
+const NOT_BEFORE_TOLERANCE: Duration = Duration::minutes(5);
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsuitableCaError {
     #[error("it is not valid before {0}")]
@@ -42,7 +45,7 @@ pub enum UnsuitableCaError {
 /// certificates that it has to sign.
 pub fn find_ca_problem(cert_pem: &str, requests: &[LeafRequest], now: OffsetDateTime) -> Option<UnsuitableCaError> {
     let cert_pem = normalize_whitespace(cert_pem);
-    let rejected = |request: &LeafRequest| {
+    let find_rejection = |request: &LeafRequest| {
         let error = issue_and_verify_test_certificate(&cert_pem, request, now).err()?;
         let addresses = request.ip_addresses.iter().map(ToString::to_string);
         let names: Vec<String> = request.dns_names.iter().cloned().chain(addresses).collect();
@@ -55,7 +58,7 @@ pub fn find_ca_problem(cert_pem: &str, requests: &[LeafRequest], now: OffsetDate
             },
         })
     };
-    find_ca_problem_only_etcd_checks(&cert_pem, now).or_else(|| requests.iter().find_map(rejected))
+    find_ca_problem_only_etcd_checks(&cert_pem, now).or_else(|| requests.iter().find_map(find_rejection))
 }
 
 fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
@@ -70,9 +73,9 @@ fn violates_name_constraints(error: &(dyn Error + 'static)) -> bool {
 fn find_ca_problem_only_etcd_checks(cert_pem: &str, now: OffsetDateTime) -> Option<UnsuitableCaError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).ok()?;
     let ca = block.parse_x509().ok()?;
-    let begins = ca.validity().not_before.to_datetime();
-    if begins > now + Duration::minutes(5) {
-        return Some(UnsuitableCaError::NotYetValid(begins));
+    let not_before = ca.validity().not_before.to_datetime();
+    if not_before > now + NOT_BEFORE_TOLERANCE {
+        return Some(UnsuitableCaError::NotYetValid(not_before));
     }
     ca.extensions()
         .iter()
@@ -93,24 +96,26 @@ fn issue_and_verify_test_certificate(
     request: &LeafRequest,
     now: OffsetDateTime,
 ) -> Result<(), Box<dyn Error>> {
-    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes());
-    let own = Ca::generate(&ClusterName::parse("trial")?, CaPurpose::Peers, now)?;
-    let mut trusted = RootCertStore::empty();
-    trusted.add(der(cert_pem)?)?;
-    trusted.add(der(&own.cert_pem)?)?;
-    trusted.roots[0].subject_public_key_info = trusted.roots.remove(1).subject_public_key_info;
+    let to_der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes());
+    let trial_ca = Ca::generate(&ClusterName::parse("trial")?, CaPurpose::Peers, now)?;
+    let mut trust_store = RootCertStore::empty();
+    trust_store.add(to_der(cert_pem)?)?;
+    trust_store.add(to_der(&trial_ca.cert_pem)?)?;
+    // One root remains: the user's CA, with the public key of the trial CA.
+    trust_store.roots[0].subject_public_key_info = trust_store.roots.remove(1).subject_public_key_info;
+
     let stand_in = Ca {
         info: parse(cert_pem)?,
-        ..own
+        ..trial_ca
     };
-    let leaf = der(&stand_in.issue(request, now)?.cert_pem)?;
+    let leaf = to_der(&stand_in.issue(request, now)?.cert_pem)?;
     let now = UnixTime::since_unix_epoch((now - OffsetDateTime::UNIX_EPOCH).unsigned_abs());
     let algorithms = crypto::aws_lc_rs::default_provider()
         .signature_verification_algorithms
         .all;
     Ok(verify_server_cert_signed_by_trust_anchor(
         &ParsedCertificate::try_from(&leaf)?,
-        &trusted,
+        &trust_store,
         &[],
         now,
         algorithms,

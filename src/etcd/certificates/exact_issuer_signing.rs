@@ -14,36 +14,38 @@ pub(super) fn sign_with_exact_issuer(
     ca: &CertificateInfo,
     ca_key: &KeyPair,
 ) -> Result<String, Error> {
-    let mut unnamed = CertificateParams::default();
+    let mut issuer_params = CertificateParams::default();
     if let Some(id) = &ca.subject_key_id {
-        unnamed.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
+        issuer_params.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
     }
-    let draft = params.signed_by(key, &Issuer::from_params(&unnamed, ca_key))?;
+    let draft = params.signed_by(key, &Issuer::from_params(&issuer_params, ca_key))?;
     // RFC 5280, 4.1 has the order of the fields.
     let mut certificate = split_der_sequence(draft.der())?;
     let [body, _algorithm, signature] = certificate.as_mut_slice() else {
         return Err(Error::CouldNotParseCertificate);
     };
-    let mut signed = split_der_sequence(body)?;
-    let [_version, _serial, _algorithm, issuer, ..] = signed.as_mut_slice() else {
+    let mut body_fields = split_der_sequence(body)?;
+    let [_version, _serial, _algorithm, issuer, ..] = body_fields.as_mut_slice() else {
         return Err(Error::CouldNotParseCertificate);
     };
     issuer.clone_from(&ca.subject_der);
-    *body = build_der_sequence(&signed);
-    let bits = ca_key.sign(body)?;
-    *signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&bits, bits.len() * 8));
-    let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    *body = build_der_sequence(&body_fields);
+    let signature_bytes = ca_key.sign(body)?;
+    *signature = yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature_bytes, signature_bytes.len() * 8));
+    let pem_config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     Ok(pem::encode_config(
         &pem::Pem::new("CERTIFICATE", build_der_sequence(&certificate)),
-        lines,
+        pem_config,
     ))
 }
 
 fn split_der_sequence(sequence: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    yasna::parse_der(sequence, |all| all.collect_sequence_of(|field| field.read_der()))
+    yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|field| field.read_der()))
         .map_err(|_| Error::CouldNotParseCertificate)
 }
 
 fn build_der_sequence(fields: &[Vec<u8>]) -> Vec<u8> {
-    yasna::construct_der(|all| all.write_sequence(|all| fields.iter().for_each(|field| all.next().write_der(field))))
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| fields.iter().for_each(|field| writer.next().write_der(field)))
+    })
 }

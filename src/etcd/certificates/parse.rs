@@ -53,7 +53,7 @@ impl CertificateInfo {
     #[must_use]
     pub fn names_as_issuer(&self, ca: &Self) -> bool {
         let same_key = match (&self.authority_key_id, &ca.subject_key_id) {
-            (Some(ours), Some(theirs)) => ours == theirs,
+            (Some(authority_id), Some(ca_id)) => authority_id == ca_id,
             _ => true,
         };
         self.issuer == ca.subject && same_key
@@ -67,7 +67,7 @@ impl CertificateInfo {
 /// [`CertificateError::NotACertificate`].
 pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
     let (_, block) = x509_parser::pem::parse_x509_pem(normalize_whitespace(pem).as_bytes())
-        .map_err(|e| diagnose_parse_error(pem, &e))?;
+        .map_err(|error| diagnose_parse_error(pem, &error))?;
     parse_pem_block(&block)
 }
 
@@ -79,12 +79,12 @@ pub fn parse(pem: &str) -> Result<CertificateInfo, CertificateError> {
 pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     let text = normalize_whitespace(pem);
     let blocks = Pem::iter_from_buffer(text.as_bytes())
-        .map(|block| parse_pem_block(&block.map_err(|e| diagnose_parse_error(pem, &e))?));
-    let all: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
-    if all.is_empty() {
+        .map(|block| parse_pem_block(&block.map_err(|error| diagnose_parse_error(pem, &error))?));
+    let certificates: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
+    if certificates.is_empty() {
         return Err(diagnose_parse_error(pem, &"it has no line -----BEGIN CERTIFICATE-----"));
     }
-    Ok(all)
+    Ok(certificates)
 }
 
 /// Whether one of the CAs in `cas` signed the first certificate of `pem`. The signature is verified if
@@ -97,7 +97,7 @@ pub(super) fn is_signed_by_any(pem: &str, cas: &str) -> bool {
     let Ok(certificate) = block.parse_x509() else {
         return false;
     };
-    let signed = |authority: &Pem| {
+    let is_signer = |authority: &Pem| {
         authority
             .parse_x509()
             .is_ok_and(|ca| match certificate.verify_signature(Some(ca.public_key())) {
@@ -107,13 +107,13 @@ pub(super) fn is_signed_by_any(pem: &str, cas: &str) -> bool {
     };
     Pem::iter_from_buffer(normalize_whitespace(cas).as_bytes())
         .flatten()
-        .any(|block| signed(&block))
+        .any(|block| is_signer(&block))
 }
 
 /// Whether all certificates of a PEM text have expired. `false` if the text can't be parsed.
 #[must_use]
 pub fn are_all_expired(pem: &str, now: OffsetDateTime) -> bool {
-    parse_all(pem).is_ok_and(|all| all.iter().all(|one| one.not_after <= now))
+    parse_all(pem).is_ok_and(|certificates| certificates.iter().all(|certificate| certificate.not_after <= now))
 }
 
 /// The purpose and expiry time of each expired certificate among these.
@@ -122,10 +122,10 @@ pub fn expiry_of_expired_by_purpose<'p>(
     certificates: impl IntoIterator<Item = (&'static str, Option<&'p str>)>,
     now: OffsetDateTime,
 ) -> BTreeMap<&'static str, OffsetDateTime> {
-    let ends = certificates
+    let expiries = certificates
         .into_iter()
         .filter_map(|(purpose, pem)| Some((purpose, parse(pem?).ok()?.not_after)));
-    ends.filter(|(_, end)| *end <= now).collect()
+    expiries.filter(|(_, expiry)| *expiry <= now).collect()
 }
 
 /// How many certificates a PEM text has. An unreadable block counts as one.
@@ -138,27 +138,30 @@ pub fn count_certificates(pem: &str) -> usize {
 }
 
 /// The error for a PEM text that can't be parsed. It names a common mistake if one is recognized, which helps more than
-/// the parser's message, `otherwise`.
-fn diagnose_parse_error(pem: &str, otherwise: &dyn std::fmt::Display) -> CertificateError {
+/// the parser's message, `parser_error`.
+fn diagnose_parse_error(pem: &str, parser_error: &dyn std::fmt::Display) -> CertificateError {
     not_a_certificate_error(
-        find_common_mistake_in_key_text(pem).map_or_else(|| otherwise.to_string(), |flaw| flaw.to_string()),
+        find_common_mistake_in_key_text(pem).map_or_else(|| parser_error.to_string(), |flaw| flaw.to_string()),
     )
 }
 
-fn not_a_certificate_error(why: String) -> CertificateError {
-    CertificateError::NotACertificate(why)
+fn not_a_certificate_error(reason: String) -> CertificateError {
+    CertificateError::NotACertificate(reason)
 }
 
 fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
     if block.label != "CERTIFICATE" {
         return Err(not_a_certificate_error(format!("it is a {:?}", block.label)));
     }
-    let certificate = block.parse_x509().map_err(|e| not_a_certificate_error(e.to_string()))?;
-    let time = |t: x509_parser::time::ASN1Time| {
-        OffsetDateTime::from_unix_timestamp(t.timestamp()).map_err(|e| not_a_certificate_error(e.to_string()))
+    let certificate = block
+        .parse_x509()
+        .map_err(|error| not_a_certificate_error(error.to_string()))?;
+    let to_date_time = |time: x509_parser::time::ASN1Time| {
+        OffsetDateTime::from_unix_timestamp(time.timestamp())
+            .map_err(|error| not_a_certificate_error(error.to_string()))
     };
     let (dns_names, ip_addresses) = alternative_names(&certificate);
-    let usage = certificate.extended_key_usage().ok().flatten().map(|u| u.value);
+    let usage = certificate.extended_key_usage().ok().flatten().map(|usage| usage.value);
     let common_name = certificate
         .subject()
         .iter_common_name()
@@ -187,12 +190,12 @@ fn parse_pem_block(block: &Pem) -> Result<CertificateInfo, CertificateError> {
         issuer: certificate.issuer().to_string(),
         dns_names,
         ip_addresses,
-        allows_server_auth: usage.is_some_and(|u| u.server_auth),
-        allows_client_auth: usage.is_some_and(|u| u.client_auth),
+        allows_server_auth: usage.is_some_and(|usage| usage.server_auth),
+        allows_client_auth: usage.is_some_and(|usage| usage.client_auth),
         is_ca: certificate.is_ca(),
         max_intermediate_cas,
-        not_before: time(certificate.validity().not_before)?,
-        not_after: time(certificate.validity().not_after)?,
+        not_before: to_date_time(certificate.validity().not_before)?,
+        not_after: to_date_time(certificate.validity().not_after)?,
         subject_key_id,
         authority_key_id,
         public_key: certificate.public_key().raw.to_vec(),
@@ -204,7 +207,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> (Vec<String>, Vec<IpA
     let mut names = Vec::new();
     let mut addresses = Vec::new();
     let extension = certificate.subject_alternative_name().ok().flatten();
-    for name in extension.iter().flat_map(|e| &e.value.general_names) {
+    for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
         match name {
             GeneralName::DNSName(name) => names.push((*name).to_owned()),
             GeneralName::IPAddress(bytes) => {

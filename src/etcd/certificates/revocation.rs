@@ -16,6 +16,9 @@ use time::macros::datetime;
 
 use super::{CertificateError, base_certificate_params, generation_error, parse};
 
+/// A serial number has 20 bytes at most.
+const MAX_SERIAL_DIGITS: usize = 40;
+
 /// The first bytes of an Ed25519 key in PKCS #8; the 32 bytes of the key follow (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
@@ -46,8 +49,8 @@ impl Serial {
             .replace(':', "")
             .to_lowercase();
         let digits = digits.trim_start_matches('0');
-        // Certificates have 20 bytes at most.
-        if digits.is_empty() || digits.len() > 40 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if digits.is_empty() || digits.len() > MAX_SERIAL_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
             return Err(
                 "it is neither a certificate in PEM form nor a serial number of up to 40 hexadecimal digits".into(),
             );
@@ -56,9 +59,9 @@ impl Serial {
     }
 
     fn to_bytes(&self) -> Vec<u8> {
-        let even = if self.0.len().is_multiple_of(2) { "" } else { "0" };
+        let padding = if self.0.len().is_multiple_of(2) { "" } else { "0" };
         HEXLOWER
-            .decode(format!("{even}{}", self.0).as_bytes())
+            .decode(format!("{padding}{}", self.0).as_bytes())
             .unwrap_or_default()
     }
 }
@@ -76,30 +79,33 @@ impl fmt::Display for Serial {
 /// [`CertificateError::GenerationFailed`].
 pub fn build_crl_der(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
     const CRL_ISSUER_NAME: &str = "etcd revoked certificates";
-    let failed = |why: rcgen::Error| generation_error(CRL_ISSUER_NAME, &why);
-    let began = datetime!(2020-01-01 0:00 UTC);
+    let to_error = |error: rcgen::Error| generation_error(CRL_ISSUER_NAME, &error);
+    let valid_from = datetime!(2020-01-01 0:00 UTC);
+    let valid_until = datetime!(2049-01-01 0:00 UTC);
+
     let seed = Sha256::digest(format!("terraform-provider-etcd revoked {token}"));
     let key = PrivatePkcs8KeyDer::from([&ED25519_PKCS8_PREFIX[..], &seed].concat());
-    let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(failed)?;
-    let mut issuer = base_certificate_params(CRL_ISSUER_NAME, began, datetime!(2049-01-01 0:00 UTC));
+    let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(to_error)?;
+    let mut issuer = base_certificate_params(CRL_ISSUER_NAME, valid_from, valid_until);
     issuer.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     issuer.key_usages = vec![KeyUsagePurpose::CrlSign];
     let issuer = Issuer::new(issuer, key);
+
     let revoked_certs = serials.iter().map(|serial| RevokedCertParams {
         serial_number: SerialNumber::from(serial.to_bytes()),
-        revocation_time: began,
+        revocation_time: valid_from,
         reason_code: None,
         invalidity_date: None,
     });
     let list = CertificateRevocationListParams {
-        this_update: began,
-        next_update: datetime!(2049-01-01 0:00 UTC),
+        this_update: valid_from,
+        next_update: valid_until,
         crl_number: SerialNumber::from(1),
         issuing_distribution_point: None,
         revoked_certs: revoked_certs.collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    Ok(list.signed_by(&issuer).map_err(failed)?.der().to_vec())
+    Ok(list.signed_by(&issuer).map_err(to_error)?.der().to_vec())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub const DRY_RUN_FUNCTIONS: ShellFragment = ShellFragment::functions(include_st
 /// exits before it changes anything.
 #[must_use]
 pub fn to_dry_run_configuration(configuration: &str) -> String {
-    let line = |line: &str| match line.split_once(':') {
+    let rewrite = |line: &str| match line.split_once(':') {
         Some(("data-dir", _)) => format!("data-dir: \"{UNCREATABLE_DATA_DIR}\"\n"),
         Some((key, value)) if key.starts_with("listen-") => {
             let scheme = if value.contains("https://") { "https" } else { "http" };
@@ -25,7 +25,7 @@ pub fn to_dry_run_configuration(configuration: &str) -> String {
         }
         _ => format!("{line}\n"),
     };
-    configuration.lines().map(line).collect()
+    configuration.lines().map(rewrite).collect()
 }
 
 #[must_use]

@@ -77,10 +77,11 @@ impl EtcdOption {
     /// Whether `version` is a patch release of 3.4 to which this option was backported.
     #[must_use]
     pub fn is_backported_to(&self, version: &Version) -> bool {
+        let (_, _, patch) = version.major_minor_patch();
         version.nearest_known_minor() == V3_4
             && self
                 .backported_in_3_4_patch
-                .is_some_and(|patch| version.major_minor_patch().2 >= patch)
+                .is_some_and(|first_patch| patch >= first_patch)
     }
 
     const fn backported_in(mut self, patch: u64) -> Self {
@@ -125,13 +126,13 @@ const fn user_option(key: &'static str, value_type: OptionValueType, added_in: M
 
 const fn reserved_option(
     key: &'static str,
-    kind: OptionValueType,
-    since: MinorVersion,
-    owned: ReservedOptionReason,
+    value_type: OptionValueType,
+    added_in: MinorVersion,
+    reason: ReservedOptionReason,
 ) -> EtcdOption {
     EtcdOption {
-        reserved_for_provider: Some(owned),
-        ..user_option(key, kind, since)
+        reserved_for_provider: Some(reason),
+        ..user_option(key, value_type, added_in)
     }
 }
 

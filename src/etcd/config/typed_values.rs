@@ -42,30 +42,36 @@ fn parse_go_duration_nanos(text: &str) -> Option<u64> {
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
         let (unit, next) = tail.split_at(unit_end);
-        let scale: u64 = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if integer.is_empty() && fraction.is_empty() {
-            return None;
-        }
-        let integer: u64 = if integer.is_empty() { 0 } else { integer.parse().ok()? };
-        total = total.checked_add(integer.checked_mul(scale)?)?;
-        let mut place = scale;
-        for digit in fraction.chars() {
-            place /= 10;
-            total = total.checked_add(place * u64::from(digit.to_digit(10)?))?;
-        }
+        total = total.checked_add(to_nanos(number, unit)?)?;
         rest = next;
     }
     // Go's durations are signed.
     (!text.is_empty() && i64::try_from(total).is_ok()).then_some(total)
+}
+
+/// Converts one term of a Go duration, such as `1.5` and `h`. `None` if it is malformed or overflows.
+fn to_nanos(number: &str, unit: &str) -> Option<u64> {
+    let scale: u64 = match unit {
+        "ns" => 1,
+        "us" | "µs" | "μs" => 1_000,
+        "ms" => 1_000_000,
+        "s" => 1_000_000_000,
+        "m" => 60_000_000_000,
+        "h" => 3_600_000_000_000,
+        _ => return None,
+    };
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if integer.is_empty() && fraction.is_empty() {
+        return None;
+    }
+    let integer: u64 = if integer.is_empty() { 0 } else { integer.parse().ok()? };
+    let mut total = integer.checked_mul(scale)?;
+    let mut digit_scale = scale;
+    for digit in fraction.chars() {
+        digit_scale /= 10;
+        total = total.checked_add(digit_scale * u64::from(digit.to_digit(10)?))?;
+    }
+    Some(total)
 }
 
 #[cfg(test)]

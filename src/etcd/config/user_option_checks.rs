@@ -60,14 +60,14 @@ pub fn reason_if_reserved_for_provider(key: &str) -> Option<ReservedOptionReason
 /// provider knows.
 pub fn check_and_convert_option(key: &str, value: &str, version: &Version) -> Result<Value, OptionError> {
     let minor = version.nearest_known_minor();
-    let known = find_option(key);
-    match known {
+    let known_option = find_option(key);
+    match known_option {
         Some(EtcdOption {
-            reserved_for_provider: Some(owned),
+            reserved_for_provider: Some(reason),
             ..
         }) => Err(OptionError::ManagedByProvider {
             key: key.to_owned(),
-            reason_and_alternative: *owned,
+            reason_and_alternative: *reason,
         }),
         Some(option) if option.is_user_settable_in(minor) || option.is_backported_to(version) => {
             to_typed_value(option.value_type, value).map_err(|expected| OptionError::InvalidValue {
@@ -80,41 +80,21 @@ pub fn check_and_convert_option(key: &str, value: &str, version: &Version) -> Re
         _ => Err(OptionError::Unknown {
             key: key.to_owned(),
             version: version.clone(),
-            hint: hint_for_unknown_option(key, value, known, minor),
+            hint: hint_for_unknown_option(key, value, known_option, minor),
         }),
     }
 }
 
-fn hint_for_unknown_option(key: &str, value: &str, known: Option<&EtcdOption>, minor: MinorVersion) -> String {
-    if let Some(gate) = known.and_then(|option| option.replacing_feature_gate)
+fn hint_for_unknown_option(key: &str, value: &str, known_option: Option<&EtcdOption>, minor: MinorVersion) -> String {
+    if let Some(gate) = known_option.and_then(|option| option.replacing_feature_gate)
         && minor >= MinorVersion::V3_6
     {
         return format!("; use feature-gates = \"{gate}={value}\"");
     }
-    let exists = |name: &str| find_option(name).is_some_and(|option| option.is_user_settable_in(minor));
-    let renamed = match key {
-        "log-output" => "log-outputs".to_owned(),
-        "experimental-snapshot-catch-up-entries" | "experimental-snapshot-catchup-entries"
-            if minor >= MinorVersion::V3_6 =>
-        {
-            "snapshot-catchup-entries".to_owned()
-        }
-        _ => {
-            let dashed = key.trim_start_matches('-').replace('_', "-").to_lowercase();
-            let plain = dashed.strip_prefix("experimental-").unwrap_or(&dashed).to_owned();
-            if exists(&dashed) {
-                dashed
-            } else if exists(&plain) {
-                plain
-            } else {
-                format!("experimental-{plain}")
-            }
-        }
-    };
-    if exists(&renamed) {
-        return format!("; use {renamed}");
+    if let Some(new_name) = similar_option(key, minor) {
+        return format!("; use {new_name}");
     }
-    match known {
+    match known_option {
         Some(EtcdOption {
             backported_in_3_4_patch: Some(patch),
             ..
@@ -126,6 +106,34 @@ fn hint_for_unknown_option(key: &str, value: &str, known: Option<&EtcdOption>, m
         }) => format!("; the option was removed in {removed}"),
         _ => String::new(),
     }
+}
+
+/// The option of this version that `key` probably means: its new name, or its right spelling.
+fn similar_option(key: &str, minor: MinorVersion) -> Option<String> {
+    let exists = |name: &str| find_option(name).is_some_and(|option| option.is_user_settable_in(minor));
+    let new_name = match key {
+        "log-output" => "log-outputs".to_owned(),
+        "experimental-snapshot-catch-up-entries" | "experimental-snapshot-catchup-entries"
+            if minor >= MinorVersion::V3_6 =>
+        {
+            "snapshot-catchup-entries".to_owned()
+        }
+        _ => {
+            let normalized_key = key.trim_start_matches('-').replace('_', "-").to_lowercase();
+            let stable_key = normalized_key
+                .strip_prefix("experimental-")
+                .unwrap_or(&normalized_key)
+                .to_owned();
+            if exists(&normalized_key) {
+                normalized_key
+            } else if exists(&stable_key) {
+                stable_key
+            } else {
+                format!("experimental-{stable_key}")
+            }
+        }
+    };
+    exists(&new_name).then_some(new_name)
 }
 
 fn value_with_guessed_type(value: &str) -> Value {

@@ -13,17 +13,19 @@ use super::{FEATURE_GATES_OPTION, IMPLIED_COMPACTION_MODE_LINE, provider_default
 #[must_use]
 pub fn user_options_in_config_file(text: &str, version: &Version) -> BTreeMap<String, String> {
     let file = yaml::parse_options(text.trim_end_matches(IMPLIED_COMPACTION_MODE_LINE)).unwrap_or_default();
-    let ours: BTreeMap<&str, Value> = provider_default_options(version.nearest_known_minor())
+    let defaults: BTreeMap<&str, Value> = provider_default_options(version.nearest_known_minor())
         .into_iter()
         .collect();
     let options = file.iter().filter_map(|(key, value)| {
         let option = find_option(key)?;
-        if option.reserved_for_provider.is_some() || ours.get(key.as_str()) == Some(value) {
+        if option.reserved_for_provider.is_some() || defaults.get(key.as_str()) == Some(value) {
             return None;
         }
         let mut text = format_as_flag_value(option.value_type, value)?;
-        if let (FEATURE_GATES_OPTION, Some(ours)) = (key.as_str(), ours.get(key.as_str()).and_then(Value::as_str)) {
-            text = without_default_gates(&text, ours);
+        if let (FEATURE_GATES_OPTION, Some(defaults)) =
+            (key.as_str(), defaults.get(key.as_str()).and_then(Value::as_str))
+        {
+            text = without_default_gates(&text, defaults);
         }
         Some((key.clone(), text))
     });
@@ -59,21 +61,21 @@ fn format_go_duration(nanoseconds: u64) -> String {
         (1_000_000, "ms"),
         (1_000, "us"),
     ];
-    let fits = units
+    let largest_unit = units
         .into_iter()
         .find(|(scale, _)| nanoseconds > 0 && nanoseconds.is_multiple_of(*scale));
-    fits.map_or_else(
+    largest_unit.map_or_else(
         || format!("{nanoseconds}ns"),
         |(scale, unit)| format!("{}{unit}", nanoseconds / scale),
     )
 }
 
-/// Removes the provider's default feature gates, `ours`, from the comma-separated `gates`.
-fn without_default_gates(gates: &str, ours: &str) -> String {
-    let ours: Vec<&str> = ours.split(',').collect();
+/// Removes the provider's default feature gates, `defaults`, from the comma-separated `gates`.
+fn without_default_gates(gates: &str, defaults: &str) -> String {
+    let defaults: Vec<&str> = defaults.split(',').collect();
     gates
         .split(',')
-        .filter(|gate| !ours.contains(gate))
+        .filter(|gate| !defaults.contains(gate))
         .collect::<Vec<_>>()
         .join(",")
 }

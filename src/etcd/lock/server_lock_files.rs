@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
+use super::LockError;
 use super::{LOCK_TTL, REQUEST_TIMEOUT};
 use crate::ambient::random;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
@@ -33,51 +34,63 @@ pub(super) struct LockHolder {
 }
 
 impl LockHolder {
-    pub(super) fn new(who: &str) -> Result<Self, random::Error> {
+    pub(super) fn new(description: &str) -> Result<Self, random::Error> {
         Ok(Self {
             token: data_encoding::HEXLOWER.encode(&random::bytes()?),
-            description: who.replace(['\n', '\r'], " "),
+            description: description.replace(['\n', '\r'], " "),
         })
     }
+}
+
+enum LockFileResponse {
+    Granted,
+    /// The other holder, as it describes itself.
+    HeldBy(String),
 }
 
 impl VoterServers {
     /// Acquires or renews the lock on a majority of the servers. The error, if too few granted it, names the other lock
     /// holder if there is one.
-    pub(super) async fn acquire_or_renew_lock_files(&self, holder: &LockHolder) -> Result<(), Option<String>> {
+    pub(super) async fn acquire_or_renew_lock_files(&self, holder: &LockHolder) -> Result<(), LockError> {
         let responses = self.request_lock_files(holder, LOCK_TTL).await;
-        let held = responses.iter().filter(|response| response.is_ok()).count();
-        if held > self.voter_count / 2 {
+        let grants = responses
+            .iter()
+            .filter(|response| matches!(response, LockFileResponse::Granted));
+        if grants.count() > self.voter_count / 2 {
             return Ok(());
         }
-        Err(responses.into_iter().find_map(Result::err))
+        for response in responses {
+            if let LockFileResponse::HeldBy(holder) = response {
+                return Err(LockError::HeldByOther { holder });
+            }
+        }
+        Err(LockError::TooFewLockFilesGranted)
     }
 
     pub(super) async fn release(&self, holder: &LockHolder) {
         self.request_lock_files(holder, Duration::ZERO).await;
     }
 
-    /// Requests the lock file for the duration `hold` on each server, and returns the responses that arrive in time:
-    /// `Ok` if granted, or else the other holder. The remaining servers may be busy with the change that the lock
-    /// protects.
-    async fn request_lock_files(&self, holder: &LockHolder, hold: Duration) -> Vec<Result<(), String>> {
+    /// Requests the lock file for `ttl` on each server, and returns the responses that arrive in time. The remaining
+    /// servers may be busy with the change that the lock protects.
+    async fn request_lock_files(&self, holder: &LockHolder, ttl: Duration) -> Vec<LockFileResponse> {
         let script = Script::new("holding the cluster's lock")
             .set("cluster", &self.cluster_name)
             .set("holder", &holder.token)
             .set("who", &holder.description)
-            .set("seconds", hold.as_secs().to_string())
+            .set("seconds", ttl.as_secs().to_string())
             .include(TAKE_LOCK_FILE_SCRIPT);
-        let queried = self.reachable_hosts.iter().map(|host| {
+        let requests = self.reachable_hosts.iter().map(|host| {
             let script = script.clone();
             async move {
                 let output = timeout(REQUEST_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
                 match (output.value("held"), output.value("held_by")) {
-                    (Some(_), _) => Some(Ok(())),
-                    (None, Some(who)) => Some(Err(who.to_owned())),
+                    (Some(_), _) => Some(LockFileResponse::Granted),
+                    (None, Some(description)) => Some(LockFileResponse::HeldBy(description.to_owned())),
                     (None, None) => None,
                 }
             }
         });
-        join_all(queried).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }

@@ -12,6 +12,9 @@ use crate::host::sandbox::Sandbox;
 use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, StartedWhen, Unit, unit_path};
 use crate::host::{PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTION};
 
+const MAX_SETTING_LEN: usize = 255;
+const HTTPS_PORT: u16 = 443;
+
 /// The shell functions that write and delete objects in the bucket.
 pub const S3_FUNCTIONS: &str = concat!(include_str!("../snapshot/name.sh"), include_str!("bucket.sh"));
 const COPY_SCRIPT: &str = include_str!("copy.sh");
@@ -60,28 +63,33 @@ impl BucketSettingKind {
     ///
     /// The rule that the text breaks.
     pub fn check(self, text: &str) -> Result<(), &'static str> {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let name = |text: &str| text.bytes().all(plain) && !["", ".", ".."].contains(&text) && !text.starts_with('-');
-        let (good, rule) = match self {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let is_name =
+            |text: &str| text.bytes().all(is_plain) && !["", ".", ".."].contains(&text) && !text.starts_with('-');
+        let (is_valid, rule) = match self {
             Self::Endpoint => (
                 text.strip_prefix("https://").is_some_and(is_valid_host_and_port),
                 "the endpoint has to be https:// with a host name or an address, and optionally a port. It must not include the bucket's name or end in \
                  a slash",
             ),
             Self::Region | Self::BucketName => (
-                name(text),
+                is_name(text),
                 "it may contain only letters, digits, dots, hyphens and underscores",
             ),
             Self::Directory => (
-                text.split('/').all(name),
+                text.split('/').all(is_name),
                 "it may contain only letters, digits, dots, hyphens and underscores, and / between directories",
             ),
             Self::AccessKey => (
-                !text.is_empty() && text.bytes().all(|byte| plain(byte) || b"/+=".contains(&byte)),
+                !text.is_empty() && text.bytes().all(|byte| is_plain(byte) || b"/+=".contains(&byte)),
                 "it may contain only letters, digits and . _ - / + =",
             ),
         };
-        if good && text.len() <= 255 { Ok(()) } else { Err(rule) }
+        if is_valid && text.len() <= MAX_SETTING_LEN {
+            Ok(())
+        } else {
+            Err(rule)
+        }
     }
 }
 
@@ -91,11 +99,11 @@ fn is_valid_host_and_port(text: &str) -> bool {
         _ => (text, None),
     };
     let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let named = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
     let is_address = address.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
-    let is_name = !host.is_empty() && host.bytes().all(named);
+    let is_name = !host.is_empty() && host.bytes().all(is_name_byte);
     // curl leaves the default port out of the header that is signed.
-    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0 && port != 443));
+    let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port != 0 && port != HTTPS_PORT));
     (is_address || is_name) && is_port
 }
 
@@ -131,20 +139,20 @@ pub fn copy_script_file(layout: &Layout) -> String {
 /// The text of the copy service's unit. It runs as root, without any capabilities. Each request has a time limit, so
 /// the service needs none.
 #[must_use]
-pub fn render_copy_service(layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
+pub fn render_copy_service(layout: &Layout, settings: &ScheduledSnapshotSettings) -> String {
     let cluster = layout.cluster();
-    let writable = what.writable_dirs();
+    let writable_dirs = settings.writable_dirs();
     let description = format!("Copy of the newest snapshot of the etcd cluster {cluster}, in a bucket");
     Unit::service(description, StartedWhen::Exited)
         .after(&[&super::service_name(cluster)])
-        .requires_mounts_for(&what.directory)
+        .requires_mounts_for(&settings.directory)
         .without_start_limit()
         .exec_start(format!("/bin/sh {}", copy_script_file(layout)))
         .syslog_identifier("etcd-snapshot-copy")
         .low_priority()
         .sandbox(&Sandbox {
             inaccessible_dir: Some(layout.pki_dir().as_str()),
-            ..super::sandbox(&writable, None)
+            ..super::sandbox(&writable_dirs, None)
         })
         .to_string()
 }
@@ -167,17 +175,17 @@ impl Bucket {
     }
 
     #[must_use]
-    pub fn render_copy_script(&self, layout: &Layout, what: &ScheduledSnapshotSettings) -> String {
-        let settings = self
+    pub fn render_copy_script(&self, layout: &Layout, settings: &ScheduledSnapshotSettings) -> String {
+        let assignments = self
             .shell_variables()
             .map(|(name, value)| format!("{name}={value}\n"))
             .concat();
-        let authority = self.has_custom_ca.then(|| ca_file(layout));
-        let secret = self
+        let ca_path = self.has_custom_ca.then(|| ca_file(layout));
+        let read_secret = self
             .access_key
             .as_ref()
             .map(|_| format!("$(cat {})", secret_key_file(layout)));
-        let publish = if what.publishes_metrics {
+        let publish_function = if settings.publishes_metrics {
             textfile_metrics::SNAPSHOT_METRICS_SHELL_FUNCTIONS
         } else {
             "publish_time() { :; }\n"
@@ -189,14 +197,14 @@ cluster={}
 taker={}
 directory={}
 reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
-{settings}s3_secret_key={}
+{assignments}s3_secret_key={}
 s3_authority={}
-{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{S3_FUNCTIONS}{publish}{COPY_SCRIPT}",
+{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{S3_FUNCTIONS}{publish_function}{COPY_SCRIPT}",
             layout.cluster(),
             super::service_name(layout.cluster()),
-            what.directory,
-            secret.unwrap_or_default(),
-            authority.unwrap_or_default(),
+            settings.directory,
+            read_secret.unwrap_or_default(),
+            ca_path.unwrap_or_default(),
         )
     }
 }

@@ -24,6 +24,26 @@ const MAX_TREE_DEPTH: usize = 32;
 /// this.
 const MAX_PAGE_BYTES: u64 = 16 * 1024 * 1024;
 
+/// The length of a meta page up to the end of its checksum.
+const META_PAGE_LEN: usize = 80;
+
+/// The offsets of fields within a page's header, a branch element, a leaf element, and the body of a meta page.
+mod offset {
+    pub(super) const PAGE_FLAGS: usize = 8;
+    pub(super) const PAGE_ELEMENT_COUNT: usize = 10;
+    pub(super) const PAGE_OVERFLOW_COUNT: usize = 12;
+    pub(super) const BRANCH_KEY_LEN: usize = 4;
+    pub(super) const BRANCH_CHILD_PAGE: usize = 8;
+    pub(super) const LEAF_POSITION: usize = 4;
+    pub(super) const LEAF_KEY_LEN: usize = 8;
+    pub(super) const LEAF_VALUE_LEN: usize = 12;
+    pub(super) const META_VERSION: usize = 4;
+    pub(super) const META_PAGE_SIZE: usize = 8;
+    pub(super) const META_ROOT_PAGE: usize = 16;
+    pub(super) const META_TRANSACTION_ID: usize = 48;
+    pub(super) const META_CHECKSUM: usize = 56;
+}
+
 #[derive(Debug)]
 pub(super) enum DatabaseError {
     Io(io::Error),
@@ -64,21 +84,21 @@ const INVALID_PAGE_ERROR: DatabaseError = DatabaseError::InvalidFormat("a page o
 
 impl Database {
     pub(super) fn open(file: &mut File) -> Result<Self, DatabaseError> {
-        let mut first = [0; 80];
+        let mut first_page = [0; META_PAGE_LEN];
         file.seek(SeekFrom::Start(0))?;
-        file.read_exact(&mut first)
+        file.read_exact(&mut first_page)
             .map_err(|error| match DatabaseError::from(error) {
                 DatabaseError::InvalidFormat(_) => DatabaseError::InvalidFormat("it is too short"),
                 other => other,
             })?;
-        let meta = parse_meta_page(&first).ok_or(DatabaseError::InvalidFormat(
+        let meta = parse_meta_page(&first_page).ok_or(DatabaseError::InvalidFormat(
             "it does not begin with the header of an etcd database",
         ))?;
         let page_size = meta.page_size;
-        let mut second = [0; 80];
+        let mut second_page = [0; META_PAGE_LEN];
         file.seek(SeekFrom::Start(page_size))?;
-        file.read_exact(&mut second)?;
-        let newest = [Some(meta), self::parse_meta_page(&second)]
+        file.read_exact(&mut second_page)?;
+        let newest = [Some(meta), parse_meta_page(&second_page)]
             .into_iter()
             .flatten()
             .filter(|meta| meta.page_size == page_size)
@@ -90,8 +110,8 @@ impl Database {
     pub(super) fn read_metadata(&self, file: &mut File) -> Result<DatabaseMetadata, DatabaseError> {
         let no_keys = DatabaseError::InvalidFormat("its database has no bucket with keys");
         let keys = self.find_bucket(file, b"key")?.ok_or(no_keys)?;
-        let last = self.last_key(file, keys)?;
-        let mut revision = last
+        let last_key = self.last_key(file, keys)?;
+        let mut revision = last_key
             .as_deref()
             .map_or(Some(1), parse_main_revision_of_key)
             .ok_or(INVALID_PAGE_ERROR)?;
@@ -100,14 +120,14 @@ impl Database {
             let value = self.get_value(file, b"meta", name)?;
             revision = revision.max(value.as_deref().and_then(parse_main_revision_of_key).unwrap_or(0));
         }
-        let mut text = |bucket: &[u8], key: &[u8]| {
+        let mut read_text = |bucket: &[u8], key: &[u8]| {
             let value = self.get_value(file, bucket, key)?;
             Ok::<_, DatabaseError>(value.and_then(|value| String::from_utf8(value).ok()))
         };
         Ok(DatabaseMetadata {
             revision,
-            storage_version: text(b"meta", b"storageVersion")?,
-            cluster_version: text(b"cluster", b"clusterVersion")?,
+            storage_version: read_text(b"meta", b"storageVersion")?,
+            cluster_version: read_text(b"cluster", b"clusterVersion")?,
             has_corrupt_alarm: self.has_corrupt_alarm(file)?,
             is_auth_enabled: self
                 .get_value(file, b"auth", b"authEnabled")?
@@ -133,8 +153,8 @@ impl Database {
             return Ok(None);
         };
         let page = self.descend_to_leaf(file, bucket, |page| page.branch_index_for_key(key))?;
-        let found = page.leaf_elements()?.into_iter().find(|leaf| leaf.key == key);
-        Ok(found.map(|leaf| leaf.value.to_vec()))
+        let element = page.leaf_elements()?.into_iter().find(|leaf| leaf.key == key);
+        Ok(element.map(|leaf| leaf.value.to_vec()))
     }
 
     fn find_bucket(&self, file: &mut File, name: &[u8]) -> Result<Option<BboltBucket>, DatabaseError> {
@@ -180,9 +200,13 @@ impl Database {
             if !page.has_flag(BRANCH_PAGE_FLAG) {
                 return Err(INVALID_PAGE_ERROR);
             }
-            let at = choose(&page).ok_or(INVALID_PAGE_ERROR)?;
-            let next = read_u64_le(&page.0, PAGE_HEADER_LEN + at * ELEMENT_LEN + 8).ok_or(INVALID_PAGE_ERROR)?;
-            page = self.read_page(file, next)?;
+            let index = choose(&page).ok_or(INVALID_PAGE_ERROR)?;
+            let child_page = read_u64_le(
+                &page.0,
+                PAGE_HEADER_LEN + index * ELEMENT_LEN + offset::BRANCH_CHILD_PAGE,
+            )
+            .ok_or(INVALID_PAGE_ERROR)?;
+            page = self.read_page(file, child_page)?;
         }
         Err(INVALID_PAGE_ERROR)
     }
@@ -192,8 +216,8 @@ impl Database {
         let mut header = [0; PAGE_HEADER_LEN];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut header)?;
-        let over = read_u32_le(&header, 12).ok_or(INVALID_PAGE_ERROR)?;
-        let length = (u64::from(over) + 1) * self.page_size;
+        let overflow_pages = read_u32_le(&header, offset::PAGE_OVERFLOW_COUNT).ok_or(INVALID_PAGE_ERROR)?;
+        let length = (u64::from(overflow_pages) + 1) * self.page_size;
         if length > MAX_PAGE_BYTES || read_u64_le(&header, 0) != Some(number) {
             return Err(INVALID_PAGE_ERROR);
         }
@@ -206,42 +230,43 @@ impl Database {
 
 impl Page {
     fn has_flag(&self, flag: u16) -> bool {
-        read_u16_le(&self.0, 8).is_some_and(|flags| flags & flag != 0)
+        read_u16_le(&self.0, offset::PAGE_FLAGS).is_some_and(|flags| flags & flag != 0)
     }
 
     fn element_count(&self) -> usize {
-        read_u16_le(&self.0, 10).map_or(0, usize::from)
+        read_u16_le(&self.0, offset::PAGE_ELEMENT_COUNT).map_or(0, usize::from)
     }
 
     /// The index of the element of this branch page whose subtree would contain `key`.
     fn branch_index_for_key(&self, key: &[u8]) -> Option<usize> {
-        let after = (0..self.element_count()).find(|at| self.branch_key(*at).is_none_or(|first| first > key));
-        Some(after.unwrap_or(self.element_count()).saturating_sub(1))
+        let first_greater =
+            (0..self.element_count()).find(|index| self.branch_key(*index).is_none_or(|first| first > key));
+        Some(first_greater.unwrap_or(self.element_count()).saturating_sub(1))
     }
 
-    fn branch_key(&self, at: usize) -> Option<&[u8]> {
-        let element = PAGE_HEADER_LEN + at * ELEMENT_LEN;
+    fn branch_key(&self, index: usize) -> Option<&[u8]> {
+        let element = PAGE_HEADER_LEN + index * ELEMENT_LEN;
         let position = usize::try_from(read_u32_le(&self.0, element)?).ok()?;
-        let length = usize::try_from(read_u32_le(&self.0, element + 4)?).ok()?;
+        let length = usize::try_from(read_u32_le(&self.0, element + offset::BRANCH_KEY_LEN)?).ok()?;
         self.bytes_relative_to_element(element, position, length)
     }
 
     fn leaf_elements(&self) -> Result<Vec<LeafElement<'_>>, DatabaseError> {
         (0..self.element_count())
-            .map(|at| self.leaf_element(at).ok_or(INVALID_PAGE_ERROR))
+            .map(|index| self.leaf_element(index).ok_or(INVALID_PAGE_ERROR))
             .collect()
     }
 
-    fn leaf_element(&self, at: usize) -> Option<LeafElement<'_>> {
-        let element = PAGE_HEADER_LEN + at * ELEMENT_LEN;
-        let part = |offset| usize::try_from(read_u32_le(&self.0, element + offset)?).ok();
-        let position = part(4)?;
-        let key = part(8)?;
-        let value = part(12)?;
+    fn leaf_element(&self, index: usize) -> Option<LeafElement<'_>> {
+        let element = PAGE_HEADER_LEN + index * ELEMENT_LEN;
+        let read_field = |offset| usize::try_from(read_u32_le(&self.0, element + offset)?).ok();
+        let position = read_field(offset::LEAF_POSITION)?;
+        let key_len = read_field(offset::LEAF_KEY_LEN)?;
+        let value_len = read_field(offset::LEAF_VALUE_LEN)?;
         Some(LeafElement {
             flags: read_u32_le(&self.0, element)?,
-            key: self.bytes_relative_to_element(element, position, key)?,
-            value: self.bytes_relative_to_element(element, position.checked_add(key)?, value)?,
+            key: self.bytes_relative_to_element(element, position, key_len)?,
+            value: self.bytes_relative_to_element(element, position.checked_add(key_len)?, value_len)?,
         })
     }
 
@@ -259,21 +284,27 @@ struct MetaPage {
 
 /// Parses a bbolt meta page. `None` if its magic number, format, page size or checksum (FNV-1a) is invalid.
 fn parse_meta_page(page: &[u8]) -> Option<MetaPage> {
-    let body = page.get(PAGE_HEADER_LEN..PAGE_HEADER_LEN + 56)?;
-    let checksum = body.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    let page_size = u64::from(read_u32_le(page, PAGE_HEADER_LEN + 8)?);
-    let valid = read_u32_le(page, PAGE_HEADER_LEN)? == BBOLT_MAGIC
-        && read_u32_le(page, PAGE_HEADER_LEN + 4)? == BBOLT_FORMAT_VERSION
+    let body = page.get(PAGE_HEADER_LEN..)?;
+    let checksum = fnv1a(body.get(..offset::META_CHECKSUM)?);
+    let page_size = u64::from(read_u32_le(body, offset::META_PAGE_SIZE)?);
+    let is_valid = read_u32_le(body, 0)? == BBOLT_MAGIC
+        && read_u32_le(body, offset::META_VERSION)? == BBOLT_FORMAT_VERSION
         && VALID_PAGE_SIZES.contains(&page_size)
         && page_size.is_power_of_two()
-        && read_u64_le(page, PAGE_HEADER_LEN + 56)? == checksum;
-    valid.then_some(MetaPage {
+        && read_u64_le(body, offset::META_CHECKSUM)? == checksum;
+    is_valid.then_some(MetaPage {
         page_size,
-        root_page: read_u64_le(page, PAGE_HEADER_LEN + 16)?,
-        transaction_id: read_u64_le(page, PAGE_HEADER_LEN + 48)?,
+        root_page: read_u64_le(body, offset::META_ROOT_PAGE)?,
+        transaction_id: read_u64_le(body, offset::META_TRANSACTION_ID)?,
     })
+}
+
+fn fnv1a(bytes: &[u8]) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+    bytes
+        .iter()
+        .fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
 }
 
 /// The main part of a revision as etcd writes it: eight bytes, an underscore, and what follows.
@@ -282,14 +313,14 @@ fn parse_main_revision_of_key(key: &[u8]) -> Option<i64> {
     (key.get(8) == Some(&b'_')).then(|| i64::from_be_bytes(*main))
 }
 
-fn read_u16_le(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+fn read_u16_le(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-fn read_u32_le(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+fn read_u32_le(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-fn read_u64_le(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+fn read_u64_le(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }

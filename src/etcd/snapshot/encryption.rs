@@ -70,22 +70,23 @@ pub fn is_encrypted(path: &Path) -> bool {
 ///
 /// # Errors
 /// If a recipient is invalid, or reading or writing fails.
-pub fn encrypt(from: &Path, into: impl Write, recipients: &[String]) -> io::Result<()> {
+pub fn encrypt(source: &Path, output: impl Write, recipients: &[String]) -> io::Result<()> {
     let recipients = recipients
         .iter()
         .map(|text| parse_recipient(text).ok_or(io::ErrorKind::InvalidInput.into()));
     let recipients = recipients.collect::<io::Result<Vec<_>>>()?;
-    let encryptor = Encryptor::with_recipients(recipients.iter().map(|one| &**one)).map_err(io::Error::other)?;
-    let mut writer = encryptor.wrap_output(into)?;
-    io::copy(&mut File::open(from)?, &mut writer)?;
+    let encryptor =
+        Encryptor::with_recipients(recipients.iter().map(|recipient| &**recipient)).map_err(io::Error::other)?;
+    let mut writer = encryptor.wrap_output(output)?;
+    io::copy(&mut File::open(source)?, &mut writer)?;
     writer.finish().map(drop)
 }
 
 /// Decrypts a file with one of the keys in `identity`, the text of a key file.
 ///
 /// # Errors
-/// [`DecryptionError`]. `into` may have a part of the contents then.
-pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
+/// [`DecryptionError`]. `output` may have a part of the contents then.
+pub fn decrypt(source: &Path, mut output: impl Write, identity: Option<&Secret>) -> Result<(), DecryptionError> {
     let identity = identity.ok_or(DecryptionError::NoIdentityConfigured)?.expose();
     if let Some(flaw) = input::find_common_mistake_in_key_text(identity) {
         return Err(DecryptionError::DamagedIdentityText(flaw));
@@ -93,14 +94,16 @@ pub fn decrypt(from: &Path, mut into: impl Write, identity: Option<&Secret>) -> 
     let keys = IdentityFile::from_buffer(io::Cursor::new(input::normalize_whitespace(identity)));
     let keys = keys.ok().and_then(|file| file.into_identities().ok());
     let keys = keys.ok_or(DecryptionError::InvalidIdentity)?;
-    Decryptor::new_buffered(read_header_bytes(from)?.as_slice()).map_err(|_| DecryptionError::DamagedFile)?;
-    let decryptor = Decryptor::new_buffered(BufReader::new(File::open(from)?));
+
+    // Refuses a header above the size limit, before the library reads the file itself.
+    Decryptor::new_buffered(read_header_bytes(source)?.as_slice()).map_err(|_| DecryptionError::DamagedFile)?;
+    let decryptor = Decryptor::new_buffered(BufReader::new(File::open(source)?));
     let reader = decryptor.and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| &**key as _)));
     let mut reader = reader.map_err(|error| match error {
         DecryptError::NoMatchingKeys => DecryptionError::NoMatchingIdentity,
         _ => DecryptionError::DamagedFile,
     })?;
-    io::copy(&mut reader, &mut into)
+    io::copy(&mut reader, &mut output)
         .map(drop)
         .map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => DecryptionError::DamagedFile,

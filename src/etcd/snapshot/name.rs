@@ -30,13 +30,13 @@ impl SnapshotName {
     /// Parses the file name of a snapshot of `cluster`. `None` for any other file, and for snapshots of other clusters.
     #[must_use]
     pub fn parse(cluster: &str, text: &str) -> Option<Self> {
-        let (stamp, rest) = text.strip_prefix(cluster)?.strip_prefix('-')?.split_once("-r")?;
-        let (revision, ending) = rest.split_once('.')?;
+        let (timestamp, rest) = text.strip_prefix(cluster)?.strip_prefix('-')?.split_once("-r")?;
+        let (revision, extension) = rest.split_once('.')?;
         let name = Self {
-            taken_at: PrimitiveDateTime::parse(stamp, TIMESTAMP_FORMAT).ok()?.assume_utc(),
+            taken_at: PrimitiveDateTime::parse(timestamp, TIMESTAMP_FORMAT).ok()?.assume_utc(),
             revision: revision.parse().ok()?,
             cluster: cluster.to_owned(),
-            is_encrypted: ending != "db",
+            is_encrypted: extension != "db",
         };
         (name.revision >= 0 && name.taken_at.year() >= 0 && name.to_string() == text).then_some(name)
     }
@@ -57,9 +57,9 @@ impl SnapshotName {
 
 impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let stamp = self.taken_at.format(TIMESTAMP_FORMAT).map_err(|_| fmt::Error)?;
-        let ending = if self.is_encrypted { "db.age" } else { "db" };
-        write!(f, "{}-{stamp}-r{}.{ending}", self.cluster, self.revision)
+        let timestamp = self.taken_at.format(TIMESTAMP_FORMAT).map_err(|_| fmt::Error)?;
+        let extension = if self.is_encrypted { "db.age" } else { "db" };
+        write!(f, "{}-{timestamp}-r{}.{extension}", self.cluster, self.revision)
     }
 }
 

@@ -3,19 +3,21 @@
 use saphyr_parser::{ScalarStyle, Tag};
 use serde_json::{Number, Value};
 
-/// Converts a scalar to a JSON value. The error is the scalar's tag, if that is not in the core schema.
-pub(super) fn resolve_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
+use super::YamlError;
+
+/// Converts a scalar to a JSON value. A tag outside the core schema is an error.
+pub(super) fn resolve_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, YamlError> {
     match tag {
         None if style == ScalarStyle::Plain => Ok(resolve_plain_scalar(text)),
         None => Ok(text.into()),
         Some(tag) if tag.is_yaml_core_schema() => match tag.suffix.as_str() {
             "str" => Ok(text.into()),
             "null" | "bool" | "int" | "float" => Ok(resolve_plain_scalar(text)),
-            _ => Err(tag.to_string()),
+            _ => Err(YamlError::UnsupportedTag(tag.to_string())),
         },
         // The tag `!` alone marks a string.
         Some(tag) if tag.handle.len() + tag.suffix.len() == 1 => Ok(text.into()),
-        Some(tag) => Err(tag.to_string()),
+        Some(tag) => Err(YamlError::UnsupportedTag(tag.to_string())),
     }
 }
 
@@ -38,11 +40,11 @@ fn parse_number(text: &str) -> Option<Number> {
         if radix == 10 && digits.len() > 1 && digits.starts_with('0') {
             return None;
         }
-        let size = u64::from_str_radix(digits, radix).ok()?;
+        let magnitude = u64::from_str_radix(digits, radix).ok()?;
         return if text.starts_with('-') {
-            Some(i64::try_from(-i128::from(size)).ok()?.into())
+            Some(i64::try_from(-i128::from(magnitude)).ok()?.into())
         } else {
-            Some(size.into())
+            Some(magnitude.into())
         };
     }
     // Rust reads `nan` and `inf` too, which are texts here; JSON has no number for them.
