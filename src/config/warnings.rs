@@ -282,7 +282,7 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 let lines = member_ids_and_alarms
                     .iter()
                     .map(|(id, alarm)| match member_names.get(id) {
-                        Some(who) => format!("\n  {who}: {alarm}"),
+                        Some(member) => format!("\n  {member}: {alarm}"),
                         None => format!("\n  no current member (ID {id:x}): {alarm}"),
                     });
                 let detail = format!(

@@ -401,9 +401,9 @@ mod tests {
             expected.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             "what is ours by default is no option"
         );
-        let address = "10.0.0.11".parse().unwrap();
+        let own = "10.0.0.11".parse().unwrap();
         assert!(
-            foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&[address])
+            foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&[own])
                 && !foreign_member.listen_peer_urls[0].is_reachable_from_own_machine(&["10.0.0.12".parse().unwrap()])
         );
         assert_eq!(adoptable_member_from("").unwrap().data_dir, "default.etcd");

@@ -419,10 +419,10 @@ mod tests {
     #[test]
     fn only_paths_that_need_no_quoting_are_accepted() {
         assert_eq!(ServerPath::parse("/data/etcd/").unwrap().as_str(), "/data/etcd");
-        for path_error in [
+        for bad in [
             "", "x", "/", "//", "/a//b", "/a/../b", "/a/.", "/a b", "/a$b", "/a'b", "/a%b", "/a\nb", "/ä",
         ] {
-            assert!(ServerPath::parse(path_error).is_err(), "{path_error:?}");
+            assert!(ServerPath::parse(bad).is_err(), "{bad:?}");
         }
     }
 
@@ -431,7 +431,7 @@ mod tests {
         let main = cluster_name("main");
         assert!(Layout::new(&main, Some("/data")).is_ok());
         assert!(Layout::new(&main, Some("/mnt/disk1/etcd")).is_ok());
-        for path_error in [
+        for bad in [
             "/etc",
             "/var/lib/",
             "/home/admin/etcd",
@@ -439,7 +439,7 @@ mod tests {
             "/run/etcd",
             "/root",
         ] {
-            assert!(Layout::new(&main, Some(path_error)).is_err(), "{path_error}");
+            assert!(Layout::new(&main, Some(bad)).is_err(), "{bad}");
         }
         let why = Layout::new(&main, Some("/home/admin/etcd")).unwrap_err().to_string();
         assert!(why.contains("hides home directories"), "{why}");

@@ -230,8 +230,8 @@ impl Drop for Lock {
     }
 }
 
-/// Keeps the lock's lease alive through any member that responds. Sets `is_lost` and ends once the lease has or may have
-/// expired.
+/// Keeps the lock's lease alive through any member that responds. Sets `is_lost` and ends once the lease has or may
+/// have expired.
 async fn keep_lease_alive(apis: Vec<MemberApi>, lease_id: i64, is_lost: Arc<AtomicBool>) {
     let mut renewed_at = Instant::now();
     loop {

@@ -195,7 +195,8 @@ impl ValueBuilder {
     }
 
     fn expects_key(&self) -> bool {
-        matches!(self.open_collections.last(), Some(collection) if matches!(collection.contents, CollectionContents::Mapping(_, None)))
+        let innermost = self.open_collections.last();
+        innermost.is_some_and(|collection| matches!(collection.contents, CollectionContents::Mapping(_, None)))
     }
 
     fn set_pending_key(&mut self, name: String) -> Result<(), YamlError> {

@@ -2,6 +2,7 @@
 //! so it runs on its own thread.
 
 mod changed_host_key_advice;
+mod credentials;
 
 use std::time::Duration;
 
@@ -9,12 +10,10 @@ use super::algorithms;
 use super::errors::ConnectError;
 use super::host_certificate::HostCertificate;
 use super::known_hosts::{self, HostKey, HostKeyCheckResult, KnownKeysOfHost};
-use super::login_identity::LoginIdentity;
-use super::server_text_sanitizing::to_single_line;
-use super::target::{Credential, SshTarget};
+use super::target::SshTarget;
 use crate::ambient::clock;
 use crate::host::platform::Socket;
-use crate::host::ssh::{AuthOutcome, RemainingAuthMethods, Session, Transport, TransportError};
+use crate::host::ssh::{Session, Transport, TransportError};
 use crate::input;
 use changed_host_key_advice::ExpectedKeySource;
 
@@ -45,47 +44,54 @@ impl From<ConnectError> for LoginFailure {
     }
 }
 
-/// Performs the SSH handshake over `socket`, checks the host key and authenticates. `time` limits the wait for each
+/// Performs the SSH handshake over `socket`, checks the host key and authenticates. `timeout` limits the wait for each
 /// response. `earlier_key` is the key that this server presented earlier in this process, which must not change.
 pub(super) fn handshake_and_authenticate(
     target: &SshTarget,
     socket: Socket,
-    time: Duration,
+    timeout: Duration,
     earlier_key: Option<&HostKey>,
 ) -> Result<(Session, PresentedHostKey), LoginFailure> {
-    let server = target.to_string();
-    let known = load_known_keys(target, earlier_key)?;
-    let broken = |step: &'static str, fault: TransportError| match (server.clone(), fault) {
-        (server, TransportError::TimedOut) => ConnectError::TimedOut {
-            server,
+    let known_keys = load_known_keys(target, earlier_key)?;
+    let to_error = |step: &'static str, error: TransportError| match error {
+        TransportError::TimedOut => ConnectError::TimedOut {
+            server: target.to_string(),
             step,
-            waited: time,
+            waited: timeout,
         },
-        (server, TransportError::KeyExchangeFailed(detail) | TransportError::ConnectionBroken(detail)) => {
-            ConnectError::ConnectionBroken { server, step, detail }
+        TransportError::KeyExchangeFailed(detail) | TransportError::ConnectionBroken(detail) => {
+            ConnectError::ConnectionBroken {
+                server: target.to_string(),
+                step,
+                detail,
+            }
         }
     };
+
     let session =
-        Session::handshake(socket, time, &preferred_host_key_algorithms(&known)).map_err(|fault| LoginFailure {
-            may_lack_common_algorithm: matches!(fault, TransportError::KeyExchangeFailed(_)),
-            error: broken("performing the SSH handshake", fault),
+        Session::handshake(socket, timeout, &preferred_host_key_algorithms(&known_keys)).map_err(|error| {
+            LoginFailure {
+                may_lack_common_algorithm: matches!(error, TransportError::KeyExchangeFailed(_)),
+                error: to_error("performing the SSH handshake", error),
+            }
         })?;
     let certificate = session.host_key().and_then(HostCertificate::parse);
-    let certified = certificate.as_ref().map(|certificate| certificate.key.clone());
-    let Some(key) = certified.or_else(|| HostKey::from_wire_format(session.host_key()?)) else {
-        return Err(broken(
+    let certified_key = certificate.as_ref().map(|certificate| certificate.key.clone());
+    let Some(key) = certified_key.or_else(|| HostKey::from_wire_format(session.host_key()?)) else {
+        return Err(to_error(
             "performing the SSH handshake",
             TransportError::ConnectionBroken("the host key can't be parsed".to_owned()),
         )
         .into());
     };
+
     // No secret is sent before the host key has passed this check.
-    let unusable_known_hosts_lines = match known.ca_keys_with_origin() {
-        [] => verify_host_key(target, &known, &key)?,
-        _ => verify_host_key_with_cas(target, &known, &key, certificate.as_ref()).map(|()| Vec::new())?,
+    let unusable_known_hosts_lines = match known_keys.ca_keys_with_origin() {
+        [] => verify_host_key(target, &known_keys, &key)?,
+        _ => verify_host_key_with_cas(target, &known_keys, &key, certificate.as_ref()).map(|()| Vec::new())?,
     };
     check_pinned_key(target, &key)?;
-    authenticate(&session, target, |fault| broken("authenticating", fault))?;
+    credentials::authenticate(&session, target, |error| to_error("authenticating", error))?;
     Ok((
         session,
         PresentedHostKey {
@@ -97,20 +103,20 @@ pub(super) fn handshake_and_authenticate(
 
 /// Collects the machine's known host keys. The known_hosts files are read for a pinned key too: they may revoke it.
 fn load_known_keys(target: &SshTarget, earlier_key: Option<&HostKey>) -> Result<KnownKeysOfHost, ConnectError> {
-    let unusable = |detail: String| ConnectError::HostKeySourceUnreadable {
+    let to_error = |detail: String| ConnectError::HostKeySourceUnreadable {
         server: target.to_string(),
         detail,
     };
     let entries = known_hosts::read(target.host_key_policy.known_hosts())
-        .map_err(|(path, error)| unusable(format!("{} can't be read: {error}", path.display())))?;
+        .map_err(|(path, error)| to_error(format!("{} can't be read: {error}", path.display())))?;
     let (host, port) = target.known_hosts_host_and_port();
-    let known = KnownKeysOfHost::from_entries(entries, host, port).map_err(|error| unusable(error.to_string()))?;
+    let known_keys = KnownKeysOfHost::from_entries(entries, host, port).map_err(|error| to_error(error.to_string()))?;
     if let Some(key) = earlier_key {
-        return Ok(known.trusting_only_pinned_key(key.clone(), EARLIER_IN_RUN_KEY_ORIGIN_TEXT));
+        return Ok(known_keys.trusting_only_pinned_key(key.clone(), EARLIER_IN_RUN_KEY_ORIGIN_TEXT));
     }
     Ok(match pinned_key(target)? {
-        Some(key) => known.trusting_only_pinned_key(key, PINNED_KEY_ORIGIN_TEXT),
-        None => known,
+        Some(key) => known_keys.trusting_only_pinned_key(key, PINNED_KEY_ORIGIN_TEXT),
+        None => known_keys,
     })
 }
 
@@ -142,21 +148,22 @@ pub(super) fn check_pinned_key(target: &SshTarget, key: &HostKey) -> Result<(), 
 /// Orders the host key algorithms for the handshake, with those of the known keys first: a server has several keys, and
 /// presents the one that the client prefers. A server may have only a certificate. If no CA is known, the key in that
 /// certificate is checked like any other.
-fn preferred_host_key_algorithms(known: &KnownKeysOfHost) -> Vec<&'static str> {
-    let algorithms = known.trusted_algorithms();
+fn preferred_host_key_algorithms(known_keys: &KnownKeysOfHost) -> Vec<&'static str> {
+    let algorithms = known_keys.trusted_algorithms();
     let is_known = |method: &&str| {
-        let plain = method.trim_end_matches("-cert-v01@openssh.com");
-        algorithms
-            .iter()
-            .any(|known| *known == plain || (*known == "ssh-rsa" && plain.starts_with("rsa-")))
+        let key_algorithm = method.trim_end_matches("-cert-v01@openssh.com");
+        algorithms.iter().any(|algorithm| {
+            *algorithm == key_algorithm || (*algorithm == "ssh-rsa" && key_algorithm.starts_with("rsa-"))
+        })
     };
-    let split =
-        |all: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) { all.iter().copied().partition(is_known) };
+    let split = |methods: &[&'static str]| -> (Vec<&'static str>, Vec<&'static str>) {
+        methods.iter().copied().partition(is_known)
+    };
     let (keys, other_keys) = split(algorithms::HOST_KEY_ALGORITHMS);
-    let (certified, other_certified) = split(algorithms::HOST_CERTIFICATE_ALGORITHMS);
-    match known.ca_keys_with_origin() {
-        [] => [keys, certified, other_keys, other_certified].concat(),
-        _ => [keys, certified, other_certified, other_keys].concat(),
+    let (certificates, other_certificates) = split(algorithms::HOST_CERTIFICATE_ALGORITHMS);
+    match known_keys.ca_keys_with_origin() {
+        [] => [keys, certificates, other_keys, other_certificates].concat(),
+        _ => [keys, certificates, other_certificates, other_keys].concat(),
     }
 }
 
@@ -176,10 +183,14 @@ fn missing_known_hosts_messages(target: &SshTarget) -> Vec<String> {
 
 /// Checks the presented host key against the known keys and the target's policy. If it accepts a new key, it returns
 /// the known_hosts lines that could not be used.
-fn verify_host_key(target: &SshTarget, known: &KnownKeysOfHost, key: &HostKey) -> Result<Vec<String>, ConnectError> {
+fn verify_host_key(
+    target: &SshTarget,
+    known_keys: &KnownKeysOfHost,
+    key: &HostKey,
+) -> Result<Vec<String>, ConnectError> {
     let server = target.to_string();
     let presented_key = Box::new(key.clone());
-    match known.check_key(key) {
+    match known_keys.check_key(key) {
         HostKeyCheckResult::Trusted => Ok(Vec::new()),
         HostKeyCheckResult::Unknown { unusable_lines } if target.host_key_policy.accepts_unknown_hosts() => {
             Ok([unusable_lines, missing_known_hosts_messages(target)].concat())
@@ -221,38 +232,41 @@ fn verify_host_key(target: &SshTarget, known: &KnownKeysOfHost, key: &HostKey) -
 /// needs a valid one, even with `accept_new`.
 fn verify_host_key_with_cas(
     target: &SshTarget,
-    known: &KnownKeysOfHost,
+    known_keys: &KnownKeysOfHost,
     key: &HostKey,
     certificate: Option<&HostCertificate>,
 ) -> Result<(), ConnectError> {
-    for shown in certificate
-        .map(|certificate| &certificate.ca_key)
-        .into_iter()
-        .chain([key])
-    {
-        if let HostKeyCheckResult::Revoked { .. } = known.check_key(shown) {
-            verify_host_key(target, known, shown)?;
+    let ca_key = certificate.map(|certificate| &certificate.ca_key);
+    for presented_key in ca_key.into_iter().chain([key]) {
+        if let HostKeyCheckResult::Revoked { .. } = known_keys.check_key(presented_key) {
+            return verify_host_key(target, known_keys, presented_key).map(drop);
         }
     }
-    if known.check_key(key) == HostKeyCheckResult::Trusted {
+    if known_keys.check_key(key) == HostKeyCheckResult::Trusted {
         return Ok(());
     }
+
     let (host, _) = target.known_hosts_host_and_port();
     let now = clock::since_unix_epoch().as_secs();
     let reason = match certificate {
         None => "the server presented no host certificate".to_owned(),
-        Some(shown) if known.ca_keys_with_origin().iter().all(|(key, _)| *key != shown.ca_key) => {
+        Some(certificate)
+            if known_keys
+                .ca_keys_with_origin()
+                .iter()
+                .all(|(key, _)| *key != certificate.ca_key) =>
+        {
             format!(
                 "the server's host certificate is from a different CA, {}",
-                shown.ca_key.fingerprint()
+                certificate.ca_key.fingerprint()
             )
         }
-        Some(shown) => match shown.check(host, now) {
+        Some(certificate) => match certificate.check(host, now) {
             Ok(()) => return Ok(()),
             Err(flaw) => format!("the server's host certificate {flaw}"),
         },
     };
-    let lines: Vec<&str> = known
+    let lines: Vec<&str> = known_keys
         .ca_keys_with_origin()
         .iter()
         .map(|(_, origin)| origin.as_str())
@@ -262,97 +276,6 @@ fn verify_host_key_with_cas(
         known_hosts_ca_locations: lines.join(", "),
         reason,
         presented_key: Box::new(key.clone()),
-    })
-}
-
-/// Authenticates with the target's credentials, in order. Queries the server's authentication methods only after all
-/// have failed, since that costs a round trip.
-fn authenticate(
-    session: &impl Transport,
-    target: &SshTarget,
-    broken: impl FnOnce(TransportError) -> ConnectError,
-) -> Result<(), ConnectError> {
-    let mut tried = Vec::new();
-    let mut known = Vec::new();
-    let mut asked = 0;
-    let mut refused_keys = Vec::new();
-    let offer = |credential: &Credential| {
-        let attempts = session.try_credential(&target.user, credential, &refused_keys);
-        // Each refusal counts towards `MaxAuthTries`, so an agent does not offer the key of a file again.
-        if let (Credential::PrivateKey { key, certificates, .. }, Some(AuthOutcome::Refused(_))) =
-            (credential, attempts.last())
-        {
-            refused_keys.extend(LoginIdentity::from_private_key(key.expose()));
-            refused_keys.extend(
-                certificates
-                    .iter()
-                    .filter_map(|text| LoginIdentity::from_public_key(text)),
-            );
-        }
-        attempts
-    };
-    for attempt in target.credentials.iter().flat_map(offer) {
-        let was_asked = !matches!(attempt, AuthOutcome::UnusableCredential(_));
-        match attempt {
-            AuthOutcome::LoggedIn => return Ok(()),
-            AuthOutcome::KeyAcceptedButLoginIncomplete(key) => known.push(key),
-            AuthOutcome::Refused(why) | AuthOutcome::UnusableCredential(why) => tried.push(why),
-            AuthOutcome::DisconnectedWhileOfferingKey(key) => {
-                tried.push(format!(
-                    "{key}: the server closed the connection, so no further key was offered"
-                ));
-                asked += 1;
-                break;
-            }
-            // sshd ends a connection after `MaxAuthTries` refusals. fail2ban counts that as a refused login too.
-            AuthOutcome::TransportFailed(TransportError::ConnectionBroken(why)) if asked > 1 => {
-                tried.push(format!("then the connection was closed ({why})"));
-                break;
-            }
-            AuthOutcome::TransportFailed(fault) => return Err(broken(fault)),
-        }
-        asked += usize::from(was_asked);
-    }
-    let methods = session.remaining_auth_methods(&target.user);
-    // With `AuthenticationMethods`, OpenSSH no longer names a method that has succeeded.
-    let wants_more = matches!(&methods, RemainingAuthMethods::CommaSeparatedMethods(names) if !names.split(',').any(|name| name == "publickey"));
-    let verdict = match wants_more {
-        true => "accepted, but the server asks for a second method",
-        false => "refused by the server",
-    };
-    tried.splice(..0, known.iter().map(|key| format!("{key}: {verdict}")));
-    let accepted_auth_methods = match methods {
-        RemainingAuthMethods::NoAuthenticationNeeded => return Ok(()),
-        RemainingAuthMethods::CommaSeparatedMethods(names) if names.is_empty() => "nothing".to_owned(),
-        RemainingAuthMethods::CommaSeparatedMethods(names) => to_single_line(&names),
-        RemainingAuthMethods::ConnectionClosed => {
-            "(unknown: the server closed the connection first. If an agent has many keys, name one and set `identities_only`)"
-                .to_owned()
-        }
-    };
-    let server = target.to_string();
-    let has_password = target
-        .credentials
-        .iter()
-        .any(|credential| matches!(credential, Credential::Password(_)));
-    if wants_more && !known.is_empty() && !has_password {
-        let detail = format!(
-            "authentication failed. Tried: {}. The server accepts: {accepted_auth_methods}. Set `password` in `ssh` too",
-            tried.join("; ")
-        );
-        return Err(ConnectError::Misconfigured { server, detail });
-    }
-    Err(match asked > 0 {
-        true => ConnectError::Authentication {
-            server,
-            failed_attempts: tried,
-            accepted_auth_methods,
-        },
-        false => ConnectError::NoUsableCredentials {
-            server,
-            credential_errors: tried,
-            accepted_auth_methods,
-        },
     })
 }
 

@@ -5,6 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::output::ScriptOutput;
 
+const MILLIS_PER_SECOND: i64 = 1000;
+
 /// The last second of the year 9999, as a Unix time. A later time from a server is invalid.
 const MAX_UNIX_SECONDS: i64 = 253_402_300_799;
 
@@ -16,40 +18,41 @@ pub(super) const REPORT_CLOCK_SCRIPT: &str = "tell clock \"$(date +%s.%N)\"\n";
 pub struct ClockOffset {
     /// The server's clock minus the local clock, in milliseconds.
     pub server_minus_local_ms: i64,
-    /// The maximum error of `ms`: half of the network round trip, plus one second if the server's `date` prints no
-    /// fractions.
+    /// The maximum error of the offset: half of the network round trip, plus one second if the server's `date` prints
+    /// no fractions.
     pub uncertainty_ms: i64,
 }
 
 impl ClockOffset {
     /// Computes the offset from the times that a script reported at its start and its end, and the local time at which
-    /// its output was `received`. `None` if a time is missing.
+    /// its output was `received_at`. `None` if a time is missing.
     ///
     /// Counts the time outside the script as network delay, half in each direction.
-    pub fn from_script_start_and_end_times(output: &ScriptOutput, received: SystemTime) -> Option<Self> {
-        let (first, _) = output.value("date_first").and_then(parse_unix_millis)?;
-        let (last, exact) = output.value("date_last").and_then(parse_unix_millis)?;
+    pub fn from_script_start_and_end_times(output: &ScriptOutput, received_at: SystemTime) -> Option<Self> {
+        let (start_ms, _) = output.value("date_first").and_then(parse_unix_millis)?;
+        let (end_ms, has_fraction) = output.value("date_last").and_then(parse_unix_millis)?;
         let elapsed = i64::try_from(output.elapsed.as_millis()).unwrap_or(i64::MAX);
-        let one_way = elapsed.saturating_sub(last.saturating_sub(first).max(0)).max(0) / 2;
-        let ours = received
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
-        let coarse = if exact { 0 } else { 1000 };
+        let script_ms = end_ms.saturating_sub(start_ms).max(0);
+        let one_way_ms = elapsed.saturating_sub(script_ms).max(0) / 2;
+        let local_ms = received_at.duration_since(UNIX_EPOCH).map_or(0, |since_epoch| {
+            i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
+        });
+        let resolution_ms = if has_fraction { 0 } else { MILLIS_PER_SECOND };
         Some(Self {
-            server_minus_local_ms: last.saturating_sub(ours.saturating_sub(one_way)),
-            uncertainty_ms: one_way + coarse + 1,
+            server_minus_local_ms: end_ms.saturating_sub(local_ms.saturating_sub(one_way_ms)),
+            uncertainty_ms: one_way_ms + resolution_ms + 1,
         })
     }
 
     /// Estimates the offset from one time that the script read at some moment while it ran. `None` if the script
     /// reported no valid time.
-    pub(super) fn from_one_reported_time(output: &ScriptOutput, received: SystemTime) -> Option<Self> {
-        let (theirs, _) = output.value("clock").and_then(parse_unix_millis)?;
-        let half = i64::try_from(output.elapsed.as_millis() / 2).ok()?;
-        let ours = i64::try_from(received.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    pub(super) fn from_one_reported_time(output: &ScriptOutput, received_at: SystemTime) -> Option<Self> {
+        let (server_ms, _) = output.value("clock").and_then(parse_unix_millis)?;
+        let half_elapsed_ms = i64::try_from(output.elapsed.as_millis() / 2).ok()?;
+        let local_ms = i64::try_from(received_at.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
         Some(Self {
-            server_minus_local_ms: theirs.saturating_sub(ours.saturating_sub(half)),
-            uncertainty_ms: half.saturating_add(1000),
+            server_minus_local_ms: server_ms.saturating_sub(local_ms.saturating_sub(half_elapsed_ms)),
+            uncertainty_ms: half_elapsed_ms.saturating_add(MILLIS_PER_SECOND),
         })
     }
 }
@@ -63,9 +66,9 @@ fn parse_unix_millis(date: &str) -> Option<(i64, bool)> {
         .parse()
         .ok()
         .filter(|seconds| (0..=MAX_UNIX_SECONDS).contains(seconds))?;
-    let exact = fraction.len() >= 3 && fraction.bytes().all(|byte| byte.is_ascii_digit());
-    let fraction = if exact { fraction[..3].parse().ok()? } else { 0 };
-    Some((seconds * 1000 + fraction, exact))
+    let has_fraction = fraction.len() >= 3 && fraction.bytes().all(|byte| byte.is_ascii_digit());
+    let fraction = if has_fraction { fraction[..3].parse().ok()? } else { 0 };
+    Some((seconds * MILLIS_PER_SECOND + fraction, has_fraction))
 }
 
 #[cfg(test)]

@@ -49,12 +49,10 @@ fn retry_deadline(error: &ConnectError, started: Instant, deadline: Instant) -> 
     }
 }
 
-/// Repeats `attempt` with growing delays until it succeeds, fails permanently or reaches `deadline`. Makes only one
-/// attempt unless `retry` is set.
+/// Repeats `attempt` with growing delays until it succeeds, fails permanently or reaches `deadline`.
 pub(super) async fn connect_with_retries<T, F>(
     server: &str,
     deadline: Instant,
-    retry: bool,
     mut attempt: impl FnMut(Instant) -> F,
 ) -> Result<T, ConnectError>
 where
@@ -64,50 +62,47 @@ where
     let mut pause = INITIAL_RETRY_DELAY;
     let mut attempts = 0;
     let mut refusals = 0;
-    let mut before: Option<ConnectError> = None;
-    let mut refused: Option<ConnectError> = None;
+    let mut previous_error: Option<ConnectError> = None;
+    let mut first_refusal: Option<ConnectError> = None;
     loop {
         attempts += 1;
-        let until = if retry {
-            deadline.min(Instant::now() + ATTEMPT_TIMEOUT)
-        } else {
-            deadline
-        };
-        let error = match attempt(until).await {
-            Ok(connected) => return Ok(connected),
+        let attempt_deadline = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+        let error = match attempt(attempt_deadline).await {
+            Ok(connection) => return Ok(connection),
             Err(error) => error,
         };
-        if !retry || !error.is_retryable() {
+        if !error.is_retryable() {
             return Err(error);
         }
+
         let deadline = retry_deadline(&error, started, deadline);
-        let kind = std::mem::discriminant(error.root_cause());
-        if before
-            .as_ref()
-            .is_none_or(|before| std::mem::discriminant(before.root_cause()) != kind)
-        {
-            let up_to = deadline.saturating_duration_since(Instant::now()).as_secs();
-            tracing::info!(server, %error, up_to_seconds = up_to, "waiting for the server, as for a machine that is being created");
+        let kind_of = |error: &ConnectError| std::mem::discriminant(error.root_cause());
+        if previous_error.as_ref().map(kind_of) != Some(kind_of(&error)) {
+            let up_to_seconds = deadline.saturating_duration_since(Instant::now()).as_secs();
+            tracing::info!(server, %error, up_to_seconds, "waiting for the server, as for a machine that is being created");
         } else {
             tracing::debug!(server, attempts, %error, "not connected yet");
         }
+
         if error.is_login_or_host_key_refusal() {
-            refused.get_or_insert_with(|| error.clone());
+            first_refusal.get_or_insert_with(|| error.clone());
             pause = RETRY_DELAY_AFTER_REFUSED_LOGIN * (1 << refusals);
             refusals += 1;
         }
         if Instant::now() + pause >= deadline || refusals == MAX_REFUSED_LOGINS {
             // An attempt that the deadline cut off is less informative than the previous one.
-            let cut_off = until == deadline && matches!(error, ConnectError::TimedOut { .. });
+            let was_cut_off = attempt_deadline == deadline && matches!(error, ConnectError::TimedOut { .. });
             // A server that has refused us too often ends further connections without a reason.
-            let reason = refused.or(before.filter(|_| cut_off)).unwrap_or(error);
+            let reason = first_refusal
+                .or(previous_error.filter(|_| was_cut_off))
+                .unwrap_or(error);
             return Err(ConnectError::RetriesExhausted {
                 attempts,
                 waited: started.elapsed(),
                 reason: Box::new(reason),
             });
         }
-        before = Some(error);
+        previous_error = Some(error);
         sleep(pause).await;
         pause = (pause * 2).min(MAX_RETRY_DELAY);
     }
@@ -117,16 +112,16 @@ where
 pub(super) async fn dial(
     target: &SshTarget,
     status: Arc<ConnectionStatus>,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<SessionSocket, ConnectError> {
     let server = target.to_string();
-    let asked = Instant::now();
+    let started = Instant::now();
     let timed_out = |step| ConnectError::TimedOut {
         server: server.clone(),
         step,
-        waited: until.saturating_duration_since(asked),
+        waited: deadline.saturating_duration_since(started),
     };
-    let addresses: Vec<SocketAddr> = timeout_at(until, tokio::net::lookup_host((target.host.as_str(), target.port)))
+    let addresses: Vec<SocketAddr> = timeout_at(deadline, tokio::net::lookup_host((target.host.as_str(), target.port)))
         .await
         .map_err(|_| timed_out("resolving its name"))?
         .map_err(|error| ConnectError::NameResolutionFailed {
@@ -135,31 +130,32 @@ pub(super) async fn dial(
             detail: error.to_string(),
         })?
         .collect();
-    let dialled = Instant::now();
-    let tcp = timeout_at(until.min(dialled + DIAL_TIMEOUT), connect_to_any_address(addresses))
-        .await
-        .map_err(|_| ConnectError::TimedOut {
-            server: server.clone(),
-            step: super::errors::TCP_CONNECT_STEP_DESCRIPTION,
-            waited: dialled.elapsed(),
-        })?
-        .map_err(|error| ConnectError::Unreachable {
-            server: server.clone(),
-            detail: error.to_string(),
-        })?;
-    let unusable = |error: std::io::Error| ConnectError::Unreachable {
+
+    let to_error = |error: std::io::Error| ConnectError::Unreachable {
         server: server.clone(),
         detail: error.to_string(),
     };
-    tcp.set_nodelay(true).map_err(unusable)?;
+    let dial_started = Instant::now();
+    let tcp = timeout_at(
+        deadline.min(dial_started + DIAL_TIMEOUT),
+        connect_to_any_address(addresses),
+    )
+    .await
+    .map_err(|_| ConnectError::TimedOut {
+        server: server.clone(),
+        step: super::errors::TCP_CONNECT_STEP_DESCRIPTION,
+        waited: dial_started.elapsed(),
+    })?
+    .map_err(to_error)?;
+    tcp.set_nodelay(true).map_err(to_error)?;
     let (reader, writer) = tcp.into_split();
-    SessionSocket::spawn_relay_to(tokio::io::join(QuickAckReader(reader), writer), status).map_err(unusable)
+    SessionSocket::spawn_relay_to(tokio::io::join(QuickAckReader(reader), writer), status).map_err(to_error)
 }
 
 impl SshTarget {
     /// Whether a TCP connection to the target's SSH port opens within the given time.
-    pub async fn accepts_tcp_connections(&self, within: Duration) -> bool {
-        let opening = async {
+    pub async fn accepts_tcp_connections(&self, time_limit: Duration) -> bool {
+        let connect = async {
             connect_to_any_address(
                 tokio::net::lookup_host((self.host.as_str(), self.port))
                     .await?
@@ -167,9 +163,9 @@ impl SshTarget {
             )
             .await
         };
-        tokio::time::timeout(within, opening)
+        tokio::time::timeout(time_limit, connect)
             .await
-            .is_ok_and(|opened| opened.is_ok())
+            .is_ok_and(|result| result.is_ok())
     }
 }
 
@@ -184,46 +180,55 @@ async fn connect_to_any_address(addresses: Vec<SocketAddr>) -> std::io::Result<T
             TcpStream::connect(address).await
         })
         .collect();
-    let mut last = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
+    let mut last_error = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
     while let Some(result) = dials.next().await {
         match result {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
+}
+
+/// Whether a connection is opened to run commands on a server, or to use it as a bastion.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectionRole {
+    Destination,
+    Bastion,
 }
 
 /// Performs the SSH handshake and authentication, and returns the connection and the presented host key. Gives up at
-/// `until`.
+/// `deadline`.
 pub(super) async fn log_in(
     target: &SshTarget,
     session_socket: SessionSocket,
     status: Arc<ConnectionStatus>,
-    until: Instant,
+    deadline: Instant,
     earlier_key: Option<HostKey>,
-    spare_channel: bool,
+    role: ConnectionRole,
 ) -> Result<(SshConnection, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
-    let asked = Instant::now();
-    let broken = |error: std::io::Error| ConnectError::ConnectionBroken {
+    let started = Instant::now();
+    let to_error = |error: std::io::Error| ConnectError::ConnectionBroken {
         server: server.clone(),
         step: "preparing",
         detail: error.to_string(),
     };
-    let breaker = SocketShutdownGuard(Some(session_socket.socket.try_clone().map_err(broken)?));
-    let watched = session_socket.try_clone().map_err(broken)?;
-    let time = until.saturating_duration_since(asked).max(Duration::from_millis(1));
-    let owned = target.clone();
+    let shutdown_guard = SocketShutdownGuard(Some(session_socket.socket.try_clone().map_err(to_error)?));
+    let io_thread_socket = session_socket.try_clone().map_err(to_error)?;
+    let time_limit = deadline
+        .saturating_duration_since(started)
+        .max(Duration::from_millis(1));
+    let owned_target = target.clone();
     let thread = tokio::task::spawn_blocking(move || {
-        handshake_and_authenticate(&owned, session_socket.socket, time, earlier_key.as_ref())
+        handshake_and_authenticate(&owned_target, session_socket.socket, time_limit, earlier_key.as_ref())
     });
     let timed_out = || ConnectError::TimedOut {
         server: server.clone(),
         step: "performing the SSH handshake and authenticating",
-        waited: time,
+        waited: time_limit,
     };
-    let (session, shown) = timeout_at(until, thread)
+    let (session, host_key) = timeout_at(deadline, thread)
         .await
         .map_err(|_| timed_out())?
         .map_err(|error| ConnectError::ConnectionBroken {
@@ -231,24 +236,38 @@ pub(super) async fn log_in(
             step: "performing the SSH handshake",
             detail: error.to_string(),
         })?
-        // If the provider closed the connection, its reason is more informative than libssh2's error.
-        .map_err(|error| match status.abort_reason() {
-            Some(reason) if status.is_permanent_failure() => LoginFailure::from(ConnectError::Misconfigured {
-                server: server.clone(),
-                detail: format!("{reason}. Install that program on the machine that runs Terraform, or correct the SSH configuration"),
-            }),
-            Some(reason) => LoginFailure::from(ConnectError::ConnectionBroken {
-                server: server.clone(),
-                step: "performing the SSH handshake and authenticating",
-                detail: reason.to_owned(),
-            }),
-            None => error,
-        })?;
+        .map_err(|failure| error_if_aborted(target, &status).map_or(failure, LoginFailure::from))?;
+
     status.mark_logged_in();
-    let ssh =
-        SshConnection::start(session, watched, target.keep_alive_interval, status, spare_channel).map_err(broken)?;
-    breaker.disarm();
-    Ok((ssh, shown))
+    // A bastion's first channel is a tunnel: one to run commands would only delay it.
+    let opens_spare_channel = role == ConnectionRole::Destination;
+    let ssh = SshConnection::start(
+        session,
+        io_thread_socket,
+        target.keep_alive_interval,
+        status,
+        opens_spare_channel,
+    )
+    .map_err(to_error)?;
+    shutdown_guard.disarm();
+    Ok((ssh, host_key))
+}
+
+/// The error for a login whose connection the provider closed itself. Its reason says more than libssh2's error.
+fn error_if_aborted(target: &SshTarget, status: &ConnectionStatus) -> Option<ConnectError> {
+    let reason = status.abort_reason()?;
+    let server = target.to_string();
+    if status.is_permanent_failure() {
+        let detail = format!(
+            "{reason}. Install that program on the machine that runs Terraform, or correct the SSH configuration"
+        );
+        return Some(ConnectError::Misconfigured { server, detail });
+    }
+    Some(ConnectError::ConnectionBroken {
+        server,
+        step: "performing the SSH handshake and authenticating",
+        detail: reason.to_owned(),
+    })
 }
 
 /// Reads the algorithms that a server offers, over a new socket, after a failed handshake. Returns an error that names
@@ -256,11 +275,11 @@ pub(super) async fn log_in(
 pub(super) async fn diagnose_algorithm_mismatch(
     target: &SshTarget,
     session_socket: SessionSocket,
-    until: Instant,
+    deadline: Instant,
 ) -> Option<ConnectError> {
     session_socket.socket.set_nonblocking(true).ok()?;
     let mut socket = Stream::from_std(session_socket.socket).ok()?;
-    let asking = async {
+    let read_mismatches = async {
         socket.write_all(b"SSH-2.0-terraform_provider_etcd\r\n").await.ok()?;
         let mut bytes = Vec::new();
         loop {
@@ -274,7 +293,7 @@ pub(super) async fn diagnose_algorithm_mismatch(
             }
         }
     };
-    let mismatches = timeout_at(until.min(Instant::now() + DIAL_TIMEOUT), asking)
+    let mismatches = timeout_at(deadline.min(Instant::now() + DIAL_TIMEOUT), read_mismatches)
         .await
         .ok()
         .flatten()?;
@@ -354,7 +373,7 @@ mod tests {
         };
         let mut attempts = 0;
         let deadline = Instant::now() + Duration::from_secs(1);
-        let gave_up = connect_with_retries("a", deadline, true, |until| {
+        let gave_up = connect_with_retries("a", deadline, |until| {
             attempts += 1;
             let first = attempts == 1;
             async move {
@@ -385,7 +404,7 @@ mod tests {
         let started = Instant::now();
         let mut free = started;
         let mut ignored = 0;
-        let outcome = connect_with_retries("a", started + Duration::from_secs(300), true, |_| {
+        let outcome = connect_with_retries("a", started + Duration::from_secs(300), |_| {
             let now = Instant::now();
             let outcome = if free.saturating_duration_since(now) >= Duration::from_secs(15) {
                 ignored += 1;

@@ -14,14 +14,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::authentication::{PresentedHostKey, check_pinned_key};
 use super::clock_offset::ClockOffset;
-use super::connecting::{connect_with_retries, diagnose_algorithm_mismatch, dial, log_in};
+use super::connecting::{ConnectionRole, connect_with_retries, diagnose_algorithm_mismatch, dial, log_in};
 use super::dial_backoff::Backoff;
 use super::errors::{ConnectError, RunError, TunnelError};
 use super::known_hosts::HostKey;
 use super::proxy_command::ProxyProcess;
 use super::root_shell::{RootShell, ShellError};
 use super::shell_tunnel;
-use super::target::{SshTarget, Sudo};
+use super::target::{SshTarget, Sudo, join_host_and_port};
 use crate::host::ssh::{ChannelStream, ConnectionStatus, SessionSocket, SshConnection};
 
 /// A TCP connection that the server opens on the provider's behalf. It outlives the [`Host`] that opened it.
@@ -118,39 +118,43 @@ impl SshConnectionPool {
         options: ConnectOptions,
         role: ConnectionRole,
     ) -> Result<Host, ConnectError> {
-        let slot = self.get_or_create_entry(target);
+        let entry = self.get_or_create_entry(target);
         let deadline = Instant::now() + options.timeout;
         let server = target.to_string();
-        let work = async {
-            connect_with_retries(&server, deadline, options.retry_until_timeout, |until| {
-                self.reuse_or_connect(target, &slot, until, role)
-            })
-            .await
+        let attempt = |attempt_deadline| self.reuse_or_connect(target, &entry, attempt_deadline, role);
+        let connect = async {
+            if options.retry_until_timeout {
+                connect_with_retries(&server, deadline, attempt).await
+            } else {
+                attempt(deadline).await
+            }
         };
         tokio::select! {
             biased;
             () = self.cancelled.cancelled() => return Err(ConnectError::Cancelled { server: target.to_string() }),
-            connected = work => connected?,
+            result = connect => result?,
         };
-        let shown = slot
-            .first_presented_host_key
-            .get()
-            .cloned()
-            .ok_or_else(|| ConnectError::ConnectionBroken {
-                server: target.to_string(),
-                step: "connecting",
-                detail: "no host key".to_owned(),
-            })?;
+
+        let presented_key =
+            entry
+                .first_presented_host_key
+                .get()
+                .cloned()
+                .ok_or_else(|| ConnectError::ConnectionBroken {
+                    server: target.to_string(),
+                    step: "connecting",
+                    detail: "no host key".to_owned(),
+                })?;
         let bastion = target
             .bastion
             .as_deref()
             .map(|bastion| self.get_or_create_entry(bastion));
-        let bastion = bastion.and_then(|slot| slot.first_presented_host_key.get().cloned());
+        let bastion = bastion.and_then(|entry| entry.first_presented_host_key.get().cloned());
         Ok(Host {
             target: Arc::new(target.clone()),
-            pool_entry: slot,
+            pool_entry: entry,
             pool: self.clone(),
-            presented_key: shown,
+            presented_key,
             bastion_presented_key: bastion,
             operation_deadline: None,
         })
@@ -159,14 +163,14 @@ impl SshConnectionPool {
     /// Returns the pool's entry for a target, and creates it if needed. Pinned keys are ignored, since a server has one
     /// host key within a run.
     fn get_or_create_entry(&self, target: &SshTarget) -> Arc<PoolEntry> {
-        let mut slots = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(slots.entry(target.clone().without_pinned_host_keys()).or_default())
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(entries.entry(target.clone().without_pinned_host_keys()).or_default())
     }
 
     /// Checks that the host keys that a server and its bastions presented earlier match the keys that `target` pins.
     fn check_earlier_keys_against_pins(&self, target: &SshTarget) -> Result<(), ConnectError> {
-        if let Some(shown) = self.get_or_create_entry(target).first_presented_host_key.get() {
-            check_pinned_key(target, &shown.key)?;
+        if let Some(presented_key) = self.get_or_create_entry(target).first_presented_host_key.get() {
+            check_pinned_key(target, &presented_key.key)?;
         }
         let Some(bastion) = &target.bastion else {
             return Ok(());
@@ -182,56 +186,71 @@ impl SshConnectionPool {
     async fn reuse_or_connect(
         &self,
         target: &SshTarget,
-        slot: &PoolEntry,
-        until: Instant,
+        entry: &PoolEntry,
+        deadline: Instant,
         role: ConnectionRole,
     ) -> Result<Connection, ConnectError> {
-        let waiting = Instant::now();
-        let mut cached = tokio::time::timeout_at(until, slot.connection.lock())
+        let started = Instant::now();
+        let mut current_connection = tokio::time::timeout_at(deadline, entry.connection.lock())
             .await
             .map_err(|_| ConnectError::TimedOut {
                 server: target.to_string(),
                 step: "waiting for a connection that another operation is opening",
-                waited: waiting.elapsed(),
+                waited: started.elapsed(),
             })?;
-        if let Some(connection) = cached
+        if let Some(connection) = current_connection
             .as_ref()
             .filter(|connection| connection.ssh.status().close_reason().is_none())
         {
             self.check_earlier_keys_against_pins(target)?;
             return Ok(connection.clone());
         }
-        *cached = None;
+
+        *current_connection = None;
+        let connection = self.open_connection(target, entry, deadline, role).await?;
+        tracing::debug!(server = %target, millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
+        *current_connection = Some(connection.clone());
+        Ok(connection)
+    }
+
+    /// Dials the target unless it is throttled, logs in, and records its host key.
+    async fn open_connection(
+        &self,
+        target: &SshTarget,
+        entry: &PoolEntry,
+        deadline: Instant,
+        role: ConnectionRole,
+    ) -> Result<Connection, ConnectError> {
         let status = Arc::new(ConnectionStatus::default());
-        let backoff = || slot.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+        let backoff = || entry.backoff.lock().unwrap_or_else(PoisonError::into_inner);
         backoff().check_may_dial(Instant::now())?;
-        let session_socket = self.open_session_socket(target, &status, until).await;
+        let session_socket = self.open_session_socket(target, &status, deadline).await;
         backoff().record_dial(Instant::now(), session_socket.as_ref().err());
         let session_socket = session_socket?;
-        // A bastion's first channel is a tunnel: one to run commands would only delay it.
-        let spare_channel = role == ConnectionRole::Destination;
-        let earlier_key = slot.first_presented_host_key.get().map(|shown| shown.key.clone());
-        let (ssh, shown) = match log_in(target, session_socket, status, until, earlier_key, spare_channel).await {
-            Ok(entered) => entered,
-            Err(refusal) if refusal.may_lack_common_algorithm => {
-                let session_socket = self.open_session_socket(target, &Arc::default(), until).await?;
-                return Err(diagnose_algorithm_mismatch(target, session_socket, until)
+
+        let earlier_key = entry
+            .first_presented_host_key
+            .get()
+            .map(|presented_key| presented_key.key.clone());
+        let (ssh, presented_key) = match log_in(target, session_socket, status, deadline, earlier_key, role).await {
+            Ok(login) => login,
+            Err(failure) if failure.may_lack_common_algorithm => {
+                let session_socket = self.open_session_socket(target, &Arc::default(), deadline).await?;
+                return Err(diagnose_algorithm_mismatch(target, session_socket, deadline)
                     .await
-                    .unwrap_or(refusal.error));
+                    .unwrap_or(failure.error));
             }
-            Err(refusal) => return Err(refusal.error),
+            Err(failure) => return Err(failure.error),
         };
+
         let ssh = Arc::new(ssh);
         // The first key stays; later ones were compared with it.
-        let _ = slot.first_presented_host_key.set(shown);
-        let connection = Connection {
+        let _ = entry.first_presented_host_key.set(presented_key);
+        Ok(Connection {
             shell: RootShell::new(Arc::clone(&ssh), target.sudo.clone(), self.cancelled.clone()),
             shell_tunnels: Arc::new(shell_tunnel::ShellTunnelPool::new()),
             ssh,
-        };
-        tracing::debug!(server = %target, millis = u64::try_from(waiting.elapsed().as_millis()).unwrap_or(u64::MAX), "connected");
-        *cached = Some(connection.clone());
-        Ok(connection)
+        })
     }
 
     /// Opens the socket for an SSH session with `target`: directly, through its `ProxyCommand`, or through its bastion.
@@ -239,34 +258,27 @@ impl SshConnectionPool {
         &self,
         target: &SshTarget,
         status: &Arc<ConnectionStatus>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<SessionSocket, ConnectError> {
         match (&target.proxy_command, &target.bastion) {
             (Some(line), _) => {
-                let unusable = |error: std::io::Error| ConnectError::Unreachable {
+                let to_error = |error: std::io::Error| ConnectError::Unreachable {
                     server: target.to_string(),
                     detail: format!("its ProxyCommand can't be started: {error}"),
                 };
                 SessionSocket::spawn_relay_to(
-                    ProxyProcess::start(line, Arc::clone(status)).map_err(unusable)?,
+                    ProxyProcess::start(line, Arc::clone(status)).map_err(to_error)?,
                     Arc::clone(status),
                 )
-                .map_err(unusable)
+                .map_err(to_error)
             }
-            (None, None) => dial(target, Arc::clone(status), until).await,
+            (None, None) => dial(target, Arc::clone(status), deadline).await,
             (None, Some(bastion)) => {
-                self.dial_through_bastion(bastion, target, until, Arc::clone(status))
+                self.dial_through_bastion(bastion, target, deadline, Arc::clone(status))
                     .await
             }
         }
     }
-}
-
-/// Whether a connection is opened to run commands on a server, or to use it as a bastion.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ConnectionRole {
-    Destination,
-    Bastion,
 }
 
 impl Host {
@@ -280,14 +292,16 @@ impl Host {
 
     /// The host key that the server's bastion presented. `None` without a bastion.
     pub fn bastion_key(&self) -> Option<&HostKey> {
-        self.bastion_presented_key.as_ref().map(|shown| &shown.key)
+        self.bastion_presented_key
+            .as_ref()
+            .map(|presented_key| &presented_key.key)
     }
 
     /// The known_hosts lines about this server and its bastion that can't be used, each with the reason. A server whose
     /// key is known has none.
     pub fn unusable_known_hosts_lines(&self) -> impl Iterator<Item = &str> {
-        let shown = std::iter::once(&self.presented_key).chain(&self.bastion_presented_key);
-        shown.flat_map(|shown| shown.unusable_known_hosts_lines.iter().map(String::as_str))
+        let keys = std::iter::once(&self.presented_key).chain(&self.bastion_presented_key);
+        keys.flat_map(|key| key.unusable_known_hosts_lines.iter().map(String::as_str))
     }
 
     /// Opens a TCP connection from the machine to `address` (a name or an IP address there, `127.0.0.1` for itself).
@@ -301,37 +315,22 @@ impl Host {
     }
 
     async fn open_tunnel_over(&self, connection: Connection, address: &str, port: u16) -> Result<Tunnel, TunnelError> {
-        let server = || self.target.to_string();
-        let named = || {
-            if address.contains(':') {
-                format!("[{address}]:{port}")
-            } else {
-                format!("{address}:{port}")
-            }
-        };
-        let refusal = |detail: String, prohibited| TunnelError::Refused {
-            server: server(),
-            address: named(),
-            detail,
-            is_forwarding_prohibited: prohibited,
-        };
-        let refused = |detail| refusal(detail, false);
-        let carried = || async {
-            let opened = connection
-                .shell_tunnels
-                .open(&connection.ssh, || self.open_extra_connection(), address, port);
-            let refused = |why| refusal(format!("its SSH server does not allow TCP forwarding, and {why}"), true);
-            opened.boxed().await.map_err(refused)
-        };
         if connection.ssh.is_forwarding_prohibited() {
-            return carried().await;
+            return self.open_shell_tunnel(&connection, address, port).await;
         }
-        let (tunnel, opened) = connection
+
+        let tunnel_error = |detail| TunnelError::Refused {
+            server: self.target.to_string(),
+            address: join_host_and_port(address, port),
+            detail,
+            is_forwarding_prohibited: false,
+        };
+        let (tunnel, receiver) = connection
             .ssh
             .open_tunnel(address, port)
-            .map_err(|error| refused(error.to_string()))?;
-        let lost = || {
-            refused(
+            .map_err(|error| tunnel_error(error.to_string()))?;
+        let connection_lost = || {
+            tunnel_error(
                 connection
                     .ssh
                     .status()
@@ -340,37 +339,64 @@ impl Host {
                     .to_owned(),
             )
         };
-        let opened = tokio::select! {
-            opened = opened => opened.map_err(|_| lost())?,
-            () = self.pool.cancelled.cancelled() => return Err(TunnelError::Cancelled { server: server() }),
+        let open_result = tokio::select! {
+            result = receiver => result.map_err(|_| connection_lost())?,
+            () = self.pool.cancelled.cancelled() => return Err(TunnelError::Cancelled { server: self.target.to_string() }),
         };
-        match opened {
+        match open_result {
             Ok(()) => Ok(tunnel),
-            Err(refusal) if shell_tunnel::is_forwarding_prohibited(&refusal) => {
+            Err(refusal) if shell_tunnel::is_forwarding_prohibited(&refusal.reason) => {
                 tracing::debug!(server = %self.target, "its SSH server forwards no connections: a shell there carries them");
                 // `PermitOpen` may prohibit only this address. So later connections skip forwarding only if the shell
                 // works.
-                carried().await.inspect(|_| connection.ssh.mark_forwarding_prohibited())
+                let tunnel = self.open_shell_tunnel(&connection, address, port).await?;
+                connection.ssh.mark_forwarding_prohibited();
+                Ok(tunnel)
             }
-            Err(refusal) => Err(refused(refusal)),
+            Err(refusal) => Err(tunnel_error(refusal.reason)),
         }
+    }
+
+    /// Opens a tunnel through a shell on the server, for an SSH server that forwards no connections.
+    async fn open_shell_tunnel(
+        &self,
+        connection: &Connection,
+        address: &str,
+        port: u16,
+    ) -> Result<Tunnel, TunnelError> {
+        let open = connection
+            .shell_tunnels
+            .open(&connection.ssh, || self.open_extra_connection(), address, port);
+        open.boxed().await.map_err(|error| TunnelError::Refused {
+            server: self.target.to_string(),
+            address: join_host_and_port(address, port),
+            detail: format!("its SSH server does not allow TCP forwarding, and {error}"),
+            is_forwarding_prohibited: true,
+        })
     }
 
     /// Opens an additional, unshared SSH connection to this server, for a server that limits the sessions of each
     /// connection (`MaxSessions 1`).
     pub(super) async fn open_extra_connection(&self) -> Result<Arc<SshConnection>, ConnectError> {
-        let until = Instant::now() + ConnectOptions::default().timeout;
+        let deadline = Instant::now() + ConnectOptions::default().timeout;
         let status = Arc::default();
         let session_socket = self
             .pool
-            .open_session_socket(&self.target, &status, until)
+            .open_session_socket(&self.target, &status, deadline)
             .boxed()
             .await?;
         let key = Some(self.presented_key.key.clone());
-        let entered = log_in(&self.target, session_socket, status, until, key, true)
-            .boxed()
-            .await;
-        entered.map(|(ssh, _)| Arc::new(ssh)).map_err(|refusal| refusal.error)
+        let login = log_in(
+            &self.target,
+            session_socket,
+            status,
+            deadline,
+            key,
+            ConnectionRole::Destination,
+        )
+        .boxed()
+        .await;
+        login.map(|(ssh, _)| Arc::new(ssh)).map_err(|failure| failure.error)
     }
 
     pub(super) async fn connection_and_sudo_settings(&self) -> Result<(Arc<SshConnection>, Sudo), ConnectError> {
@@ -382,9 +408,9 @@ impl Host {
     }
 
     async fn reuse_or_reconnect(&self) -> Result<Connection, ConnectError> {
-        let until = Instant::now() + ConnectOptions::default().timeout;
+        let deadline = Instant::now() + ConnectOptions::default().timeout;
         tokio::select! {
-            connection = self.pool.reuse_or_connect(&self.target, &self.pool_entry, until, ConnectionRole::Destination).boxed() => connection,
+            connection = self.pool.reuse_or_connect(&self.target, &self.pool_entry, deadline, ConnectionRole::Destination).boxed() => connection,
             () = self.pool.cancelled.cancelled() => Err(ConnectError::Cancelled { server: self.target.to_string() }),
         }
     }
@@ -392,7 +418,7 @@ impl Host {
     /// Converts a shell error into a [`RunError`] that names the server and the script.
     pub(super) fn to_run_error(&self, title: &str, error: ShellError) -> RunError {
         let server = self.target.to_string();
-        let title = title.to_owned();
+        let script_title = title.to_owned();
         match error {
             ShellError::BecomeRoot(source) => RunError::BecomeRoot { server, source },
             ShellError::ConnectionLost {
@@ -400,29 +426,26 @@ impl Host {
                 detail,
             } => RunError::ConnectionLost {
                 server,
-                script_title: title,
+                script_title,
                 script_was_sent,
                 detail,
             },
             ShellError::OutputTooLarge(excess) => RunError::OutputTooLarge {
                 server,
-                script_title: title,
+                script_title,
                 exceeded_limit: excess.to_string(),
             },
             ShellError::TimedOut { waited } => RunError::TimedOut {
                 server,
-                script_title: title,
+                script_title,
                 waited,
             },
             ShellError::EarlierScriptStillRunning { waited } => RunError::EarlierScriptStillRunning {
                 server,
-                script_title: title,
+                script_title,
                 waited,
             },
-            ShellError::Cancelled => RunError::Cancelled {
-                server,
-                script_title: title,
-            },
+            ShellError::Cancelled => RunError::Cancelled { server, script_title },
         }
     }
 }

@@ -26,11 +26,11 @@ impl Backoff {
     /// Fails with the last connection error if it is too early for another dial.
     pub(super) fn check_may_dial(&self, now: Instant) -> Result<(), ConnectError> {
         match &self.0 {
-            Some(rejected)
-                if now - rejected.first_rejected_at >= GRACE_PERIOD_BEFORE_THROTTLING
-                    && now - rejected.last_rejected_at < THROTTLED_DIAL_INTERVAL =>
+            Some(streak)
+                if now - streak.first_rejected_at >= GRACE_PERIOD_BEFORE_THROTTLING
+                    && now - streak.last_rejected_at < THROTTLED_DIAL_INTERVAL =>
             {
-                Err(rejected.last_error.clone())
+                Err(streak.last_error.clone())
             }
             _ => Ok(()),
         }
@@ -43,12 +43,12 @@ impl Backoff {
                 ConnectError::Unreachable { .. } | ConnectError::BastionCannotReachServer { .. }
             )
         };
-        let earlier = self
+        let ongoing_streak = self
             .0
             .take()
-            .filter(|rejected| now - rejected.last_rejected_at < GRACE_PERIOD_BEFORE_THROTTLING);
+            .filter(|streak| now - streak.last_rejected_at < GRACE_PERIOD_BEFORE_THROTTLING);
         self.0 = failure.filter(is_rejection).map(|error| RejectionStreak {
-            first_rejected_at: earlier.map_or(now, |rejected| rejected.first_rejected_at),
+            first_rejected_at: ongoing_streak.map_or(now, |streak| streak.first_rejected_at),
             last_rejected_at: now,
             last_error: error.clone(),
         });

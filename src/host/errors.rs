@@ -319,7 +319,7 @@ pub enum RunError {
         #[source]
         source: BecomeRootError,
     },
-    /// The connection ended before the script's result arrived. If `sent` is true, the script still runs to completion
+    /// The connection ended before the script's result arrived. If it was sent, the script still runs to completion
     /// on the server.
     #[error("{server}: the connection was lost {} \"{script_title}\": {detail}", if *.script_was_sent { "while running" } else { "before it could run" })]
     ConnectionLost {
@@ -463,13 +463,14 @@ fn format_unusable_known_hosts_lines(lines: &[String]) -> String {
 }
 
 /// Describes an algorithm mismatch for an error message. The server's list is truncated, since it can have any length.
-fn describe_algorithm_mismatch(gap: &AlgorithmMismatch) -> String {
-    let offered: String = gap.offered.join(", ").chars().take(400).collect();
+fn describe_algorithm_mismatch(mismatch: &AlgorithmMismatch) -> String {
+    const MAX_OFFER_CHARS: usize = 400;
+    let offered: String = mismatch.offered.join(", ").chars().take(MAX_OFFER_CHARS).collect();
     let offered = if offered.is_empty() { "nothing" } else { &offered };
     format!(
         "no {} in common: the server offers {offered}, and the provider supports {}",
-        gap.kind,
-        gap.supported.join(", ")
+        mismatch.kind,
+        mismatch.supported.join(", ")
     )
 }
 

@@ -15,6 +15,10 @@ use super::script::Script;
 use super::{server_text_sanitizing, shell_tunnel};
 use crate::ambient::clock;
 
+/// How many unsupported sandbox settings are taken from a server.
+const MAX_SANDBOX_SETTINGS: usize = 50;
+const IDENTITY_DIGEST_BYTES: usize = 8;
+
 /// The facts that a machine reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostFacts {
@@ -73,8 +77,8 @@ impl Host {
         let mut facts = parse(&output, clock::system_time());
         // Most machines have bash and ten sessions. They are spared the round trips.
         if output.value("few_means").is_some() {
-            facts.supports_tcp_tunnels =
-                shell_tunnel::can_open_tunnels(&self.connection_and_sudo_settings().await?.0).await;
+            let (ssh, _) = self.connection_and_sudo_settings().await?;
+            facts.supports_tcp_tunnels = shell_tunnel::can_open_tunnels(&ssh).await;
         }
         Ok(facts)
     }
@@ -135,8 +139,8 @@ pub fn interface_addresses(output: &ScriptOutput) -> Vec<IpAddr> {
 }
 
 fn parse_addresses(output: &ScriptOutput, key: &str) -> Vec<IpAddr> {
-    let parsed = |address: &str| address.split('%').next()?.parse().ok();
-    output.values(key).filter_map(parsed).collect()
+    let parse_without_zone = |address: &str| address.split('%').next()?.parse().ok();
+    output.values(key).filter_map(parse_without_zone).collect()
 }
 
 /// Parses the output of the facts script. `received` is the local time at which the output arrived.
@@ -153,9 +157,10 @@ fn parse(output: &ScriptOutput, received: SystemTime) -> HostFacts {
         arch: etcd_architecture_name(&text("machine")),
         kernel: text("kernel"),
         init_system: InitSystem::from_output(output),
-        unsupported_sandbox_settings: output.value("sandbox_omits").map(|all| {
-            all.split_whitespace()
-                .take(50)
+        unsupported_sandbox_settings: output.value("sandbox_omits").map(|settings| {
+            settings
+                .split_whitespace()
+                .take(MAX_SANDBOX_SETTINGS)
                 .map(server_text_sanitizing::sanitize_name)
                 .collect()
         }),
@@ -179,7 +184,7 @@ fn parse(output: &ScriptOutput, received: SystemTime) -> HostFacts {
 /// keep the ID itself confidential.
 fn machine_identity_digest(output: &ScriptOutput) -> String {
     let parts = ["machine_id", "product_uuid", "installed"].map(|key| output.value(key).unwrap_or_default().trim());
-    HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..8])
+    HEXLOWER.encode(&Sha256::digest(parts.join(" "))[..IDENTITY_DIGEST_BYTES])
 }
 
 fn etcd_architecture_name(machine: &str) -> String {

@@ -34,14 +34,14 @@ impl HostCertificate {
     /// Parses a host certificate from SSH's wire format. `None` if `blob` is a plain key or is malformed.
     pub(super) fn parse(blob: &[u8]) -> Option<Self> {
         let certificate = Certificate::from_bytes(blob).ok()?;
-        let plain = |key: &KeyData| HostKey::from_wire_format(&PublicKey::from(key.clone()).to_bytes().ok()?);
+        let to_host_key = |key: &KeyData| HostKey::from_wire_format(&PublicKey::from(key.clone()).to_bytes().ok()?);
         // The signature is the last field: a length, and two strings with theirs.
         let signature = certificate.signature();
-        let tail = 12 + signature.algorithm().as_str().len() + signature.as_bytes().len();
+        let signature_len = 3 * size_of::<u32>() + signature.algorithm().as_str().len() + signature.as_bytes().len();
         Some(Self {
-            key: plain(certificate.public_key())?,
-            ca_key: plain(certificate.signature_key())?,
-            signed_bytes: blob.get(..blob.len().checked_sub(tail)?)?.to_vec(),
+            key: to_host_key(certificate.public_key())?,
+            ca_key: to_host_key(certificate.signature_key())?,
+            signed_bytes: blob.get(..blob.len().checked_sub(signature_len)?)?.to_vec(),
             certificate,
         })
     }
@@ -67,37 +67,37 @@ impl HostCertificate {
 
     fn verify_signature(&self) -> Option<()> {
         let signature = self.certificate.signature();
-        let signed = &self.signed_bytes;
+        let message = &self.signed_bytes;
         let mut bytes = signature.as_bytes();
         match (self.certificate.signature_key(), signature.algorithm()) {
             (KeyData::Ed25519(key), Algorithm::Ed25519) => UnparsedPublicKey::new(&checks::ED25519, key.0)
-                .verify(signed, bytes)
+                .verify(message, bytes)
                 .ok(),
             (KeyData::Ecdsa(key), Algorithm::Ecdsa { curve }) if key.curve() == curve => {
-                let (check, size) = match curve {
+                let (algorithm, scalar_len) = match curve {
                     EcdsaCurve::NistP256 => (&checks::ECDSA_P256_SHA256_FIXED, 32_usize),
                     EcdsaCurve::NistP384 => (&checks::ECDSA_P384_SHA384_FIXED, 48),
                     EcdsaCurve::NistP521 => (&checks::ECDSA_P521_SHA512_FIXED, 66),
                 };
-                let mut fixed = Vec::new();
+                let mut padded_signature = Vec::new();
                 for number in [read_ssh_string(&mut bytes)?, read_ssh_string(&mut bytes)?] {
                     let number = strip_leading_zero(number);
-                    fixed.extend(std::iter::repeat_n(0, size.checked_sub(number.len())?));
-                    fixed.extend(number);
+                    padded_signature.extend(std::iter::repeat_n(0, scalar_len.checked_sub(number.len())?));
+                    padded_signature.extend(number);
                 }
-                UnparsedPublicKey::new(check, key.as_sec1_bytes())
-                    .verify(signed, &fixed)
+                UnparsedPublicKey::new(algorithm, key.as_sec1_bytes())
+                    .verify(message, &padded_signature)
                     .ok()
             }
             (KeyData::Rsa(key), Algorithm::Rsa { hash }) => {
-                let check = match hash? {
+                let algorithm = match hash? {
                     HashAlg::Sha256 => &checks::RSA_PKCS1_2048_8192_SHA256,
                     HashAlg::Sha512 => &checks::RSA_PKCS1_2048_8192_SHA512,
                     _ => return None,
                 };
                 let n = strip_leading_zero(key.n().as_bytes());
                 let e = strip_leading_zero(key.e().as_bytes());
-                RsaPublicKeyComponents { n, e }.verify(check, signed, bytes).ok()
+                RsaPublicKeyComponents { n, e }.verify(algorithm, message, bytes).ok()
             }
             _ => None,
         }

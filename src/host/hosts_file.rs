@@ -28,8 +28,8 @@ pub const REPORT_HOSTS_FILE_AGE_SCRIPT: &str =
     "tell age \"$(($(date +%s) - $(stat -L -c %Y /etc/hosts 2>/dev/null || echo 0)))\"";
 
 /// Parses the age of the hosts file from the output of [`REPORT_HOSTS_FILE_AGE_SCRIPT`]. Zero if it is missing.
-pub fn parse_hosts_file_age(said: &ScriptOutput) -> Duration {
-    let seconds = said.value("age").and_then(|age| age.parse().ok());
+pub fn parse_hosts_file_age(output: &ScriptOutput) -> Duration {
+    let seconds = output.value("age").and_then(|age| age.parse().ok());
     Duration::from_secs(seconds.unwrap_or(0))
 }
 
@@ -119,14 +119,16 @@ pub fn with_block_delimiter_variables(script: Script, cluster: &ClusterName) -> 
 }
 
 fn peer_addresses_used_by_server(topology: &Topology, server: &str) -> Option<PeerAddressesOfServer> {
-    topology
-        .peer_addresses_used_by(topology.find_server(server).ok()?.0)
-        .ok()
+    let (name, _) = topology.find_server(server).ok()?;
+    topology.peer_addresses_used_by(name).ok()
 }
 
-fn render_block_for_server(topology: &Topology, server: &str, kept: &[String]) -> String {
+fn render_block_for_server(topology: &Topology, server: &str, extra_lines: &[String]) -> String {
     let lines = peer_addresses_used_by_server(topology, server).map(|view| view.hosts_lines);
-    render_block(topology.cluster_name(), &[&lines.unwrap_or_default(), kept].concat())
+    render_block(
+        topology.cluster_name(),
+        &[&lines.unwrap_or_default(), extra_lines].concat(),
+    )
 }
 
 /// The path of the file with a copy of the cluster's block, from which the [`restore_watcher`] restores it.
@@ -139,22 +141,22 @@ fn block_backup_path(cluster: &ClusterName) -> String {
 const CHECK_NAMES_UNDER_LOCK_SCRIPT: &str = r#"(alone_on hosts 30; names_hold /etc/hosts "$block" 9>&-)"#;
 
 /// Adds the steps that write the server's peer addresses to its hosts file, and check that the names resolve.
-/// `make_dir` adds the steps that create the cluster's directory, which gets a copy of the block. `kept` are additional
-/// lines of the block.
+/// `make_dir` adds the steps that create the cluster's directory, which gets a copy of the block. `extra_lines` are
+/// additional lines of the block.
 pub fn add_steps_to_write_peer_addresses(
     script: Script,
     topology: &Topology,
     server: &str,
-    kept: &[String],
+    extra_lines: &[String],
     make_dir: impl FnOnce(Script) -> Script,
 ) -> Script {
     let cluster = topology.cluster_name();
-    let block = render_block_for_server(topology, server, kept);
-    let looks_up = look_up::server_has_peers_with_dns_names(topology, server);
+    let block = render_block_for_server(topology, server, extra_lines);
+    let has_dns_names = look_up::server_has_peers_with_dns_names(topology, server);
     let script = script.line(include_str!("hosts_file/dangling.sh"));
     let script = make_dir(with_block_delimiter_variables(with_edit_functions(script), cluster).set("block", &block));
     // The copy comes first, so that the watcher never puts an earlier block back.
-    let script = match looks_up {
+    let script = match has_dns_names {
         true => look_up::add_steps_to_resolve_dns_names(script, topology)
             .set("copy", block_backup_path(cluster))
             .line("write_text \"$copy\" \"$block\""),
@@ -165,7 +167,7 @@ pub fn add_steps_to_write_peer_addresses(
         .line("edit_templates \"$begin_mark\" \"$end_mark\" \"$block\"")
         .line(CHECK_NAME_RESOLUTION_FUNCTION)
         .line(CHECK_NAMES_UNDER_LOCK_SCRIPT);
-    match looks_up {
+    match has_dns_names {
         true => look_up::add_install_steps(script, topology),
         false => script
             .line(look_up::UNINSTALL_FUNCTION)

@@ -154,12 +154,12 @@ impl InitSystem {
         }
     }
 
-    /// Returns a message that explains why services run without the sandbox settings `omits`.
-    pub fn explain_missing_sandbox(&self, omits: &[String]) -> String {
+    /// Returns a message that explains why services run without the sandbox settings `omitted_settings`.
+    pub fn explain_missing_sandbox(&self, omitted_settings: &[String]) -> String {
         match self {
             Self::Systemd { .. } => format!(
                 "This container does not allow these sandbox settings: {}. To enable them, allow nesting for the container.",
-                omits.join(", ")
+                omitted_settings.join(", ")
             ),
             Self::OpenRc { .. } | Self::Unsupported(_) => {
                 "OpenRC has no sandbox for files and system calls.".to_owned()
@@ -190,7 +190,7 @@ impl ScriptInitSystem {
             )
         });
         static OPENRC_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
-            let shared = concat!(
+            let shared_functions = concat!(
                 include_str!("init/openrc/state.sh"),
                 include_str!("init/openrc/calendar.sh")
             );
@@ -199,7 +199,7 @@ impl ScriptInitSystem {
                 without_comments(
                     &[
                         PRIVILEGE_FUNCTIONS.text(),
-                        shared,
+                        shared_functions,
                         include_str!("init/openrc/supervisor.sh")
                     ]
                     .concat()
@@ -207,7 +207,7 @@ impl ScriptInitSystem {
             );
             let functions = without_comments(
                 &[
-                    shared,
+                    shared_functions,
                     include_str!("init/units.sh"),
                     include_str!("init/renewable.sh"),
                     include_str!("init/openrc.sh"),

@@ -11,6 +11,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::input;
 
+/// SSH's default port, which known_hosts files leave out.
+pub const DEFAULT_PORT: u16 = 22;
+
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct HostKey {
     algorithm: String,
@@ -20,10 +23,10 @@ pub struct HostKey {
 impl HostKey {
     /// Parses a key in SSH's wire format (RFC 4253, 6.6). `None` if it does not start with the name of an algorithm.
     pub fn from_wire_format(blob: &[u8]) -> Option<Self> {
-        let length = u32::from_be_bytes(blob.get(..4)?.try_into().ok()?) as usize;
-        let algorithm = std::str::from_utf8(blob.get(4..4usize.checked_add(length)?)?).ok()?;
-        let sane = !algorithm.is_empty() && algorithm.bytes().all(|byte| byte.is_ascii_graphic());
-        sane.then(|| Self {
+        let (length, rest) = blob.split_first_chunk()?;
+        let algorithm = std::str::from_utf8(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()?;
+        let is_printable = !algorithm.is_empty() && algorithm.bytes().all(|byte| byte.is_ascii_graphic());
+        is_printable.then(|| Self {
             algorithm: algorithm.to_owned(),
             wire_format_bytes: blob.to_vec(),
         })
@@ -111,31 +114,31 @@ impl Entry {
         if line.is_empty() || line.starts_with('#') {
             return None;
         }
-        let blank = [' ', '\t'];
+        let separators = [' ', '\t'];
         let (marker, rest) = if line.starts_with('@') {
-            let (marker, rest) = line.split_once(blank).unwrap_or((line, ""));
+            let (marker, rest) = line.split_once(separators).unwrap_or((line, ""));
             (Some(marker), rest.trim_start())
         } else {
             (None, line)
         };
-        let (names, key) = rest.split_once(blank).unwrap_or((rest, ""));
-        let names = EntryHosts::parse(names);
-        let unreadable = matches!(names, EntryHosts::Unreadable);
+        let (hosts, key) = rest.split_once(separators).unwrap_or((rest, ""));
+        let hosts = EntryHosts::parse(hosts);
+        let hosts_are_unreadable = matches!(hosts, EntryHosts::Unreadable);
         let kind = match (marker, HostKey::from_openssh_line(key)) {
-            (Some("@cert-authority"), Some(key)) if !unreadable => EntryKind::CaKey(key),
+            (Some("@cert-authority"), Some(key)) if !hosts_are_unreadable => EntryKind::CaKey(key),
             (Some("@cert-authority"), _) => {
                 EntryKind::MalformedButSafeToSkip("its CA key or its host names can't be read")
             }
             (Some("@revoked"), Some(key)) => EntryKind::RevokedKey(key),
             (Some("@revoked"), None) => EntryKind::UnreadableRevocation("its key can't be read"),
             (Some(_), _) => EntryKind::UnreadableRevocation("its marker is neither @revoked nor @cert-authority"),
-            (None, _) if unreadable => EntryKind::MalformedButSafeToSkip("its host names can't be read"),
+            (None, _) if hosts_are_unreadable => EntryKind::MalformedButSafeToSkip("its host names can't be read"),
             (None, Some(key)) => EntryKind::TrustedKey(key),
             (None, None) => EntryKind::MalformedButSafeToSkip("its key can't be read"),
         };
         Some(Self {
             file_and_line,
-            hosts: names,
+            hosts,
             kind,
         })
     }
@@ -149,14 +152,15 @@ impl Entry {
                 hmac::verify(&key, name.as_bytes(), hash).is_ok()
             }
             EntryHosts::Patterns(patterns) => {
-                let (refused, named): (Vec<&str>, Vec<&str>) = patterns
+                let matches = |pattern: &str| matches_wildcard_pattern(pattern, name);
+                let is_excluded = patterns
                     .iter()
-                    .map(String::as_str)
-                    .partition(|pattern| pattern.starts_with('!'));
-                let refused = refused
-                    .into_iter()
-                    .any(|pattern| matches_wildcard_pattern(&pattern[1..], name));
-                !refused && named.into_iter().any(|pattern| matches_wildcard_pattern(pattern, name))
+                    .filter_map(|pattern| pattern.strip_prefix('!'))
+                    .any(matches);
+                !is_excluded
+                    && patterns
+                        .iter()
+                        .any(|pattern| !pattern.starts_with('!') && matches(pattern))
             }
         }
     }
@@ -164,7 +168,7 @@ impl Entry {
 
 impl EntryHosts {
     fn parse(text: &str) -> Self {
-        let hashed = |text: &str| {
+        let parse_hashed = |text: &str| {
             let (salt, hash) = text.strip_prefix("1|")?.split_once('|')?;
             Some(Self::Hashed {
                 salt: STANDARD.decode(salt).ok()?,
@@ -172,7 +176,7 @@ impl EntryHosts {
             })
         };
         match text.strip_prefix('|') {
-            Some(rest) => hashed(rest).unwrap_or(Self::Unreadable),
+            Some(rest) => parse_hashed(rest).unwrap_or(Self::Unreadable),
             None => Self::Patterns(text.split(',').map(str::to_ascii_lowercase).collect()),
         }
     }
@@ -181,37 +185,41 @@ impl EntryHosts {
 /// The name under which a machine appears in known_hosts: the host, or `[host]:port` for another port than 22.
 pub fn known_hosts_name(host: &str, port: u16) -> String {
     let host = host.to_ascii_lowercase();
-    if port == 22 { host } else { format!("[{host}]:{port}") }
+    if port == DEFAULT_PORT {
+        host
+    } else {
+        format!("[{host}]:{port}")
+    }
 }
 
 /// Whether `name` matches `pattern`, with `*` and `?` as in OpenSSH.
 fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
     let pattern = pattern.as_bytes();
     let name = name.as_bytes();
-    let mut at_pattern = 0;
-    let mut at_name = 0;
+    let mut pattern_index = 0;
+    let mut name_index = 0;
     let mut last_star = None;
-    while at_name < name.len() {
-        match pattern.get(at_pattern) {
+    while name_index < name.len() {
+        match pattern.get(pattern_index) {
             Some(b'*') => {
-                last_star = Some((at_pattern, at_name));
-                at_pattern += 1;
+                last_star = Some((pattern_index, name_index));
+                pattern_index += 1;
             }
-            Some(&byte) if byte == b'?' || byte == name[at_name] => {
-                at_pattern += 1;
-                at_name += 1;
+            Some(&byte) if byte == b'?' || byte == name[name_index] => {
+                pattern_index += 1;
+                name_index += 1;
             }
             _ => match last_star {
-                Some((star, taken)) => {
-                    last_star = Some((star, taken + 1));
-                    at_pattern = star + 1;
-                    at_name = taken + 1;
+                Some((star, matched_up_to)) => {
+                    last_star = Some((star, matched_up_to + 1));
+                    pattern_index = star + 1;
+                    name_index = matched_up_to + 1;
                 }
                 None => return false,
             },
         }
     }
-    pattern[at_pattern..].iter().all(|&byte| byte == b'*')
+    pattern[pattern_index..].iter().all(|&byte| byte == b'*')
 }
 
 /// The trusted and revoked keys of one machine.
@@ -267,34 +275,36 @@ impl KnownKeysOfHost {
         port: u16,
     ) -> Result<Self, UnreadableRevocation> {
         let name = known_hosts_name(host, port);
-        let without_port = known_hosts_name(host, 22);
-        let mut known = Self::default();
+        let without_port = known_hosts_name(host, DEFAULT_PORT);
+        let mut known_keys = Self::default();
         for entry in entries {
-            let about = entry.applies_to_host(&name);
+            let applies = entry.applies_to_host(&name);
             // A revocation applies at every port.
             let revokes =
-                matches!(entry.kind, EntryKind::RevokedKey(_)) && (about || entry.applies_to_host(&without_port));
+                matches!(entry.kind, EntryKind::RevokedKey(_)) && (applies || entry.applies_to_host(&without_port));
             // OpenSSH falls back to the name without its port.
-            let elsewhere = port != 22 && entry.applies_to_host(&without_port);
+            let applies_at_default_port = port != DEFAULT_PORT && entry.applies_to_host(&without_port);
             let file_and_line = entry.file_and_line;
             match entry.kind {
                 EntryKind::UnreadableRevocation(problem) => {
                     return Err(UnreadableRevocation { file_and_line, problem });
                 }
-                EntryKind::RevokedKey(key) if revokes => known.revoked_keys_with_origin.push((key, file_and_line)),
-                EntryKind::TrustedKey(key) if about => known.trusted_keys_with_origin.push((key, file_and_line)),
-                EntryKind::TrustedKey(key) if elsewhere => known.fallback_keys_of_port_22.push(key),
-                EntryKind::MalformedButSafeToSkip(reason) if about => {
-                    known.unusable_lines.push(format!("{file_and_line}: {reason}"))
+                EntryKind::RevokedKey(key) if revokes => known_keys.revoked_keys_with_origin.push((key, file_and_line)),
+                EntryKind::TrustedKey(key) if applies => known_keys.trusted_keys_with_origin.push((key, file_and_line)),
+                EntryKind::TrustedKey(key) if applies_at_default_port => known_keys.fallback_keys_of_port_22.push(key),
+                EntryKind::MalformedButSafeToSkip(reason) if applies => {
+                    known_keys.unusable_lines.push(format!("{file_and_line}: {reason}"))
                 }
-                EntryKind::CaKey(key) if about || elsewhere => known.ca_keys_with_origin.push((key, file_and_line)),
+                EntryKind::CaKey(key) if applies || applies_at_default_port => {
+                    known_keys.ca_keys_with_origin.push((key, file_and_line))
+                }
                 EntryKind::CaKey(_)
                 | EntryKind::RevokedKey(_)
                 | EntryKind::TrustedKey(_)
                 | EntryKind::MalformedButSafeToSkip(_) => {}
             }
         }
-        Ok(known)
+        Ok(known_keys)
     }
 
     /// Makes `key` the only trusted key. Revocations still apply.
@@ -311,7 +321,7 @@ impl KnownKeysOfHost {
     pub fn trusted_algorithms(&self) -> Vec<&str> {
         match self.trusted_keys_with_origin.as_slice() {
             [] => self.fallback_keys_of_port_22.iter().map(HostKey::algorithm).collect(),
-            right => right.iter().map(|(key, _)| key.algorithm()).collect(),
+            keys => keys.iter().map(|(key, _)| key.algorithm()).collect(),
         }
     }
 
@@ -322,16 +332,24 @@ impl KnownKeysOfHost {
 
     /// Checks the host key that the server presented. This is stricter than OpenSSH: if any key of the server is known,
     /// a key of another algorithm counts as changed.
-    pub fn check_key(&self, seen: &HostKey) -> HostKeyCheckResult {
-        if let Some((_, origin)) = self.revoked_keys_with_origin.iter().find(|(key, _)| key == seen) {
+    pub fn check_key(&self, presented_key: &HostKey) -> HostKeyCheckResult {
+        if let Some((_, origin)) = self
+            .revoked_keys_with_origin
+            .iter()
+            .find(|(key, _)| key == presented_key)
+        {
             return HostKeyCheckResult::Revoked {
                 revocation_file_and_line: origin.clone(),
             };
         }
-        if self.trusted_keys_with_origin.iter().any(|(key, _)| key == seen) {
+        if self
+            .trusted_keys_with_origin
+            .iter()
+            .any(|(key, _)| key == presented_key)
+        {
             return HostKeyCheckResult::Trusted;
         }
-        if self.trusted_keys_with_origin.is_empty() && self.fallback_keys_of_port_22.contains(seen) {
+        if self.trusted_keys_with_origin.is_empty() && self.fallback_keys_of_port_22.contains(presented_key) {
             return HostKeyCheckResult::Trusted;
         }
         if self.trusted_keys_with_origin.is_empty() {

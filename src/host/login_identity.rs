@@ -25,23 +25,21 @@ impl LoginIdentity {
         if block.tag() != "OPENSSH PRIVATE KEY" {
             return None;
         }
-        let mut rest = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?;
+        let fields = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?;
         // Cipher, how its key is derived, and the options of that; then the number of keys, which is one.
-        for _ in 0..3 {
-            read_ssh_string(&mut rest)?;
-        }
-        let (_, mut rest) = rest.split_at_checked(4)?;
+        let mut rest = skip_ssh_strings(fields, 3)?.get(size_of::<u32>()..)?;
         HostKey::from_wire_format(read_ssh_string(&mut rest)?).map(Self)
     }
 
     /// Whether a private key in any form needs a passphrase.
     pub fn private_key_needs_passphrase(text: &str) -> bool {
-        let cipher =
-            |block: pem::Pem| Some(read_ssh_string(&mut block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?)? != b"none");
-        pem::parse(text)
-            .ok()
-            .and_then(cipher)
-            .unwrap_or_else(|| text.contains("ENCRYPTED"))
+        if let Ok(block) = pem::parse(text)
+            && let Some(mut fields) = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)
+            && let Some(cipher) = read_ssh_string(&mut fields)
+        {
+            return cipher != b"none";
+        }
+        text.contains("ENCRYPTED")
     }
 
     /// Whether this identity is an SSH certificate and not a plain key.
@@ -68,25 +66,15 @@ impl LoginIdentity {
     /// Whether a certificate, as in a file that ends in `-cert.pub`, is for this key. Both have the key's own parts:
     /// those of a key follow its algorithm, those of a certificate its algorithm and a nonce.
     pub fn is_key_of_certificate(&self, certificate: &str) -> bool {
-        let own = |blob: &[u8], skipped: usize| {
-            let mut rest = blob;
-            for _ in 0..skipped {
-                read_ssh_string(&mut rest)?;
-            }
-            Some(rest.to_vec())
-        };
-        let Some(key) = own(self.0.wire_format_bytes(), 1).filter(|key| !key.is_empty()) else {
+        let Some(certificate) = HostKey::from_openssh_line(certificate.trim()) else {
             return false;
         };
-        let certificate = HostKey::from_openssh_line(certificate.trim());
-        certificate
-            .filter(|certificate| {
-                certificate
-                    .algorithm()
-                    .starts_with(self.0.algorithm().trim_end_matches("@openssh.com"))
-            })
-            .and_then(|certificate| own(certificate.wire_format_bytes(), 2))
-            .is_some_and(|parts| parts.starts_with(&key))
+        let algorithm = self.0.algorithm().trim_end_matches("@openssh.com");
+        let key_parts = skip_ssh_strings(self.0.wire_format_bytes(), 1).unwrap_or_default();
+        let certificate_parts = skip_ssh_strings(certificate.wire_format_bytes(), 2).unwrap_or_default();
+        certificate.algorithm().starts_with(algorithm)
+            && !key_parts.is_empty()
+            && certificate_parts.starts_with(key_parts)
     }
 
     /// The key's fingerprint, `SHA256:…`, as OpenSSH prints it.
@@ -104,8 +92,15 @@ impl fmt::Debug for LoginIdentity {
 /// Reads one length-prefixed string of SSH's wire format (RFC 4251, 5), and advances `rest` past it. `None` if it is
 /// truncated.
 pub(super) fn read_ssh_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, after) = rest.split_first_chunk::<4>()?;
-    let (taken, next) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    let (length, body) = rest.split_first_chunk::<4>()?;
+    let (string, next) = body.split_at_checked(u32::from_be_bytes(*length) as usize)?;
     *rest = next;
-    Some(taken)
+    Some(string)
+}
+
+fn skip_ssh_strings(mut bytes: &[u8], count: usize) -> Option<&[u8]> {
+    for _ in 0..count {
+        read_ssh_string(&mut bytes)?;
+    }
+    Some(bytes)
 }

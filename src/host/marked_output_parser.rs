@@ -100,35 +100,35 @@ impl MarkedOutputParser {
         if self.stage == ParseStage::BetweenMarks {
             self.scan_for_end_mark()?;
         }
-        if let ParseStage::InEndMarkLine(at) = self.stage {
-            self.scan_for_final_newline(at)?;
+        if let ParseStage::InEndMarkLine(mark_offset) = self.stage {
+            self.scan_for_final_newline(mark_offset)?;
         }
         Ok(())
     }
 
-    /// Reserves space for `more` bytes. The buffer grows by half and not beyond the limit, since doubling could take
-    /// twice the allowed memory.
-    fn reserve_buffer(&mut self, more: usize) {
-        let needed = self.buffer.len() + more;
+    /// Reserves space for `additional` bytes. The buffer grows by half and not beyond the limit, since doubling could
+    /// take twice the allowed memory.
+    fn reserve_buffer(&mut self, additional: usize) {
+        let needed = self.buffer.len() + additional;
         if needed > self.buffer.capacity() {
-            let room = needed
+            let capacity = needed
                 .max(self.buffer.len() * 3 / 2)
-                .min(self.max_bytes_between_marks + self.end_mark.len() + more);
-            self.buffer.reserve_exact(room.max(needed) - self.buffer.len());
+                .min(self.max_bytes_between_marks + self.end_mark.len() + additional);
+            self.buffer.reserve_exact(capacity.max(needed) - self.buffer.len());
         }
     }
 
-    fn scan_for_start_mark(&mut self, came: usize) -> Result<(), OutputLimitExceeded> {
-        self.bytes_before_start_mark += came;
-        let at = find(&self.buffer[self.buffer_searched_up_to..], &self.start_mark)
-            .map(|at| self.buffer_searched_up_to + at);
+    fn scan_for_start_mark(&mut self, new_bytes: usize) -> Result<(), OutputLimitExceeded> {
+        self.bytes_before_start_mark += new_bytes;
+        let mark_offset = find(&self.buffer[self.buffer_searched_up_to..], &self.start_mark)
+            .map(|offset| self.buffer_searched_up_to + offset);
         // Where the mark begins, or could at the earliest.
-        let from = at.unwrap_or((self.buffer.len() + 1).saturating_sub(self.start_mark.len()));
-        if self.bytes_before_start_mark - (self.buffer.len() - from) > MAX_BYTES_BEFORE_START_MARK {
+        let earliest_start = mark_offset.unwrap_or((self.buffer.len() + 1).saturating_sub(self.start_mark.len()));
+        if self.bytes_before_start_mark - (self.buffer.len() - earliest_start) > MAX_BYTES_BEFORE_START_MARK {
             return Err(OutputLimitExceeded::BeforeStartMark);
         }
-        if let Some(at) = at {
-            self.buffer.drain(..at + self.start_mark.len());
+        if let Some(mark_offset) = mark_offset {
+            self.buffer.drain(..mark_offset + self.start_mark.len());
             self.buffer_searched_up_to = 0;
             self.stage = ParseStage::BetweenMarks;
             return Ok(());
@@ -141,29 +141,29 @@ impl MarkedOutputParser {
     }
 
     fn scan_for_end_mark(&mut self) -> Result<(), OutputLimitExceeded> {
-        let at =
-            find(&self.buffer[self.buffer_searched_up_to..], &self.end_mark).map(|at| self.buffer_searched_up_to + at);
-        let text = at.unwrap_or((self.buffer.len() + 1).saturating_sub(self.end_mark.len()));
-        if text > self.max_bytes_between_marks {
+        let mark_offset = find(&self.buffer[self.buffer_searched_up_to..], &self.end_mark)
+            .map(|offset| self.buffer_searched_up_to + offset);
+        let text_len = mark_offset.unwrap_or((self.buffer.len() + 1).saturating_sub(self.end_mark.len()));
+        if text_len > self.max_bytes_between_marks {
             return Err(OutputLimitExceeded::BetweenMarks(self.max_bytes_between_marks));
         }
-        self.buffer_searched_up_to = text;
-        if at.is_some() {
-            self.stage = ParseStage::InEndMarkLine(text);
+        self.buffer_searched_up_to = text_len;
+        if mark_offset.is_some() {
+            self.stage = ParseStage::InEndMarkLine(text_len);
         }
         Ok(())
     }
 
-    fn scan_for_final_newline(&mut self, at: usize) -> Result<(), OutputLimitExceeded> {
-        let line = &self.buffer[at + self.end_mark.len()..];
+    fn scan_for_final_newline(&mut self, mark_offset: usize) -> Result<(), OutputLimitExceeded> {
+        let line = &self.buffer[mark_offset + self.end_mark.len()..];
         match line
             .iter()
             .take(MAX_BYTES_AFTER_END_MARK + 1)
             .position(|&byte| byte == b'\n')
         {
             Some(length) => {
-                self.buffer.truncate(at + self.end_mark.len() + length);
-                self.stage = ParseStage::Complete(at, length);
+                self.buffer.truncate(mark_offset + self.end_mark.len() + length);
+                self.stage = ParseStage::Complete(mark_offset, length);
                 Ok(())
             }
             None if line.len() > MAX_BYTES_AFTER_END_MARK => Err(OutputLimitExceeded::InEndMarkLine),
@@ -183,11 +183,14 @@ impl MarkedOutputParser {
 
     /// The text between the marks, and the rest of the end mark's line. `None` while the end mark is not there yet.
     pub fn text_and_exit_code(&self) -> Option<(&[u8], &[u8])> {
-        let ParseStage::Complete(at, length) = self.stage else {
+        let ParseStage::Complete(mark_offset, length) = self.stage else {
             return None;
         };
-        let word = at + self.end_mark.len();
-        Some((&self.buffer[..at], &self.buffer[word..word + length]))
+        let code_offset = mark_offset + self.end_mark.len();
+        Some((
+            &self.buffer[..mark_offset],
+            &self.buffer[code_offset..code_offset + length],
+        ))
     }
 }
 

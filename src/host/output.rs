@@ -5,6 +5,8 @@ use std::time::Duration;
 use super::errors::last_lines;
 use super::reported_values::{ReportParseError, ReportedValues};
 
+const LINES_IN_MESSAGES: usize = 12;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptOutput {
     /// Standard output, without the lines of reported values.
@@ -32,8 +34,8 @@ impl ScriptOutput {
 
     /// Creates the output of a successful script that reports only these `key=value` lines.
     #[cfg(test)]
-    pub(crate) fn from_reported_lines(answers: &str) -> Self {
-        Self::new(answers, String::new(), 0, "")
+    pub(crate) fn from_reported_lines(lines: &str) -> Self {
+        Self::new(lines, String::new(), 0, "")
     }
 
     /// The error, if the reported values can't be parsed. The output has no values then.
@@ -43,7 +45,7 @@ impl ScriptOutput {
 
     /// Returns the values that the script reported for a multi-valued key (`tell_each`), each as one line.
     pub fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        let values = self.reported_values.as_ref().ok().map(|answers| answers.values(key));
+        let values = self.reported_values.as_ref().ok().map(|report| report.values(key));
         values.into_iter().flatten()
     }
 
@@ -65,6 +67,6 @@ impl ScriptOutput {
         } else {
             &self.stderr
         };
-        last_lines(text, 12)
+        last_lines(text, LINES_IN_MESSAGES)
     }
 }

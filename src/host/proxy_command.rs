@@ -17,6 +17,9 @@ use super::server_text_sanitizing::last_lines;
 use crate::host::platform::shell_line;
 use crate::host::ssh::ConnectionStatus;
 
+const COMMAND_NOT_FOUND_STATUS: i32 = 127;
+const LINES_IN_MESSAGES: usize = 3;
+
 /// How many of the last bytes of the program's standard error are kept.
 const MAX_STDERR_BYTES: usize = 4096;
 /// How long to wait for the remaining standard error after the program's output has ended. A child of the program may
@@ -43,18 +46,18 @@ impl ProxyProcess {
     /// If there is no shell, or no further process.
     pub(super) fn start(line: &str, status: Arc<ConnectionStatus>) -> io::Result<Self> {
         let mut command = tokio::process::Command::from(shell_line(line));
-        let piped = command
+        let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .kill_on_drop(true);
-        let mut child = piped.spawn()?;
-        let missing = || io::Error::other("the program has no standard streams");
-        let input = child.stdin.take().ok_or_else(missing)?;
-        let output = child.stdout.take().ok_or_else(missing)?;
+            .kill_on_drop(true)
+            .spawn()?;
+        let no_stream_error = || io::Error::other("the program has no standard streams");
+        let input = child.stdin.take().ok_or_else(no_stream_error)?;
+        let output = child.stdout.take().ok_or_else(no_stream_error)?;
         let stderr_tail = Arc::default();
         tokio::spawn(collect_stderr(
-            child.stderr.take().ok_or_else(missing)?,
+            child.stderr.take().ok_or_else(no_stream_error)?,
             Arc::clone(&stderr_tail),
         ));
         Ok(Self {
@@ -71,17 +74,21 @@ impl ProxyProcess {
     fn record_exit_as_connection_error(&mut self) -> io::Error {
         // The shell's status for a missing program (POSIX). A program such as ssh may also pass it on from another
         // machine.
-        if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(127))
+        if matches!(self.child.try_wait(), Ok(Some(status)) if status.code() == Some(COMMAND_NOT_FOUND_STATUS))
             && !is_installed(&self.program)
         {
             self.status.mark_permanent_failure();
         }
-        let errors = self.stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
-        let said = last_lines(&String::from_utf8_lossy(&errors), 3);
-        let said = if said.is_empty() { "it wrote no error" } else { &said };
-        let why = format!("its ProxyCommand exited: {said}");
-        self.status.abort(&why);
-        io::Error::other(why)
+        let stderr_tail = self.stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let message = last_lines(&String::from_utf8_lossy(&stderr_tail), LINES_IN_MESSAGES);
+        let message = if message.is_empty() {
+            "it wrote no error"
+        } else {
+            &message
+        };
+        let reason = format!("its ProxyCommand exited: {message}");
+        self.status.abort(&reason);
+        io::Error::other(reason)
     }
 }
 
@@ -91,13 +98,13 @@ fn is_installed(program: &Path) -> bool {
 }
 
 /// Reads all of the program's standard error, so that it never blocks, and keeps the last bytes.
-async fn collect_stderr(mut stream: ChildStderr, errors: Arc<Mutex<Vec<u8>>>) {
+async fn collect_stderr(mut stream: ChildStderr, stderr_tail: Arc<Mutex<Vec<u8>>>) {
     let mut chunk = [0; 1024];
     while let Ok(count @ 1..) = stream.read(&mut chunk).await {
-        let mut buffered = errors.lock().unwrap_or_else(PoisonError::into_inner);
-        buffered.extend(&chunk[..count]);
-        let excess = buffered.len().saturating_sub(MAX_STDERR_BYTES);
-        buffered.drain(..excess);
+        let mut tail = stderr_tail.lock().unwrap_or_else(PoisonError::into_inner);
+        tail.extend(&chunk[..count]);
+        let excess = tail.len().saturating_sub(MAX_STDERR_BYTES);
+        tail.drain(..excess);
     }
 }
 
@@ -108,16 +115,16 @@ impl AsyncRead for ProxyProcess {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.stderr_grace_timer.is_none() {
-            let before = buffer.filled().len();
+            let filled_before = buffer.filled().len();
             ready!(Pin::new(&mut self.output).poll_read(context, buffer))?;
-            if buffer.filled().len() > before {
+            if buffer.filled().len() > filled_before {
                 return Poll::Ready(Ok(()));
             }
         }
-        let ending = self
+        let grace_timer = self
             .stderr_grace_timer
             .get_or_insert_with(|| Box::pin(sleep(STDERR_WAIT_AFTER_STDOUT_ENDS)));
-        ready!(ending.as_mut().poll(context));
+        ready!(grace_timer.as_mut().poll(context));
         Poll::Ready(Err(self.record_exit_as_connection_error()))
     }
 }

@@ -50,7 +50,33 @@ struct ReportedValue {
     escaped_if_has_control_chars: Option<String>,
 }
 
+#[derive(PartialEq)]
+enum Encoding {
+    Plain,
+    Base64,
+}
+
 impl ReportedValue {
+    fn decode(key: &str, value: &str, encoding: Encoding) -> Result<Self, ReportParseError> {
+        if value.chars().any(char::is_control) {
+            return Err(ReportParseError::ControlCharacter(key.to_owned()));
+        }
+        let text = if encoding == Encoding::Base64 {
+            let bytes = STANDARD.decode(value);
+            let bytes = bytes.map_err(|_| ReportParseError::InvalidBase64(key.to_owned()))?;
+            String::from_utf8_lossy(&bytes).into_owned()
+        } else {
+            value.to_owned()
+        };
+        Ok(Self {
+            escaped_if_has_control_chars: text
+                .chars()
+                .any(char::is_control)
+                .then(|| escape_control_characters(&text)),
+            text,
+        })
+    }
+
     fn as_single_line(&self) -> &str {
         self.escaped_if_has_control_chars.as_deref().unwrap_or(&self.text)
     }
@@ -63,54 +89,43 @@ impl ReportedValues {
     ///
     /// The error of the first reported line that is invalid.
     pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
-        let mut answers = Self::default();
-        let mut rest = String::new();
-        let mut fault = None;
+        let mut values = Self::default();
+        let mut other_output = String::new();
+        let mut first_error = None;
         for line in output.split_inclusive('\n') {
             match line.strip_prefix(mark) {
-                Some(answer) => {
-                    fault = fault.or(answers
-                        .parse_and_insert_line(answer.strip_suffix('\n').unwrap_or(answer))
+                Some(entry) => {
+                    first_error = first_error.or(values
+                        .parse_and_insert_line(entry.strip_suffix('\n').unwrap_or(entry))
                         .err())
                 }
-                None => rest.push_str(line),
+                None => other_output.push_str(line),
             }
         }
-        (fault.map_or(Ok(answers), Err), rest)
+        (first_error.map_or(Ok(values), Err), other_output)
     }
 
     fn parse_and_insert_line(&mut self, line: &str) -> Result<(), ReportParseError> {
-        let no_answer = || ReportParseError::MalformedLine(excerpt_for_error(line));
-        let (key, value) = line.split_once('=').ok_or_else(no_answer)?;
-        let (key, encoded) = key.strip_suffix(':').map_or((key, false), |key| (key, true));
-        let (key, each) = key.strip_suffix("[]").map_or((key, false), |key| (key, true));
-        let known = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if key.is_empty() || !key.bytes().all(known) {
-            return Err(no_answer());
-        }
-        if value.chars().any(char::is_control) {
-            return Err(ReportParseError::ControlCharacter(key.to_owned()));
-        }
-        let text = if encoded {
-            let bytes = STANDARD.decode(value);
-            let bytes = bytes.map_err(|_| ReportParseError::InvalidBase64(key.to_owned()))?;
-            String::from_utf8_lossy(&bytes).into_owned()
-        } else {
-            value.to_owned()
+        let malformed = || ReportParseError::MalformedLine(excerpt_for_error(line));
+        let (key, value) = line.split_once('=').ok_or_else(malformed)?;
+        let (key, encoding) = match key.strip_suffix(':') {
+            Some(key) => (key, Encoding::Base64),
+            None => (key, Encoding::Plain),
         };
-        let told = ReportedValue {
-            escaped_if_has_control_chars: text
-                .chars()
-                .any(char::is_control)
-                .then(|| escape_control_characters(&text)),
-            text,
-        };
+        let is_list = key.ends_with("[]");
+        let key = key.strip_suffix("[]").unwrap_or(key);
+        let is_key_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if key.is_empty() || !key.bytes().all(is_key_byte) {
+            return Err(malformed());
+        }
+
+        let value = ReportedValue::decode(key, value, encoding)?;
         if self.single_values_by_key.len() + self.value_lists_by_key.len() >= MAX_KEYS {
             return Err(ReportParseError::TooManyKeys);
         }
-        if each {
-            self.value_lists_by_key.entry(key.to_owned()).or_default().push(told);
-        } else if self.single_values_by_key.insert(key.to_owned(), told).is_some() {
+        if is_list {
+            self.value_lists_by_key.entry(key.to_owned()).or_default().push(value);
+        } else if self.single_values_by_key.insert(key.to_owned(), value).is_some() {
             return Err(ReportParseError::DuplicateKey(key.to_owned()));
         }
         Ok(())
@@ -123,7 +138,7 @@ impl ReportedValues {
 
     /// Returns the value of a single-valued key unchanged, with all its lines, such as the contents of a file.
     pub(super) fn multiline_value<'a>(&'a self, key: &str) -> Option<&'a str> {
-        self.single_values_by_key.get(key).map(|told| told.text.as_str())
+        self.single_values_by_key.get(key).map(|value| value.text.as_str())
     }
 
     /// Returns all values of a multi-valued key, each as one line.
@@ -149,7 +164,8 @@ fn escape_control_characters(text: &str) -> String {
 }
 
 fn excerpt_for_error(line: &str) -> String {
-    escape_control_characters(&line.chars().take(60).collect::<String>())
+    const MAX_CHARS: usize = 60;
+    escape_control_characters(&line.chars().take(MAX_CHARS).collect::<String>())
 }
 
 #[cfg(test)]

@@ -23,6 +23,11 @@ use super::target::Sudo;
 use crate::ambient::random;
 use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
 
+const QUEUE_CAPACITY: usize = 64;
+/// How long to wait for the last output of a shell that accepts no more input.
+const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+const LINES_IN_MESSAGES: usize = 3;
+
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Why a script produced no output. Unlike a `RunError`, it does not name the server or the script.
@@ -67,7 +72,7 @@ impl RootShell {
     /// Creates the handle and its task. The shell opens with the first script, and ends when the last clone of the
     /// handle is dropped.
     pub(super) fn new(ssh: Arc<SshConnection>, sudo: Sudo, cancelled: CancellationToken) -> Self {
-        let (script_queue, queue) = mpsc::channel(64);
+        let (script_queue, queue) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run_queued_scripts(ssh, sudo, cancelled, queue));
         Self { script_queue }
     }
@@ -75,24 +80,33 @@ impl RootShell {
     /// Queues a script and waits for its output. A script that was sent runs to completion, even if the returned future
     /// is dropped. It is withdrawn if it is still queued after `time_limit`.
     pub(super) async fn run(&self, script: Script, time_limit: Duration) -> Result<ScriptOutput, ShellError> {
-        let (reply, mut answer) = oneshot::channel();
-        let gone = || ShellError::ConnectionLost {
+        let (reply, mut receiver) = oneshot::channel();
+        let closed_error = || ShellError::ConnectionLost {
             script_was_sent: false,
             detail: "the connection was closed".to_owned(),
         };
-        let taken = Arc::new(AtomicBool::new(false));
+        let is_sent_or_withdrawn = Arc::new(AtomicBool::new(false));
         let job = QueuedScript {
             script,
-            is_sent_or_withdrawn: Arc::clone(&taken),
+            is_sent_or_withdrawn: Arc::clone(&is_sent_or_withdrawn),
             reply,
         };
-        self.script_queue.send(job).await.map_err(|_| gone())?;
-        match timeout(time_limit, &mut answer).await {
-            Ok(answered) => answered.map_err(|_| gone())?,
-            Err(_) if taken.swap(true, Ordering::Relaxed) => answer.await.map_err(|_| gone())?,
+        self.script_queue.send(job).await.map_err(|_| closed_error())?;
+        match timeout(time_limit, &mut receiver).await {
+            Ok(result) => result.map_err(|_| closed_error())?,
+            Err(_) if is_sent_or_withdrawn.swap(true, Ordering::Relaxed) => {
+                receiver.await.map_err(|_| closed_error())?
+            }
             Err(_) => Err(ShellError::EarlierScriptStillRunning { waited: time_limit }),
         }
     }
+}
+
+/// What earlier scripts have shown about the form in which the server needs them.
+#[derive(Default)]
+struct ScriptFormat {
+    lacks_gzip: bool,
+    init_system: ScriptInitSystem,
 }
 
 async fn run_queued_scripts(
@@ -101,10 +115,8 @@ async fn run_queued_scripts(
     cancelled: CancellationToken,
     mut queue: mpsc::Receiver<QueuedScript>,
 ) {
-    let mut open: Option<RunningRootShell> = None;
-    // Until the machine turns out to have no gzip.
-    let mut packs = true;
-    let mut init = ScriptInitSystem::default();
+    let mut idle_shell: Option<RunningRootShell> = None;
+    let mut format = ScriptFormat::default();
     while let Some(job) = queue.recv().await {
         if job.is_sent_or_withdrawn.swap(true, Ordering::Relaxed) {
             continue;
@@ -114,8 +126,9 @@ async fn run_queued_scripts(
             let _ = job.reply.send(Err(ShellError::Cancelled));
             continue;
         }
+
         let started = Instant::now();
-        let mut shell = match open.take() {
+        let mut shell = match idle_shell.take() {
             Some(shell) => shell,
             None => match RunningRootShell::start(&ssh, &sudo) {
                 Ok(shell) => shell,
@@ -128,46 +141,15 @@ async fn run_queued_scripts(
                 }
             },
         };
-        let (mut result, size) = loop {
-            let frame = ScriptFrame::new(random_nonce());
-            let text = job.script.render(init);
-            let packed = if packs { frame.encode_compressed(&text) } else { None };
-            let is_packed = packed.is_some();
-            let bytes = packed.unwrap_or_else(|| frame.encode(&text, ScriptStdin::Empty));
-            let mut answer = PartialOutput::for_frame(&frame);
-            let result = match timeout(
-                job.script.time_limit(),
-                shell.send_frame_and_read_output(&mut answer, &bytes),
-            )
-            .await
-            {
-                Ok(result) => result.map_err(|ended| shell.diagnose_failure(ended, &answer, &ssh)),
-                Err(_) => Err(ShellError::TimedOut {
-                    waited: job.script.time_limit(),
-                }),
-            };
-            if is_packed && result.as_ref().is_ok_and(ScriptFrame::gzip_was_missing) {
-                packs = false;
-                continue;
-            }
-            if let Some(other) = result
-                .as_ref()
-                .ok()
-                .and_then(|output| init.actual_init_system_if_different(output))
-            {
-                init = other;
-                continue;
-            }
-            break (result, bytes.len());
-        };
+        let (mut result, frame_bytes) = shell.run_script(&job.script, &mut format, &ssh).await;
         if let Ok(output) = &mut result {
             output.elapsed = started.elapsed();
             shell.has_completed_any_script = true;
-            open = Some(shell);
+            idle_shell = Some(shell);
         }
         tracing::debug!(
             title = job.script.title(),
-            bytes = size,
+            bytes = frame_bytes,
             millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
             ok = result.is_ok(),
             "script"
@@ -237,56 +219,97 @@ impl RunningRootShell {
         matches!((&mut self.remote_shell_process.start_result_receiver).await, Ok(Err(_)))
     }
 
+    /// Runs a script. If the server needs it in another form, corrects `format` and sends it again. Also returns the
+    /// size of the last frame.
+    async fn run_script(
+        &mut self,
+        script: &Script,
+        format: &mut ScriptFormat,
+        ssh: &SshConnection,
+    ) -> (Result<ScriptOutput, ShellError>, usize) {
+        loop {
+            let frame = ScriptFrame::new(random_nonce());
+            let text = script.render(format.init_system);
+            let compressed_frame = if format.lacks_gzip {
+                None
+            } else {
+                frame.encode_compressed(&text)
+            };
+            let is_compressed = compressed_frame.is_some();
+            let bytes = compressed_frame.unwrap_or_else(|| frame.encode(&text, ScriptStdin::Empty));
+
+            let mut partial_output = PartialOutput::for_frame(&frame);
+            let exchange = self.send_frame_and_read_output(&mut partial_output, &bytes);
+            let result = match timeout(script.time_limit(), exchange).await {
+                Ok(result) => result.map_err(|failure| self.diagnose_failure(failure, &partial_output, ssh)),
+                Err(_) => Err(ShellError::TimedOut {
+                    waited: script.time_limit(),
+                }),
+            };
+
+            if is_compressed && result.as_ref().is_ok_and(ScriptFrame::gzip_was_missing) {
+                format.lacks_gzip = true;
+            } else if let Ok(output) = &result
+                && let Some(init_system) = format.init_system.actual_init_system_if_different(output)
+            {
+                format.init_system = init_system;
+            } else {
+                return (result, bytes.len());
+            }
+        }
+    }
+
     /// Sends a frame, and reads until both output streams have their end marks. The sudo password and the script are
     /// sent together, without a round trip in between.
     async fn send_frame_and_read_output(
         &mut self,
-        answer: &mut PartialOutput,
+        partial_output: &mut PartialOutput,
         bytes: &[u8],
     ) -> Result<ScriptOutput, ScriptExchangeError> {
-        let first = self.unsent_password_line.take().unwrap_or_default();
+        let password_line = self.unsent_password_line.take().unwrap_or_default();
         let (mut from_shell, mut to_shell) = split(&mut self.remote_shell_process.stdio);
-        let mut sent = false;
-        let sending = async {
-            to_shell.write_all(first.as_bytes()).await?;
+        let mut script_was_sent = false;
+        let send = async {
+            to_shell.write_all(password_line.as_bytes()).await?;
             to_shell.write_all(bytes).await
         };
-        tokio::pin!(sending);
+        tokio::pin!(send);
+
         let mut stdout_open = true;
         let mut stderr_open = true;
-        let mut out = vec![0; READ_BUFFER_BYTES];
-        let mut err = vec![0; READ_BUFFER_BYTES];
-        let lost = |sent, error| ScriptExchangeError::ConnectionLost {
-            script_was_sent: sent,
-            error,
-        };
+        let mut stdout_buffer = vec![0; READ_BUFFER_BYTES];
+        let mut stderr_buffer = vec![0; READ_BUFFER_BYTES];
+        let connection_lost = |script_was_sent, error| ScriptExchangeError::ConnectionLost { script_was_sent, error };
         loop {
-            if let Some(output) =
-                ScriptFrame::output_if_complete(&answer.reported_value_line_prefix, &answer.stdout, &answer.stderr)
-            {
+            if let Some(output) = ScriptFrame::output_if_complete(
+                &partial_output.reported_value_line_prefix,
+                &partial_output.stdout,
+                &partial_output.stderr,
+            ) {
                 return Ok(output);
             }
             if !stdout_open && !stderr_open {
-                return Err(lost(sent, None));
+                return Err(connection_lost(script_was_sent, None));
             }
             tokio::select! {
-                result = &mut sending, if !sent => match result {
-                    Ok(()) => sent = true,
+                result = &mut send, if !script_was_sent => match result {
+                    Ok(()) => script_was_sent = true,
                     // The shell's last output may explain why it ended.
                     Err(_) => {
-                        let said = read_remaining_output(&mut self.remote_shell_process.stderr, &mut answer.stderr, &mut err);
-                        let _ = timeout(Duration::from_secs(2), said).await;
-                        return Err(lost(false, None));
+                        let stderr = &mut self.remote_shell_process.stderr;
+                        let read_stderr = read_remaining_output(stderr, &mut partial_output.stderr, &mut stderr_buffer);
+                        let _ = timeout(LAST_OUTPUT_TIMEOUT, read_stderr).await;
+                        return Err(connection_lost(script_was_sent, None));
                     }
                 },
-                result = from_shell.read(&mut out), if stdout_open => {
-                    let count = result.map_err(|error| lost(sent, Some(error)))?;
-                    answer.stdout.feed(&out[..count])?;
+                result = from_shell.read(&mut stdout_buffer), if stdout_open => {
+                    let count = result.map_err(|error| connection_lost(script_was_sent, Some(error)))?;
+                    partial_output.stdout.feed(&stdout_buffer[..count])?;
                     stdout_open = count > 0;
                 },
-                result = self.remote_shell_process.stderr.read(&mut err), if stderr_open => {
-                    let count = result.map_err(|error| lost(sent, Some(error)))?;
-                    answer.stderr.feed(&err[..count])?;
+                result = self.remote_shell_process.stderr.read(&mut stderr_buffer), if stderr_open => {
+                    let count = result.map_err(|error| connection_lost(script_was_sent, Some(error)))?;
+                    partial_output.stderr.feed(&stderr_buffer[..count])?;
                     stderr_open = count > 0;
                 },
             }
@@ -297,54 +320,55 @@ impl RunningRootShell {
     /// the last case this also closes the connection, since the server can't be trusted.
     fn diagnose_failure(
         &mut self,
-        ended: ScriptExchangeError,
-        answer: &PartialOutput,
+        failure: ScriptExchangeError,
+        partial_output: &PartialOutput,
         ssh: &SshConnection,
     ) -> ShellError {
-        let (sent, error) = match ended {
+        let (script_was_sent, error) = match failure {
             ScriptExchangeError::OutputTooLarge(excess) => {
                 ssh.abort(format!("the server sent {excess}"));
                 return ShellError::OutputTooLarge(excess);
             }
-            ScriptExchangeError::ConnectionLost {
-                script_was_sent: sent,
-                error,
-            } => (sent, error),
+            ScriptExchangeError::ConnectionLost { script_was_sent, error } => (script_was_sent, error),
         };
-        if let Ok(Err(refused)) = self.remote_shell_process.start_result_receiver.try_recv() {
+        if let Ok(Err(refusal)) = self.remote_shell_process.start_result_receiver.try_recv() {
             return ShellError::ConnectionLost {
                 script_was_sent: false,
-                detail: format!("no command could be started: {refused}"),
+                detail: format!("no command could be started: {refusal}"),
             };
         }
-        let ran = self.has_completed_any_script || answer.stdout.has_start_mark();
-        let said = decode_lossy(answer.stderr.buffered_bytes());
+
+        let became_root = self.has_completed_any_script || partial_output.stdout.has_start_mark();
+        let stderr = decode_lossy(partial_output.stderr.buffered_bytes());
         match (ssh.status().close_reason(), error) {
             (Some(reason), _) => ShellError::ConnectionLost {
-                script_was_sent: sent,
+                script_was_sent,
                 detail: reason.to_owned(),
             },
             (None, Some(error)) => ShellError::ConnectionLost {
-                script_was_sent: sent,
+                script_was_sent,
                 detail: error.to_string(),
             },
-            (None, None) if ran => ShellError::ConnectionLost {
-                script_was_sent: sent,
-                detail: format!("the root shell exited. {}", last_lines(&said, 3)),
+            (None, None) if became_root => ShellError::ConnectionLost {
+                script_was_sent,
+                detail: format!("the root shell exited. {}", last_lines(&stderr, LINES_IN_MESSAGES)),
             },
             // A forced command writes its message to standard output.
-            (None, None) if said.trim().is_empty() => {
-                ShellError::BecomeRoot(parse_become_root_error(&decode_lossy(answer.stdout.buffered_bytes())))
-            }
-            (None, None) => ShellError::BecomeRoot(parse_become_root_error(&said)),
+            (None, None) if stderr.trim().is_empty() => ShellError::BecomeRoot(parse_become_root_error(&decode_lossy(
+                partial_output.stdout.buffered_bytes(),
+            ))),
+            (None, None) => ShellError::BecomeRoot(parse_become_root_error(&stderr)),
         }
     }
 
     /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it
     /// shuts it down.
     pub(super) async fn send_script_that_reads_stdin(mut self, frame: &ScriptFrame, script: &str) -> io::Result<Self> {
-        let first = self.unsent_password_line.take().unwrap_or_default();
-        self.remote_shell_process.stdio.write_all(first.as_bytes()).await?;
+        let password_line = self.unsent_password_line.take().unwrap_or_default();
+        self.remote_shell_process
+            .stdio
+            .write_all(password_line.as_bytes())
+            .await?;
         self.remote_shell_process
             .stdio
             .write_all(&frame.encode(script, ScriptStdin::RemainingChannelInput))
@@ -364,15 +388,15 @@ impl RunningRootShell {
         frame: &ScriptFrame,
         ssh: &SshConnection,
     ) -> Result<ScriptOutput, ShellError> {
-        let mut answer = PartialOutput::for_frame(frame);
-        let result = self.send_frame_and_read_output(&mut answer, &[]).await;
-        result.map_err(|ended| self.diagnose_failure(ended, &answer, ssh))
+        let mut partial_output = PartialOutput::for_frame(frame);
+        let result = self.send_frame_and_read_output(&mut partial_output, &[]).await;
+        result.map_err(|failure| self.diagnose_failure(failure, &partial_output, ssh))
     }
 }
 
-async fn read_remaining_output(stream: &mut ChannelStream, into: &mut MarkedOutputParser, chunk: &mut [u8]) {
+async fn read_remaining_output(stream: &mut ChannelStream, parser: &mut MarkedOutputParser, chunk: &mut [u8]) {
     while let Ok(count) = stream.read(chunk).await {
-        if count == 0 || into.feed(&chunk[..count]).is_err() {
+        if count == 0 || parser.feed(&chunk[..count]).is_err() {
             break;
         }
     }

@@ -25,6 +25,10 @@ const MIN_SCRIPT_BYTES_TO_COMPRESS: usize = 10 * 1024;
 /// then.
 const GZIP_MISSING_MARKER: &str = "tpe:not-unpacked";
 
+/// The exit code of a script whose end mark has no number.
+const UNREADABLE_EXIT_CODE: i32 = 255;
+const LINES_IN_MESSAGES: usize = 5;
+
 /// The root shell's main loop, which reads frames and runs their scripts until its standard input ends. The script runs
 /// in a subshell whose output goes through `cat`: when the connection is cut, the second `cat` swallows the rest, so
 /// that the script isn't ended by a broken pipe halfway. If gzip ends early, `cat` reads the rest of the frame: the
@@ -58,32 +62,32 @@ const SUDO_NOEXEC_CHECK_SCRIPT: &str =
 /// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process
 /// list, and the user's login shell may be any.
 pub fn root_shell_command(sudo: &Sudo) -> String {
-    let inner = quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {ROOT_SHELL_MAIN_LOOP}"));
-    let may_execute = quote(SUDO_NOEXEC_CHECK_SCRIPT);
+    let root_script = quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {ROOT_SHELL_MAIN_LOOP}"));
+    let noexec_check = quote(SUDO_NOEXEC_CHECK_SCRIPT);
     // doas reads passwords from a terminal alone, so it has to allow this user without one.
-    let without_sudo = format!(
-        "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {inner}; echo tpe:no-sudo >&2; exit 96; }}; "
+    let doas_fallback = format!(
+        "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {root_script}; echo tpe:no-sudo >&2; exit 96; }}; "
     );
     let become_root = match sudo {
         Sudo::Disabled => "echo tpe:not-root >&2; exit 96".to_owned(),
         // sudo asks for a password before it refuses a command. It lists the user's rules without one if any of them
         // needs none.
         Sudo::Enabled { password: None } => format!(
-            "{without_sudo}sudo -n sh -c {inner}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
+            "{doas_fallback}sudo -n sh -c {root_script}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
              case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
         // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once:
         // otherwise sudo would take what follows for further attempts, and the account may be locked.
         Sudo::Enabled { password: Some(_) } => format!(
-            "{without_sudo}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {may_execute} || exit 95; \
-             {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {inner}"
+            "{doas_fallback}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {noexec_check} || exit 95; \
+             {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {root_script}"
         ),
     };
-    let outer = format!(
+    let login_script = format!(
         "LC_ALL=C; PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin; export LC_ALL PATH; unset LANGUAGE TMOUT; IFS= read -r password; \
-         [ \"$(id -u)\" = 0 ] && exec sh -c {inner}; {become_root}"
+         [ \"$(id -u)\" = 0 ] && exec sh -c {root_script}; {become_root}"
     );
-    format!("exec sh -c {}", quote(&outer))
+    format!("exec sh -c {}", quote(&login_script))
 }
 
 /// Returns the first line that the root shell reads: the sudo password, or an empty line.
@@ -137,9 +141,9 @@ impl ScriptFrame {
         if script.len() < MIN_SCRIPT_BYTES_TO_COMPRESS {
             return None;
         }
-        let mut packed = GzEncoder::new(Vec::new(), Compression::default());
-        packed.write_all(script.as_bytes()).ok()?;
-        Some(self.prepend_header(script.len(), "packed", &packed.finish().ok()?))
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(script.as_bytes()).ok()?;
+        Some(self.prepend_header(script.len(), "packed", &encoder.finish().ok()?))
     }
 
     fn prepend_header(&self, size: usize, mode: &str, bytes: &[u8]) -> Vec<u8> {
@@ -154,7 +158,8 @@ impl ScriptFrame {
 
     /// Creates a parser for the script's standard output or standard error, which accepts up to `max` bytes.
     pub fn new_output_stream_parser(&self, max: usize) -> MarkedOutputParser {
-        let (start, end) = (format!("{}<\n", self.nonce), format!("\n{}>", self.nonce));
+        let start = format!("{}<\n", self.nonce);
+        let end = format!("\n{}>", self.nonce);
         MarkedOutputParser::new(start.into_bytes(), end.into_bytes(), max)
     }
 
@@ -170,13 +175,13 @@ impl ScriptFrame {
         stdout: &MarkedOutputParser,
         stderr: &MarkedOutputParser,
     ) -> Option<ScriptOutput> {
-        let (out, code) = stdout.text_and_exit_code()?;
-        let (err, _) = stderr.text_and_exit_code()?;
+        let (stdout_bytes, code) = stdout.text_and_exit_code()?;
+        let (stderr_bytes, _) = stderr.text_and_exit_code()?;
         let code = std::str::from_utf8(code).ok().and_then(|code| code.parse().ok());
         Some(ScriptOutput::new(
-            &decode_lossy(out),
-            decode_lossy(err),
-            code.unwrap_or(255),
+            &decode_lossy(stdout_bytes),
+            decode_lossy(stderr_bytes),
+            code.unwrap_or(UNREADABLE_EXIT_CODE),
             mark,
         ))
     }
@@ -237,7 +242,7 @@ pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
     let message = match stderr.trim().is_empty() {
         true => "the login shell exited without any output. On the server, check the SSH user's shell in /etc/passwd, and the shell's startup files \
             (~/.bashrc)".to_owned(),
-        false => last_lines(stderr, 5),
+        false => last_lines(stderr, LINES_IN_MESSAGES),
     };
     BecomeRootError::Other { message }
 }

@@ -57,15 +57,16 @@ impl Script {
     /// Sets a fixed time limit, for a query that a slow server must not hold up. Time in the queue does not count.
     #[must_use]
     pub fn with_fixed_timeout(mut self, timeout: Duration) -> Self {
-        (self.timeout, self.has_fixed_timeout) = (timeout, true);
+        self.timeout = timeout;
+        self.has_fixed_timeout = true;
         self
     }
 
-    /// Raises the script's time limit to at least `time`, unless [`Self::with_fixed_timeout`] has fixed it.
+    /// Raises the script's time limit to at least `min_timeout`, unless [`Self::with_fixed_timeout`] has fixed it.
     #[must_use]
-    pub fn extend_timeout_unless_fixed(mut self, time: Duration) -> Self {
+    pub fn extend_timeout_unless_fixed(mut self, min_timeout: Duration) -> Self {
         if !self.has_fixed_timeout {
-            self.timeout = self.timeout.max(time);
+            self.timeout = self.timeout.max(min_timeout);
         }
         self
     }
@@ -106,14 +107,13 @@ impl Script {
         if self.included_function_fragments.contains(&fragment.text) {
             return self;
         }
-        self.included_function_fragments
-            .extend(fragment.only_defines_functions.then_some(fragment.text));
-        fragment
-            .dependencies
-            .iter()
-            .copied()
-            .fold(self, Self::include)
-            .line(fragment.text)
+        if fragment.only_defines_functions {
+            self.included_function_fragments.push(fragment.text);
+        }
+        for dependency in fragment.dependencies {
+            self = self.include(*dependency);
+        }
+        self.line(fragment.text)
     }
 
     /// Writes a file if it differs in contents, mode or owner. Afterward `$changed` is 1 if this or an earlier file of
@@ -142,21 +142,21 @@ impl Script {
             ""
         };
         let functions = init.shell_functions();
-        let own = self.render_without_shared_functions();
+        let body = self.render_without_shared_functions();
         format!(
-            "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{own}",
+            "set -eu\nstep_seconds={seconds}\n{}{}{clock}{functions}{body}",
             *TIMEOUT_FUNCTIONS, *COMMON_FUNCTIONS
         )
     }
 
     /// Renders the script without the functions that every script has.
     pub(crate) fn render_without_shared_functions(&self) -> String {
-        let last = if self.pending_files.is_empty() {
+        let pending_writes = if self.pending_files.is_empty() {
             String::new()
         } else {
             shell_text_to_write_files(&self.pending_files)
         };
-        format!("{}{last}", self.body)
+        format!("{}{pending_writes}", self.body)
     }
 
     fn append_pending_file_writes(&mut self) {

@@ -13,17 +13,19 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        text.extend((!chunk.invalid().is_empty()).then_some('?'));
+        if !chunk.invalid().is_empty() {
+            text.push('?');
+        }
     }
     text
 }
 
 /// Collapses all whitespace and control characters into single spaces, and truncates the resulting line.
 pub fn to_single_line(text: &str) -> String {
-    let breaks = |character: char| character.is_whitespace() || character.is_control();
+    let is_break = |character: char| character.is_whitespace() || character.is_control();
     // A word is at least a byte and the space behind it, so this much is enough for the longest line.
     let words: Vec<&str> = text
-        .split(breaks)
+        .split(is_break)
         .filter(|word| !word.is_empty())
         .take(MAX_LINE_CHARS)
         .collect();
@@ -33,8 +35,8 @@ pub fn to_single_line(text: &str) -> String {
 /// Makes a name or an address from a server safe for messages, and truncates it. Control characters and line breaks
 /// become `\u{fffd}`, so an invalid name never looks like a valid one.
 pub fn sanitize_name(text: &str) -> String {
-    let breaks = |character: char| character.is_control() || matches!(character, '\u{2028}' | '\u{2029}');
-    truncate_line(&text.replace(breaks, "\u{fffd}"))
+    let is_break = |character: char| character.is_control() || matches!(character, '\u{2028}' | '\u{2029}');
+    truncate_line(&text.replace(is_break, "\u{fffd}"))
 }
 
 /// Applies [`sanitize_name`] to each text.
@@ -44,11 +46,11 @@ pub fn sanitize_names(texts: &[String]) -> Vec<String> {
 
 /// The last `count` lines that are not blank. All but the first are indented.
 pub(super) fn last_lines(text: &str, count: usize) -> String {
-    let filled = |line: &&str| !line.trim().is_empty();
+    let has_text = |line: &&str| !line.trim().is_empty();
     let mut lines: Vec<String> = text
         .lines()
         .rev()
-        .filter(filled)
+        .filter(has_text)
         .take(count)
         .map(to_single_line)
         .collect();
@@ -58,7 +60,7 @@ pub(super) fn last_lines(text: &str, count: usize) -> String {
 
 fn truncate_line(text: &str) -> String {
     match text.char_indices().nth(MAX_LINE_CHARS) {
-        Some((at, _)) => format!("{}…", &text[..at]),
+        Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
 }

@@ -2,11 +2,11 @@
 
 /// `text` as one word of a POSIX shell, whatever it holds (except NUL, which no shell word can).
 pub fn quote(text: &str) -> String {
-    let plain = !text.is_empty()
+    let is_plain = !text.is_empty()
         && text
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"_-./:=@,+".contains(&byte));
-    if plain {
+    if is_plain {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
@@ -32,8 +32,8 @@ pub(super) fn without_comments(text: &str) -> String {
 #[cfg(test)]
 pub fn installed_shells_for_tests() -> impl Iterator<Item = &'static [&'static str]> {
     let shells: [&[&str]; 3] = [&["sh"], &["bash", "--posix"], &["busybox", "sh"]];
-    let there = |shell: &&[&str]| etcd_lab::needs::program(shell[0]);
-    shells.into_iter().filter(there)
+    let is_installed = |shell: &&[&str]| etcd_lab::needs::program(shell[0]);
+    shells.into_iter().filter(is_installed)
 }
 
 #[cfg(test)]

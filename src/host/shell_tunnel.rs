@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::connecting::DIAL_TIMEOUT;
 use super::errors::ConnectError;
 use super::shell_quoting::quote;
-use crate::host::ssh::{ChannelStream, SshConnection};
+use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
 
 /// The script that opens a TCP connection on the server, prints a marker, and relays bytes until either end closes.
 /// Only bash can connect without another program.
@@ -36,10 +36,12 @@ const MAX_EXTRA_SSH_CONNECTIONS: usize = 5;
 
 /// Whether the server supports tunnels, by SSH forwarding or through a shell. The check costs a few round trips.
 pub(super) async fn can_open_tunnels(ssh: &SshConnection) -> bool {
-    let Ok((_tunnel, opened)) = ssh.open_tunnel("127.0.0.1", 1) else {
+    // Nothing needs to listen at the port: only the kind of the refusal counts.
+    let Ok((_tunnel, open_result)) = ssh.open_tunnel("127.0.0.1", 1) else {
         return true;
     };
-    if !matches!(timeout(DIAL_TIMEOUT, opened).await, Ok(Ok(Err(refusal))) if is_forwarding_prohibited(&refusal)) {
+    let outcome = timeout(DIAL_TIMEOUT, open_result).await;
+    if !matches!(outcome, Ok(Ok(Err(refusal))) if is_forwarding_prohibited(&refusal.reason)) {
         return true;
     }
     let sessions =
@@ -49,14 +51,9 @@ pub(super) async fn can_open_tunnels(ssh: &SshConnection) -> bool {
 
 /// Whether the server definitely can't start bash. A timeout or a lost connection proves nothing, and gives `false`.
 pub(super) async fn cannot_start_bash(ssh: &SshConnection) -> bool {
-    matches!(
-        timeout(
-            DIAL_TIMEOUT / 2,
-            start_tunnel_command(ssh, BASH_PROBE_COMMAND.to_owned())
-        )
-        .await,
-        Ok(Err(_))
-    ) && ssh.status().close_reason().is_none()
+    let probe = start_tunnel_command(ssh, BASH_PROBE_COMMAND.to_owned());
+    let has_failed = matches!(timeout(DIAL_TIMEOUT / 2, probe).await, Ok(Err(_)));
+    has_failed && ssh.status().close_reason().is_none()
 }
 
 /// Why a tunnel through a shell could not be opened.
@@ -88,7 +85,7 @@ impl ShellTunnelPool {
     /// opens an additional SSH connection.
     pub(super) async fn open<F>(
         &self,
-        first: &SshConnection,
+        main_connection: &SshConnection,
         connect: impl Fn() -> F,
         address: &str,
         port: u16,
@@ -97,26 +94,26 @@ impl ShellTunnelPool {
         F: Future<Output = Result<Arc<SshConnection>, ConnectError>>,
     {
         let command = format!("exec bash -c {} {} {port}", quote(TUNNEL_SCRIPT), quote(address));
-        if let Ok(place) = Arc::clone(&self.free_sessions_of_main_connection).try_acquire_owned() {
-            match start_tunnel_command(first, command.clone()).await {
-                Ok(mut opened) => {
-                    opened.session_limit_permit = Some(place);
-                    return Ok(opened);
+        if let Ok(permit) = Arc::clone(&self.free_sessions_of_main_connection).try_acquire_owned() {
+            match start_tunnel_command(main_connection, command.clone()).await {
+                Ok(mut tunnel) => {
+                    tunnel.session_limit_permit = Some(permit);
+                    return Ok(tunnel);
                 }
                 Err(ShellTunnelError::SessionLimitReached) => {}
                 Err(error) => return Err(error),
             }
         }
-        for further in &self.extra_connections {
-            let mut kept = further.lock().await;
-            let ssh = match kept.clone().filter(|ssh| ssh.status().close_reason().is_none()) {
+        for slot in &self.extra_connections {
+            let mut connection = slot.lock().await;
+            let ssh = match connection.clone().filter(|ssh| ssh.status().close_reason().is_none()) {
                 Some(ssh) => ssh,
-                None => Arc::clone(kept.insert(connect().await?)),
+                None => Arc::clone(connection.insert(connect().await?)),
             };
-            drop(kept);
+            drop(connection);
             match start_tunnel_command(&ssh, command.clone()).await {
                 Err(ShellTunnelError::SessionLimitReached) => {}
-                opened => return opened,
+                tunnel => return tunnel,
             }
         }
         Err(ShellTunnelError::SessionLimitReached)
@@ -124,38 +121,54 @@ impl ShellTunnelPool {
 }
 
 async fn start_tunnel_command(ssh: &SshConnection, command: String) -> Result<ChannelStream, ShellTunnelError> {
-    let mut running = ssh
+    let mut process = ssh
         .execute(command)
         .map_err(|error| ShellTunnelError::ShellFailed(error.to_string()))?;
-    let mut said = Vec::new();
-    let connecting = async {
-        while !said.ends_with(CONNECTED_MARKER) {
-            if said.len() > MAX_BYTES_BEFORE_MARKER {
-                return Err("too much output".to_owned());
-            }
-            match running.stdio.read_u8().await {
-                Ok(byte) => said.push(byte),
-                Err(_) => return Err(String::new()),
-            }
-        }
-        Ok(())
+    let reason = match timeout(DIAL_TIMEOUT, skip_to_marker(&mut process.stdio)).await {
+        Ok(MarkerSearch::Found) => return Ok(process.stdio),
+        Ok(MarkerSearch::OutputEnded) => return Err(diagnose_exit(ssh, process).await),
+        Ok(MarkerSearch::TooMuchOutput) => "too much output".to_owned(),
+        Err(_) => format!("no answer within {} s", DIAL_TIMEOUT.as_secs()),
     };
-    let connected = timeout(DIAL_TIMEOUT, connecting).await;
-    match connected.unwrap_or_else(|_| Err(format!("no answer within {} s", DIAL_TIMEOUT.as_secs()))) {
-        Ok(()) => Ok(running.stdio),
-        Err(why) if why.is_empty() => {
-            if ssh.status().close_reason().is_none() && matches!(running.start_result_receiver.try_recv(), Ok(Err(_))) {
-                return Err(ShellTunnelError::SessionLimitReached);
-            }
-            let mut reason = Vec::new();
-            let mut stderr = running.stderr.take(1000);
-            let _ = timeout(Duration::from_secs(2), stderr.read_to_end(&mut reason)).await;
-            let _ = running.stdio.shutdown().await;
-            let text = String::from_utf8_lossy(&reason).trim().to_owned();
-            Err(ShellTunnelError::ShellFailed(
-                text.lines().last().unwrap_or("(nothing; the shell exited)").to_owned(),
-            ))
+    Err(ShellTunnelError::ShellFailed(reason))
+}
+
+enum MarkerSearch {
+    Found,
+    OutputEnded,
+    TooMuchOutput,
+}
+
+/// Reads up to the end of [`CONNECTED_MARKER`], and no byte beyond it.
+async fn skip_to_marker(stream: &mut ChannelStream) -> MarkerSearch {
+    let mut output = Vec::new();
+    while !output.ends_with(CONNECTED_MARKER) {
+        if output.len() > MAX_BYTES_BEFORE_MARKER {
+            return MarkerSearch::TooMuchOutput;
         }
-        Err(why) => Err(ShellTunnelError::ShellFailed(why)),
+        match stream.read_u8().await {
+            Ok(byte) => output.push(byte),
+            Err(_) => return MarkerSearch::OutputEnded,
+        }
     }
+    MarkerSearch::Found
+}
+
+/// Finds out why a tunnel's command ended before it had connected.
+async fn diagnose_exit(ssh: &SshConnection, mut process: RemoteCommand) -> ShellTunnelError {
+    const MAX_STDERR_BYTES: u64 = 1000;
+    const STDERR_TIMEOUT: Duration = Duration::from_secs(2);
+
+    if ssh.status().close_reason().is_none() && matches!(process.start_result_receiver.try_recv(), Ok(Err(_))) {
+        return ShellTunnelError::SessionLimitReached;
+    }
+    // The shell has ended, so these may fail. What was read until then is enough.
+    let mut bytes = Vec::new();
+    let mut stderr = process.stderr.take(MAX_STDERR_BYTES);
+    let _ = timeout(STDERR_TIMEOUT, stderr.read_to_end(&mut bytes)).await;
+    let _ = process.stdio.shutdown().await;
+
+    let text = String::from_utf8_lossy(&bytes);
+    let last_line = text.trim().lines().last().unwrap_or("(nothing; the shell exited)");
+    ShellTunnelError::ShellFailed(last_line.to_owned())
 }

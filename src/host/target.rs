@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::known_hosts::known_hosts_name;
+use super::known_hosts::{DEFAULT_PORT, known_hosts_name};
 use super::login_identity::LoginIdentity;
 use super::secret::Secret;
 
@@ -50,7 +50,7 @@ impl SshTarget {
     pub fn new(host: impl Into<String>, user: impl Into<String>, host_key_policy: HostKeyPolicy) -> Self {
         Self {
             host: host.into(),
-            port: 22,
+            port: DEFAULT_PORT,
             user: user.into(),
             credentials: Vec::new(),
             host_key_policy,
@@ -67,7 +67,7 @@ impl SshTarget {
     pub fn known_hosts_host_and_port(&self) -> (&str, u16) {
         match &self.host_key_alias {
             // OpenSSH adds no port to an alias.
-            Some(name) => (name, 22),
+            Some(name) => (name, DEFAULT_PORT),
             None => (&self.host, self.port),
         }
     }
@@ -80,11 +80,15 @@ impl SshTarget {
 
     /// The server's address for messages: `host:port`, with brackets around an IPv6 address.
     pub fn host_and_port_text(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
+        join_host_and_port(&self.host, self.port)
+    }
+}
+
+pub(super) fn join_host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

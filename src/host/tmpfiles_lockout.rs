@@ -50,15 +50,15 @@ impl fmt::Display for DirLockoutRule {
             affected_dir,
             config_file,
         } = self;
-        let own = format!("/etc/tmpfiles.d/{}", config_file.rsplit('/').next().unwrap_or_default());
-        let copy = match own == *config_file {
+        let override_file = format!("/etc/tmpfiles.d/{}", config_file.rsplit('/').next().unwrap_or_default());
+        let copy_command = match override_file == *config_file {
             true => String::new(),
-            false => format!("mkdir -p /etc/tmpfiles.d && cp {config_file} {own} && "),
+            false => format!("mkdir -p /etc/tmpfiles.d && cp {config_file} {override_file} && "),
         };
         write!(
             f,
             "line {line_number} of {config_file} resets {affected_dir} at each boot, so the member may not start after a reboot. A `chown` alone does not last. If no other \
-             program needs that rule, disable the rule by running this on the server as root:\n\n  {copy}sed -i '{line_number}s/^/#/' {own}"
+             program needs that rule, disable the rule by running this on the server as root:\n\n  {copy_command}sed -i '{line_number}s/^/#/' {override_file}"
         )
     }
 }

@@ -1,13 +1,16 @@
 //! Uploads large files over a separate SSH channel, in constant memory.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
 
 use super::connection_pool::Host;
-use super::errors::UploadError;
+use super::errors::{RunError, UploadError};
 use super::root_shell::{RunningRootShell, random_nonce};
 use super::root_shell_protocol::ScriptFrame;
 use super::script::Script;
@@ -19,6 +22,11 @@ use crate::host::ssh::SshConnection;
 const CHUNK_BYTES: usize = 256 * 1024;
 /// How long the server may take to accept one chunk. A caller with a later deadline waits longer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the server may take to check and store the whole file. A caller with a later deadline waits longer.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(300);
+/// The exit code of [`receiving_script`] for a wrong checksum.
+const CHECKSUM_MISMATCH_EXIT_CODE: i32 = 3;
 
 /// A local file to upload, and its destination on the server.
 #[derive(Clone, Debug)]
@@ -33,6 +41,32 @@ pub struct Upload {
     /// Whether to check first if the server already has the file, at the cost of a round trip. The check also finds out
     /// whether the upload can be compressed.
     pub skip_if_present: bool,
+}
+
+impl Upload {
+    fn read_error(&self, source: std::io::Error) -> UploadError {
+        let path = self.local_path.display().to_string();
+        UploadError::LocalFileUnreadable { path, source }
+    }
+
+    fn interruption(&self, host: &Host, detail: impl ToString) -> UploadError {
+        UploadError::Interrupted {
+            server: host.target().to_string(),
+            path: self.remote_path.clone(),
+            detail: detail.to_string(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    Plain,
+    Gzip,
+}
+
+struct Destination {
+    has_file: bool,
+    has_gzip: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,136 +85,172 @@ impl Host {
     /// # Errors
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload(&self, upload: &Upload) -> Result<UploadOutcome, UploadError> {
-        let (has_it, unpacks) = match upload.skip_if_present {
-            true => self.server_has_file_and_gzip(upload).await?,
-            false => (false, false),
-        };
-        if has_it {
-            return Ok(UploadOutcome::AlreadyPresent);
+        let mut encoding = Encoding::Plain;
+        if upload.skip_if_present {
+            let destination = self.inspect_destination(upload).await?;
+            if destination.has_file {
+                return Ok(UploadOutcome::AlreadyPresent);
+            }
+            if destination.has_gzip {
+                encoding = Encoding::Gzip;
+            }
         }
-        let local = |source| UploadError::LocalFileUnreadable {
-            path: upload.local_path.display().to_string(),
-            source,
-        };
-        let file = tokio::fs::File::open(&upload.local_path).await.map_err(local)?;
-        self.stream_upload(file, upload, unpacks).await
+        let file = tokio::fs::File::open(&upload.local_path)
+            .await
+            .map_err(|error| upload.read_error(error))?;
+        self.stream_upload(file, upload, encoding).await
     }
 
     async fn stream_upload(
         &self,
-        mut reader: impl AsyncRead + Unpin,
+        reader: impl AsyncRead + Unpin,
         upload: &Upload,
-        packs: bool,
+        encoding: Encoding,
     ) -> Result<UploadOutcome, UploadError> {
-        let local = |source| UploadError::LocalFileUnreadable {
-            path: upload.local_path.display().to_string(),
-            source,
+        let started = Instant::now();
+        let (ssh, shell) = self.start_upload_shell(upload).await?;
+        let transfer = Transfer {
+            host: self,
+            upload,
+            encoding,
+            stall_timeout: STALL_TIMEOUT.max(self.time_until_deadline()),
         };
-        let broken = |detail: String| UploadError::Interrupted {
-            server: self.target().to_string(),
-            path: upload.remote_path.clone(),
-            detail,
-        };
-        let started = std::time::Instant::now();
-        let (mut ssh, sudo) = self
-            .connection_and_sudo_settings()
-            .await
-            .map_err(|error| UploadError::ScriptFailed(error.into()))?;
         let frame = ScriptFrame::new(random_nonce());
-        let start =
-            |ssh: &SshConnection| RunningRootShell::start(ssh, &sudo).map_err(|error| broken(error.to_string()));
-        let mut shell = start(&ssh)?;
-        if shell.start_was_refused().await {
-            ssh = self
-                .open_extra_connection()
-                .await
-                .map_err(|error| UploadError::ScriptFailed(error.into()))?;
-            shell = start(&ssh)?;
-        }
-        let stall = STALL_TIMEOUT.max(self.time_until_deadline());
-        let stalled = || broken(format!("the server accepted no data for {} s", stall.as_secs()));
-        let script = receiving_script(upload, packs);
-        let shell = tokio::time::timeout(stall, shell.send_script_that_reads_stdin(&frame, &script)).await;
-        let mut shell = shell.map_err(|_| stalled())?.map_err(|error| {
-            broken(
-                ssh.status()
-                    .close_reason()
-                    .map_or_else(|| error.to_string(), str::to_owned),
-            )
-        })?;
-        let mut chunk = vec![0; CHUNK_BYTES];
-        let mut bytes = 0;
-        let mut waited = Duration::ZERO;
-        let mut digest = Sha256::new();
-        loop {
-            let count = tokio::select! {
-                count = reader.read(&mut chunk) => count.map_err(local)?,
-                () = self.wait_until_cancelled() => return Err(broken("stopped on request".to_owned())),
-            };
-            digest.update(&chunk[..count]);
-            // The empty piece at the end is packed too, since gzip refuses an empty input.
-            let packed =
-                packs.then(|| compression::gzip_chunk(&chunk[..count], compression::choose_level(bytes, waited)));
-            let packed = packed.transpose().map_err(local)?;
-            let offered = std::time::Instant::now();
-            let taking = tokio::time::timeout(
-                stall,
-                shell
-                    .script_stdin()
-                    .write_all(packed.as_deref().unwrap_or(&chunk[..count])),
-            );
-            let sent = tokio::select! {
-                sent = taking => sent.map_err(|_| stalled())?,
-                () = self.wait_until_cancelled() => return Err(broken("stopped on request".to_owned())),
-            };
-            // If the shell has ended, `finish` finds out why.
-            if count == 0 || sent.is_err() {
-                break;
-            }
-            waited += offered.elapsed();
-            bytes += count as u64;
-        }
-        // Only a whole file carries its checksum, so a cut one is never taken for it.
-        let _ = shell.script_stdin().shutdown().await;
-        let sent = format!("{:x}", digest.finalize());
-        let output = tokio::time::timeout(
-            self.time_until_deadline().max(Duration::from_secs(300)),
-            shell.wait_for_final_output(&frame, &ssh),
-        )
-        .await
-        .map_err(|_| broken("no answer after the whole file was sent".to_owned()))?
-        .map_err(|error| UploadError::ScriptFailed(self.to_run_error("receiving a file", error)))?;
+        let mut shell = transfer.send_script(shell, &frame, &ssh).await?;
+        let (bytes, local_sha256) = transfer.send_file(reader, &mut shell).await?;
+
+        let time_limit = self.time_until_deadline().max(FINISH_TIMEOUT);
+        let output = timeout(time_limit, shell.wait_for_final_output(&frame, &ssh))
+            .await
+            .map_err(|_| upload.interruption(self, "no answer after the whole file was sent"))?
+            .map_err(|error| self.to_run_error("receiving a file", error))?;
         let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(server = %self.target(), path = upload.remote_path, bytes, millis, exit_code = output.exit_code, "upload");
         match output.exit_code {
             0 => Ok(UploadOutcome::Sent { bytes }),
-            3 => Err(UploadError::ChecksumMismatch {
+            CHECKSUM_MISMATCH_EXIT_CODE => Err(UploadError::ChecksumMismatch {
                 server: self.target().to_string(),
                 path: upload.remote_path.clone(),
                 expected: upload.sha256.clone(),
-                actual: output.value("sha256").unwrap_or(&sent).to_owned(),
+                actual: output.value("sha256").unwrap_or(&local_sha256).to_owned(),
             }),
-            code => Err(broken(format!("exit code {code}: {}", output.last_lines()))),
+            code => Err(upload.interruption(self, format!("exit code {code}: {}", output.last_lines()))),
         }
     }
 
+    /// Starts a root shell for the upload alone. It gets its own connection if the server refuses another session.
+    async fn start_upload_shell(&self, upload: &Upload) -> Result<(Arc<SshConnection>, RunningRootShell), UploadError> {
+        let (mut ssh, sudo) = self.connection_and_sudo_settings().await.map_err(RunError::from)?;
+        let start =
+            |ssh: &SshConnection| RunningRootShell::start(ssh, &sudo).map_err(|error| upload.interruption(self, error));
+        let mut shell = start(&ssh)?;
+        if shell.start_was_refused().await {
+            ssh = self.open_extra_connection().await.map_err(RunError::from)?;
+            shell = start(&ssh)?;
+        }
+        Ok((ssh, shell))
+    }
+
     /// Returns whether the server already has the file, and whether it has gzip.
-    async fn server_has_file_and_gzip(&self, upload: &Upload) -> Result<(bool, bool), UploadError> {
+    async fn inspect_destination(&self, upload: &Upload) -> Result<Destination, UploadError> {
         let script = Script::new("looking for a file").set("path", &upload.remote_path).line(format!(
             r#"if [ -f "$path" ] && [ "$(stat -c %a "$path")" = {:o} ]; then sum=$(sha256sum <"$path"); tell sha256 "${{sum%% *}}"; fi"#,
             upload.mode
         ));
         let script = script.line("if command -v gzip >/dev/null 2>&1; then tell gzip yes; fi");
         let output = self.run(&script).await?;
-        let has_it = output
+        let has_file = output
             .value("sha256")
-            .is_some_and(|seen| seen.eq_ignore_ascii_case(&upload.sha256));
-        Ok((has_it, output.value("gzip").is_some()))
+            .is_some_and(|sha256| sha256.eq_ignore_ascii_case(&upload.sha256));
+        Ok(Destination {
+            has_file,
+            has_gzip: output.value("gzip").is_some(),
+        })
+    }
+}
+
+/// Sends an upload to its shell: first the receiving script, then the file.
+struct Transfer<'a> {
+    host: &'a Host,
+    upload: &'a Upload,
+    encoding: Encoding,
+    stall_timeout: Duration,
+}
+
+impl Transfer<'_> {
+    async fn send_script(
+        &self,
+        shell: RunningRootShell,
+        frame: &ScriptFrame,
+        ssh: &SshConnection,
+    ) -> Result<RunningRootShell, UploadError> {
+        let script = receiving_script(self.upload, self.encoding);
+        timeout(self.stall_timeout, shell.send_script_that_reads_stdin(frame, &script))
+            .await
+            .map_err(|_| self.stall_error())?
+            .map_err(|error| match ssh.status().close_reason() {
+                Some(reason) => self.upload.interruption(self.host, reason),
+                None => self.upload.interruption(self.host, error),
+            })
+    }
+
+    /// Sends the file and ends the script's input. Returns the number of bytes sent, and the SHA-256 of those read.
+    async fn send_file(
+        &self,
+        mut reader: impl AsyncRead + Unpin,
+        shell: &mut RunningRootShell,
+    ) -> Result<(u64, String), UploadError> {
+        let read_error = |error| self.upload.read_error(error);
+        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut sent_bytes = 0;
+        let mut network_delay = Duration::ZERO;
+        let mut digest = Sha256::new();
+        loop {
+            let count = self
+                .unless_cancelled(reader.read(&mut buffer))
+                .await?
+                .map_err(read_error)?;
+            let chunk = &buffer[..count];
+            digest.update(chunk);
+            let payload = match self.encoding {
+                Encoding::Plain => Cow::Borrowed(chunk),
+                // The empty chunk at the end is compressed too, since gzip refuses an empty input.
+                Encoding::Gzip => {
+                    let level = compression::choose_level(sent_bytes, network_delay);
+                    Cow::Owned(compression::gzip_chunk(chunk, level).map_err(read_error)?)
+                }
+            };
+
+            let write_started = Instant::now();
+            let write = timeout(self.stall_timeout, shell.script_stdin().write_all(&payload));
+            let write_result = self.unless_cancelled(write).await?.map_err(|_| self.stall_error())?;
+            // If the shell has ended, its final output says why.
+            if count == 0 || write_result.is_err() {
+                break;
+            }
+            network_delay += write_started.elapsed();
+            sent_bytes += count as u64;
+        }
+        // Only a whole file carries its checksum, so a cut one is never taken for it.
+        let _ = shell.script_stdin().shutdown().await;
+        Ok((sent_bytes, format!("{:x}", digest.finalize())))
+    }
+
+    async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T, UploadError> {
+        tokio::select! {
+            output = work => Ok(output),
+            () = self.host.wait_until_cancelled() => Err(self.upload.interruption(self.host, "stopped on request")),
+        }
+    }
+
+    fn stall_error(&self) -> UploadError {
+        let detail = format!("the server accepted no data for {} s", self.stall_timeout.as_secs());
+        self.upload.interruption(self.host, detail)
     }
 }
 
 /// Builds the script that receives an upload from standard input. It exits with code 3 if the checksum differs.
-fn receiving_script(upload: &Upload, is_packed: bool) -> String {
+fn receiving_script(upload: &Upload, encoding: Encoding) -> String {
     format!(
         r#"set -eu
 {answers}{DISK_SYNC_FUNCTIONS}path={path}
@@ -196,7 +266,7 @@ chmod {mode:o} "$temporary"
 replace_file "$temporary" "$path"
 trap - EXIT"#,
         answers = reported_values::VALUE_REPORTING_SHELL_FUNCTIONS,
-        read = if is_packed { "gzip -dc" } else { "cat" },
+        read = if encoding == Encoding::Gzip { "gzip -dc" } else { "cat" },
         path = quote(&upload.remote_path),
         expected = quote(&upload.sha256.to_ascii_lowercase()),
         mode = upload.mode,

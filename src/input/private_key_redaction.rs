@@ -31,34 +31,34 @@ pub fn resembles_file_contents(text: &str) -> bool {
 /// removed too.
 #[must_use]
 pub fn redact_private_keys(text: &str) -> String {
-    let mut shown = String::new();
+    let mut redacted_text = String::new();
     let mut rest = text;
     while let Some((start, end)) = find_first_private_key(rest) {
-        shown.push_str(&rest[..start]);
-        shown.push_str(REDACTED_PLACEHOLDER);
+        redacted_text.push_str(&rest[..start]);
+        redacted_text.push_str(REDACTED_PLACEHOLDER);
         rest = &rest[end..];
     }
-    shown + rest
+    redacted_text + rest
 }
 
 fn find_first_private_key(text: &str) -> Option<(usize, usize)> {
-    let block = text.find(PEM_PRIVATE_KEY_MARKER).map(|at| {
-        let body = at + PEM_PRIVATE_KEY_MARKER.len();
-        let end = text[body..]
+    let pem_key = text.find(PEM_PRIVATE_KEY_MARKER).map(|start| {
+        let body_start = start + PEM_PRIVATE_KEY_MARKER.len();
+        let end = text[body_start..]
             .find(PEM_PRIVATE_KEY_MARKER)
-            .map_or(text.len(), |end| body + end + PEM_PRIVATE_KEY_MARKER.len());
-        (text[..at].rfind("-----BEGIN").unwrap_or(at), end)
+            .map_or(text.len(), |end| body_start + end + PEM_PRIVATE_KEY_MARKER.len());
+        (text[..start].rfind("-----BEGIN").unwrap_or(start), end)
     });
-    let putty = text.find(PUTTY_KEY_PREFIX).map(|at| (at, text.len()));
-    let words = SINGLE_LINE_KEY_PREFIXES
+    let putty_key = text.find(PUTTY_KEY_PREFIX).map(|start| (start, text.len()));
+    let single_line_keys = SINGLE_LINE_KEY_PREFIXES
         .iter()
-        .filter_map(|word| text.find(word))
-        .map(|at| {
-            let is_part = |character: char| character.is_ascii_alphanumeric() || "+/=-\\\r\n".contains(character);
-            let length = text[at..].find(|character| !is_part(character));
-            (at, length.map_or(text.len(), |length| at + length))
+        .filter_map(|prefix| text.find(prefix))
+        .map(|start| {
+            let is_key_char = |character: char| character.is_ascii_alphanumeric() || "+/=-\\\r\n".contains(character);
+            let length = text[start..].find(|character| !is_key_char(character));
+            (start, length.map_or(text.len(), |length| start + length))
         });
-    words.chain(block).chain(putty).min()
+    single_line_keys.chain(pem_key).chain(putty_key).min()
 }
 
 #[cfg(test)]

@@ -126,8 +126,8 @@ pub struct ImportResponse {
 }
 
 impl From<Result<(Value, Diagnostics), Diagnostics>> for ImportResponse {
-    fn from(found: Result<(Value, Diagnostics), Diagnostics>) -> Self {
-        let (state, diagnostics) = found.unwrap_or_else(|diagnostics| (Value::Null, diagnostics));
+    fn from(result: Result<(Value, Diagnostics), Diagnostics>) -> Self {
+        let (state, diagnostics) = result.unwrap_or_else(|diagnostics| (Value::Null, diagnostics));
         Self {
             state,
             private: Vec::new(),
@@ -154,7 +154,7 @@ pub trait Resource: Send + Sync {
         Value::Map(
             self.identity_attributes()
                 .iter()
-                .map(|one| (one.name.to_owned(), state.entry(one.name).clone()))
+                .map(|attribute| (attribute.name.to_owned(), state.entry(attribute.name).clone()))
                 .collect(),
         )
     }
@@ -311,8 +311,8 @@ pub trait Provider: Send + Sync {
 
     /// Selects the diagnostics of a resource's plan that are passed to Terraform. `planned` is null for the plan of a
     /// delete.
-    fn filter_plan_diagnostics(&self, findings: Diagnostics, _prior: &Value, _planned: &Value) -> Diagnostics {
-        findings
+    fn filter_plan_diagnostics(&self, diagnostics: Diagnostics, _prior: &Value, _planned: &Value) -> Diagnostics {
+        diagnostics
     }
 
     fn resources(&self) -> &[Box<dyn Resource>];

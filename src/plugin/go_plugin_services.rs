@@ -37,9 +37,9 @@ impl GoPluginServices {
 
     /// Returns a stream that yields `first`, if given, and then stays open without items until shutdown.
     fn stream_until_shutdown<T: Send + 'static>(&self, first: Option<T>) -> ResponseStream<T> {
-        let ending = self.shutdown_token.clone();
+        let shutdown = self.shutdown_token.clone();
         let until_closed = futures::stream::once(async move {
-            ending.cancelled().await;
+            shutdown.cancelled().await;
             None
         });
         Box::pin(tokio_stream::iter(first.map(Ok)).chain(until_closed.filter_map(|item| item)))
@@ -74,10 +74,10 @@ impl GrpcBroker for GoPluginServices {
         request: Request<Streaming<ConnInfo>>,
     ) -> Result<Response<Self::StartStreamStream>, Status> {
         let mut incoming = request.into_inner();
-        let ending = self.shutdown_token.clone();
+        let shutdown = self.shutdown_token.clone();
         tokio::spawn(async move {
             let drain = async { while let Ok(Some(_)) = incoming.message().await {} };
-            tokio::select! { () = drain => {}, () = ending.cancelled() => {} }
+            tokio::select! { () = drain => {}, () = shutdown.cancelled() => {} }
         });
         Ok(Response::new(self.stream_until_shutdown(None)))
     }
@@ -95,13 +95,13 @@ impl Health for GoPluginServices {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let known = ["", HEALTH_CHECK_SERVICE_NAME].contains(&request.get_ref().service.as_str());
-        let first = if known {
+        let is_known = ["", HEALTH_CHECK_SERVICE_NAME].contains(&request.get_ref().service.as_str());
+        let status = if is_known {
             ServingStatus::Serving
         } else {
             ServingStatus::ServiceUnknown
         };
-        Ok(Response::new(self.stream_until_shutdown(Some(health_response(first)))))
+        Ok(Response::new(self.stream_until_shutdown(Some(health_response(status)))))
     }
 }
 

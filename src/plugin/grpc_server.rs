@@ -22,7 +22,7 @@ pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
 /// How long a shutdown waits for running requests. Terraform kills the process after 2 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Serves `provider` and go-plugin's own services until `ending` is cancelled, by the caller or by Terraform's
+/// Serves `provider` and go-plugin's own services until `shutdown` is cancelled, by the caller or by Terraform's
 /// Shutdown.
 ///
 /// # Errors
@@ -30,29 +30,29 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 pub async fn run<P, C>(
     provider: P,
     connections: impl Stream<Item = io::Result<C>>,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
 ) -> Result<(), tonic::transport::Error>
 where
     P: Provider,
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let companions = GoPluginServices::new(ending.clone());
+    let plugin_services = GoPluginServices::new(shutdown.clone());
     let provider = ProviderServer::new(provider)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let serving = Server::builder()
+    let server = Server::builder()
         .add_service(provider)
-        .add_service(GrpcControllerServer::new(companions.clone()))
-        .add_service(GrpcStdioServer::new(companions.clone()))
-        .add_service(GrpcBrokerServer::new(companions.clone()))
-        .add_service(HealthServer::new(companions))
-        .serve_with_incoming_shutdown(connections, ending.clone().cancelled_owned());
-    let too_late = async {
-        ending.cancelled().await;
+        .add_service(GrpcControllerServer::new(plugin_services.clone()))
+        .add_service(GrpcStdioServer::new(plugin_services.clone()))
+        .add_service(GrpcBrokerServer::new(plugin_services.clone()))
+        .add_service(HealthServer::new(plugin_services))
+        .serve_with_incoming_shutdown(connections, shutdown.clone().cancelled_owned());
+    let drain_deadline = async {
+        shutdown.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
-        result = serving => result,
-        () = too_late => Ok(()),
+        result = server => result,
+        () = drain_deadline => Ok(()),
     }
 }

@@ -74,28 +74,28 @@ impl ListenConfig {
 }
 
 impl HandshakeSettings {
-    /// Reads go-plugin's environment variables through the lookup function `variable`.
+    /// Reads go-plugin's environment variables through the lookup function `read_env`.
     ///
     /// `PLUGIN_LISTEN_NETWORK=tcp` is ours: it asks for TCP where a unix socket is the default.
     ///
     /// # Errors
     /// [`HandshakeError::MagicCookieMissing`] when Terraform did not start this process, [`HandshakeError::BadPort`]
     /// for a port limit that is no number.
-    pub(crate) fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
-        if variable(MAGIC_COOKIE_VARIABLE).as_deref() != Some(MAGIC_COOKIE_VALUE) {
+    pub(crate) fn from_environment(read_env: impl Fn(&str) -> Option<String>) -> Result<Self, HandshakeError> {
+        if read_env(MAGIC_COOKIE_VARIABLE).as_deref() != Some(MAGIC_COOKIE_VALUE) {
             return Err(HandshakeError::MagicCookieMissing);
         }
-        let given = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let port = |name: &'static str, default: u16| match given(name) {
+        let non_empty = |name: &str| read_env(name).filter(|value| !value.is_empty());
+        let port = |name: &'static str, default: u16| match non_empty(name) {
             None => Ok(default),
             Some(value) => value
                 .parse()
                 .map_err(|_| HandshakeError::BadPort { variable: name, value }),
         };
-        let listen = if cfg!(unix) && given("PLUGIN_LISTEN_NETWORK").as_deref() != Some("tcp") {
+        let listen = if cfg!(unix) && non_empty("PLUGIN_LISTEN_NETWORK").as_deref() != Some("tcp") {
             ListenConfig::Unix {
-                directory: given("PLUGIN_UNIX_SOCKET_DIR").map(PathBuf::from),
-                socket_group: given("PLUGIN_UNIX_SOCKET_GROUP"),
+                directory: non_empty("PLUGIN_UNIX_SOCKET_DIR").map(PathBuf::from),
+                socket_group: non_empty("PLUGIN_UNIX_SOCKET_GROUP"),
             }
         } else {
             ListenConfig::Tcp {
@@ -104,9 +104,9 @@ impl HandshakeSettings {
         };
         Ok(Self {
             listen,
-            client_certificate: given("PLUGIN_CLIENT_CERT"),
-            requests_multiplexing: given("PLUGIN_MULTIPLEX_GRPC").is_some(),
-            client_offers_protocol_6: given("PLUGIN_PROTOCOL_VERSIONS").is_none_or(|versions| {
+            client_certificate: non_empty("PLUGIN_CLIENT_CERT"),
+            requests_multiplexing: non_empty("PLUGIN_MULTIPLEX_GRPC").is_some(),
+            client_offers_protocol_6: non_empty("PLUGIN_PROTOCOL_VERSIONS").is_none_or(|versions| {
                 versions
                     .split(',')
                     .any(|version| version.trim().parse() == Ok(PROTOCOL_VERSION))

@@ -23,6 +23,9 @@ use super::handshake::{ListenAddress, ListenConfig};
 /// How long a client may take for its side of the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+const ACCEPT_QUEUE_CAPACITY: usize = 8;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// No socket file could be made.
@@ -113,18 +116,18 @@ impl Listener {
     ///
     /// A client that fails the TLS handshake is logged and dropped; the others don't wait for it.
     pub fn connections(self, tls: Option<Arc<ServerConfig>>) -> ReceiverStream<io::Result<Connection>> {
-        let (sender, receiver) = mpsc::channel(8);
+        let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let acceptor = tls.map(TlsAcceptor::from);
         tokio::spawn(async move {
             loop {
-                let accepted = tokio::select! {
-                    accepted = self.accept() => accepted,
+                let result = tokio::select! {
+                    result = self.accept() => result,
                     () = sender.closed() => return,
                 };
-                match accepted {
-                    Ok(plain) => {
+                match result {
+                    Ok(socket) => {
                         tokio::spawn(tls_handshake_and_queue_connection(
-                            plain,
+                            socket,
                             acceptor.clone(),
                             sender.clone(),
                         ));
@@ -132,7 +135,7 @@ impl Listener {
                     Err(error) => {
                         tracing::warn!(%error, "accepting a connection");
                         // Out of file descriptors, for one, passes only with time.
-                        tokio::time::sleep(Duration::from_millis(50)).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }
@@ -143,7 +146,10 @@ impl Listener {
     async fn accept(&self) -> io::Result<BoxedStream> {
         match &self.socket {
             #[cfg(unix)]
-            Socket::Unix { listener, .. } => Ok(Box::new(listener.accept().await?.0)),
+            Socket::Unix { listener, .. } => {
+                let (stream, _) = listener.accept().await?;
+                Ok(Box::new(stream))
+            }
             Socket::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
@@ -154,13 +160,13 @@ impl Listener {
 }
 
 async fn tls_handshake_and_queue_connection(
-    plain: BoxedStream,
+    socket: BoxedStream,
     acceptor: Option<TlsAcceptor>,
     sender: mpsc::Sender<io::Result<Connection>>,
 ) {
     let connection = match acceptor {
-        None => Ok(plain),
-        Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(plain)).await {
+        None => Ok(socket),
+        Some(acceptor) => match tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await {
             Ok(Ok(stream)) => Ok(Box::new(stream) as BoxedStream),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no TLS handshake within {} s", TLS_HANDSHAKE_TIMEOUT.as_secs())),
@@ -179,21 +185,21 @@ fn bind_unix(directory: &Path, group: Option<&str>) -> Result<Listener, ListenEr
 
     let nanoseconds = terraform_provider_etcd_ambient::clock::since_unix_epoch().subsec_nanos();
     let path = directory.join(format!("plugin{}-{nanoseconds}", std::process::id()));
-    let unix = |source| ListenError::UnixSocketBindFailed {
+    let bind_error = |source| ListenError::UnixSocketBindFailed {
         path: path.clone(),
         source,
     };
-    let listener = tokio::net::UnixListener::bind(&path).map_err(unix)?;
+    let listener = tokio::net::UnixListener::bind(&path).map_err(bind_error)?;
     let file = SocketFile(path.clone());
     let mode = if group.is_some() { 0o660 } else { 0o600 };
     if let Some(group) = group {
-        let give = group_id(group).and_then(|id| std::os::unix::fs::chown(&path, None, Some(id)));
-        give.map_err(|source| ListenError::SocketGroupChangeFailed {
+        let chown_result = group_id(group).and_then(|id| std::os::unix::fs::chown(&path, None, Some(id)));
+        chown_result.map_err(|source| ListenError::SocketGroupChangeFailed {
             group: group.to_owned(),
             source,
         })?;
     }
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).map_err(unix)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).map_err(bind_error)?;
     Ok(Listener {
         address: ListenAddress {
             network_type: "unix",
@@ -209,20 +215,20 @@ fn group_id(group: &str) -> io::Result<u32> {
     if let Ok(id) = group.parse() {
         return Ok(id);
     }
-    let unknown = || io::Error::new(io::ErrorKind::NotFound, "no such group in /etc/group");
+    let not_found = || io::Error::new(io::ErrorKind::NotFound, "no such group in /etc/group");
     let groups = std::fs::read_to_string("/etc/group")?;
     let line = groups
         .lines()
         .find(|line| line.split(':').next() == Some(group))
-        .ok_or_else(unknown)?;
+        .ok_or_else(not_found)?;
     line.split(':')
         .nth(2)
         .and_then(|id| id.parse().ok())
-        .ok_or_else(unknown)
+        .ok_or_else(not_found)
 }
 
 async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> {
-    let mut last = io::Error::from(io::ErrorKind::InvalidInput);
+    let mut last_error = io::Error::from(io::ErrorKind::InvalidInput);
     for port in ports.clone() {
         match TcpListener::bind(("127.0.0.1", port))
             .await
@@ -238,12 +244,12 @@ async fn bind_tcp(ports: &RangeInclusive<u16>) -> Result<Listener, ListenError> 
                     address,
                 });
             }
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
     Err(ListenError::NoFreeTcpPort {
         ports: ports.clone(),
-        source: last,
+        source: last_error,
     })
 }
 

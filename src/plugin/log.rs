@@ -25,11 +25,14 @@ use terraform_provider_etcd_input::redact_private_keys;
 /// KiB.
 const MAX_FIELD_BYTES: usize = 24 * 1024;
 
+/// The size that a number or a boolean counts for.
+const NON_STRING_FIELD_BYTES: usize = 32;
+
 /// Starts logging to standard error, at the level that the environment sets.
 ///
 /// `short_name` is the provider's, as in `TF_LOG_PROVIDER_<SHORT NAME>`. Without any variable nothing is written.
-pub(crate) fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>) {
-    let level = level_from_environment(short_name, variable);
+pub(crate) fn start(short_name: &str, read_env: impl Fn(&str) -> Option<String>) {
+    let level = level_from_environment(short_name, read_env);
     if level != LevelFilter::OFF {
         // Fails only if the process has a subscriber already, which is then the one to keep.
         let _ = tracing_subscriber::registry()
@@ -39,11 +42,11 @@ pub(crate) fn start(short_name: &str, variable: impl Fn(&str) -> Option<String>)
 }
 
 /// Returns the log level from the first variable that is set: this provider's own, `TF_LOG_PROVIDER`, or `TF_LOG`.
-fn level_from_environment(short_name: &str, variable: impl Fn(&str) -> Option<String>) -> LevelFilter {
-    let own = format!("TF_LOG_PROVIDER_{}", short_name.to_uppercase());
-    [own.as_str(), "TF_LOG_PROVIDER", "TF_LOG"]
+fn level_from_environment(short_name: &str, read_env: impl Fn(&str) -> Option<String>) -> LevelFilter {
+    let provider_variable = format!("TF_LOG_PROVIDER_{}", short_name.to_uppercase());
+    [provider_variable.as_str(), "TF_LOG_PROVIDER", "TF_LOG"]
         .into_iter()
-        .find_map(|name| variable(name).filter(|value| !value.is_empty()))
+        .find_map(|name| read_env(name).filter(|value| !value.is_empty()))
         .map_or(LevelFilter::OFF, |value| {
             match value.to_uppercase().as_str() {
                 "OFF" => LevelFilter::OFF,
@@ -110,18 +113,18 @@ where
         let mut line = Fields::default();
         for span in context.event_scope(event).into_iter().flatten() {
             if let Some(fields) = span.extensions().get::<Fields>() {
-                for (name, value) in &fields.0 {
-                    line.0.entry(name.as_str()).or_insert_with(|| value.clone());
+                for (name, value) in &fields.by_name {
+                    line.by_name.entry(name.as_str()).or_insert_with(|| value.clone());
                 }
             }
         }
         event.record(&mut line);
         // Up to `info`, the log is for operators, who need no names from the code.
         if self.level > LevelFilter::INFO {
-            line.0
+            line.by_name
                 .insert("@module".into(), module_name(event.metadata().target()).into());
         }
-        let line = render_json_line(line.0, *event.metadata().level());
+        let line = render_json_line(line.by_name, *event.metadata().level());
         if let Ok(mut output) = self.output.lock() {
             // There is nowhere to say that the log can't be written.
             let _ = output.write_all(line.as_bytes());
@@ -137,11 +140,11 @@ fn module_name(target: &str) -> String {
 
 fn render_json_line(mut fields: Map<String, Value>, level: Level) -> String {
     let message = fields.remove("message").unwrap_or_else(|| "".into());
-    let mut room = 2 * MAX_FIELD_BYTES;
+    let mut remaining_bytes = 2 * MAX_FIELD_BYTES;
     fields.retain(|_, value| {
-        let length = value.as_str().map_or(32, str::len);
-        let fits = length <= room;
-        room = room.saturating_sub(length);
+        let length = value.as_str().map_or(NON_STRING_FIELD_BYTES, str::len);
+        let fits = length <= remaining_bytes;
+        remaining_bytes = remaining_bytes.saturating_sub(length);
         fits
     });
     let now = clock::now()
@@ -159,26 +162,26 @@ fn render_json_line(mut fields: Map<String, Value>, level: Level) -> String {
 
 /// The fields of a span or an event, by name.
 #[derive(Default)]
-struct Fields(Map<String, Value>);
+struct Fields {
+    by_name: Map<String, Value>,
+}
 
 impl Fields {
     fn insert_sanitized(&mut self, field: &Field, text: String) {
+        let mut text = terminal_text_sanitizing::replace_unprintable(&redact_private_keys(&text));
         // Terraform writes messages as they are, and fields of several lines with a mark before each.
-        let mut text = match field.name() {
-            "message" => {
-                terminal_text_sanitizing::replace_unprintable(&redact_private_keys(&text)).replace(['\n', '\t'], " ")
-            }
-            _ => terminal_text_sanitizing::replace_unprintable(&redact_private_keys(&text)),
-        };
+        if field.name() == "message" {
+            text = text.replace(['\n', '\t'], " ");
+        }
         if text.len() > MAX_FIELD_BYTES {
             let end = (0..=MAX_FIELD_BYTES)
                 .rev()
-                .find(|at| text.is_char_boundary(*at))
+                .find(|index| text.is_char_boundary(*index))
                 .unwrap_or(0);
             text.truncate(end);
             text.push('…');
         }
-        self.0.insert(field.name().to_owned(), text.into());
+        self.by_name.insert(field.name().to_owned(), text.into());
     }
 }
 
@@ -192,15 +195,15 @@ impl Visit for Fields {
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.0.insert(field.name().to_owned(), value.into());
+        self.by_name.insert(field.name().to_owned(), value.into());
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.0.insert(field.name().to_owned(), value.into());
+        self.by_name.insert(field.name().to_owned(), value.into());
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.0.insert(field.name().to_owned(), value.into());
+        self.by_name.insert(field.name().to_owned(), value.into());
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {

@@ -52,8 +52,8 @@ impl Path {
     /// unrelated attribute of that name, or none.
     #[must_use]
     pub(crate) fn shortened_to_what_terraform_locates(&self) -> Self {
-        let element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
-        Self(self.0.iter().take(1 + usize::from(element)).cloned().collect())
+        let has_element = matches!(self.0.get(1), Some(Step::Key(_) | Step::Index(_)));
+        Self(self.0.iter().take(1 + usize::from(has_element)).cloned().collect())
     }
 
     /// Whether `text` contains the name of the path's last attribute. True if the path has no attribute.

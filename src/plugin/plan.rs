@@ -1,6 +1,8 @@
 //! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan
 //! and state. Pure.
 
+use std::iter::zip;
+
 use super::codec::object_type_of_attributes;
 use super::diagnostics::{Diagnostic, Diagnostics};
 use super::path::Path;
@@ -27,26 +29,26 @@ pub(crate) fn plan_from_schema(schema: &Schema, prior: &Value, proposed: Value, 
 /// A configuration with the schema's defaults where it has null, for blocks that have no plan.
 #[must_use]
 pub(crate) fn config_with_defaults(schema: &Schema, config: &Value) -> Value {
-    let mut filled = config.clone();
-    fill_defaults(&schema.attributes, &mut filled, config);
-    filled
+    let mut complete_config = config.clone();
+    fill_defaults(&schema.attributes, &mut complete_config, config);
+    complete_config
 }
 
 pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, config: &Value) {
     let Value::Map(object) = planned else { return };
-    for one in attributes {
-        let slot = object.entry(one.name.to_owned()).or_default();
-        let given = match (config.entry(one.name), &one.default) {
+    for attribute in attributes {
+        let slot = object.entry(attribute.name.to_owned()).or_default();
+        let configured_value = match (config.entry(attribute.name), &attribute.default) {
             (Value::Null, Some(default)) => {
                 *slot = default.clone();
                 default
             }
-            (given, _) => given,
+            (configured_value, _) => configured_value,
         };
         for_each_nested_object(
-            &one.kind,
+            &attribute.kind,
             slot,
-            given,
+            configured_value,
             &Value::Null,
             &mut |attributes, planned, config, _| {
                 fill_defaults(attributes, planned, config);
@@ -57,24 +59,30 @@ pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, confi
 
 fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, prior: &Value) {
     let Value::Map(object) = planned else { return };
-    for one in attributes {
-        let slot = object.entry(one.name.to_owned()).or_default();
-        let given = config.entry(one.name);
-        let before = prior.entry(one.name);
-        let computed = matches!(one.presence, Presence::Computed | Presence::OptionalComputed);
-        if given.is_null() && computed && one.default.is_none() {
-            *slot = if one.use_state_for_unknown && !before.is_null() {
-                before.clone()
+    for attribute in attributes {
+        let slot = object.entry(attribute.name.to_owned()).or_default();
+        let configured_value = config.entry(attribute.name);
+        let prior_value = prior.entry(attribute.name);
+        let is_computed = matches!(attribute.presence, Presence::Computed | Presence::OptionalComputed);
+        if configured_value.is_null() && is_computed && attribute.default.is_none() {
+            *slot = if attribute.use_state_for_unknown && !prior_value.is_null() {
+                prior_value.clone()
             } else {
                 Value::Unknown
             };
         } else {
-            let given = if given.is_null() {
-                one.default.as_ref().unwrap_or(given)
+            let configured_value = if configured_value.is_null() {
+                attribute.default.as_ref().unwrap_or(configured_value)
             } else {
-                given
+                configured_value
             };
-            for_each_nested_object(&one.kind, slot, given, before, &mut mark_computed_unknown);
+            for_each_nested_object(
+                &attribute.kind,
+                slot,
+                configured_value,
+                prior_value,
+                &mut mark_computed_unknown,
+            );
         }
     }
 }
@@ -82,31 +90,34 @@ fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: 
 /// A callback for one nested object: its attributes, its plan, its configuration, its prior state.
 type NestedObjectCallback<'a> = dyn FnMut(&[Attribute], &mut Value, &Value, &Value) + 'a;
 
-/// Calls `act` with each nested object of `planned` and those that belong to it in `config` and `prior`. Objects
+/// Calls `visit` with each nested object of `planned` and those that belong to it in `config` and `prior`. Objects
 /// that the configuration doesn't have are passed over.
 fn for_each_nested_object(
     kind: &AttributeKind,
     planned: &mut Value,
     config: &Value,
     prior: &Value,
-    act: &mut NestedObjectCallback<'_>,
+    visit: &mut NestedObjectCallback<'_>,
 ) {
     match (kind, planned) {
         (AttributeKind::SingleNested(attributes), planned) if !config.is_null() => {
-            act(attributes, planned, config, prior)
+            visit(attributes, planned, config, prior)
         }
         (AttributeKind::MapNested(attributes), Value::Map(entries)) => {
             for (key, planned) in entries {
                 if !config.entry(key).is_null() {
-                    act(attributes, planned, config.entry(key), prior.entry(key));
+                    visit(attributes, planned, config.entry(key), prior.entry(key));
                 }
             }
         }
         (AttributeKind::ListNested(attributes), Value::List(items)) => {
-            for (at, planned) in items.iter_mut().enumerate() {
-                if let Some(config) = config.as_list().and_then(|items| items.get(at)) {
-                    let before = prior.as_list().and_then(|items| items.get(at)).unwrap_or(&Value::Null);
-                    act(attributes, planned, config, before);
+            for (index, planned) in items.iter_mut().enumerate() {
+                if let Some(config) = config.as_list().and_then(|items| items.get(index)) {
+                    let prior_value = prior
+                        .as_list()
+                        .and_then(|items| items.get(index))
+                        .unwrap_or(&Value::Null);
+                    visit(attributes, planned, config, prior_value);
                 }
             }
         }
@@ -115,12 +126,12 @@ fn for_each_nested_object(
             for planned in items {
                 if let Some(config) = config
                     .as_list()
-                    .and_then(|all| all.iter().find(|one| equals_config_where_configured(one, planned)))
+                    .and_then(|items| items.iter().find(|item| equals_config_where_configured(item, planned)))
                 {
-                    let before = prior
+                    let prior_value = prior
                         .as_list()
-                        .and_then(|all| all.iter().find(|one| equals_config_where_configured(config, one)));
-                    act(attributes, planned, config, before.unwrap_or(&Value::Null));
+                        .and_then(|items| items.iter().find(|item| equals_config_where_configured(config, item)));
+                    visit(attributes, planned, config, prior_value.unwrap_or(&Value::Null));
                 }
             }
         }
@@ -148,52 +159,49 @@ fn equals_config_where_configured(config: &Value, value: &Value) -> bool {
 
 /// Whether two values of a type are the same; the order in sets doesn't count.
 #[must_use]
-pub(crate) fn values_equal(r#type: &Type, one: &Value, other: &Value) -> bool {
-    match (r#type, one, other) {
-        (Type::List(of), Value::List(ones), Value::List(others)) => {
-            ones.len() == others.len() && ones.iter().zip(others).all(|(one, other)| values_equal(of, one, other))
+pub(crate) fn values_equal(r#type: &Type, left: &Value, right: &Value) -> bool {
+    match (r#type, left, right) {
+        (Type::List(item_type), Value::List(left), Value::List(right)) => {
+            left.len() == right.len() && zip(left, right).all(|(left, right)| values_equal(item_type, left, right))
         }
-        (Type::Tuple(of), Value::List(ones), Value::List(others)) => {
-            ones.len() == others.len()
-                && of
-                    .iter()
-                    .zip(ones.iter().zip(others))
-                    .all(|(of, (one, other))| values_equal(of, one, other))
+        (Type::Tuple(types), Value::List(left), Value::List(right)) => {
+            left.len() == right.len()
+                && zip(types, zip(left, right)).all(|(item_type, (left, right))| values_equal(item_type, left, right))
         }
-        (Type::Set(of), Value::List(ones), Value::List(others)) => {
-            let mut left: Vec<&Value> = others.iter().collect();
-            ones.len() == others.len()
-                && ones
-                    .iter()
-                    .all(|one| match left.iter().position(|other| values_equal(of, one, other)) {
-                        Some(at) => {
-                            left.swap_remove(at);
-                            true
-                        }
-                        None => false,
-                    })
+        (Type::Set(item_type), Value::List(left), Value::List(right)) => sets_equal(item_type, left, right),
+        (Type::Map(item_type), Value::Map(left), Value::Map(right)) => {
+            left.keys().eq(right.keys())
+                && zip(left.values(), right.values()).all(|(left, right)| values_equal(item_type, left, right))
         }
-        (Type::Map(of), Value::Map(ones), Value::Map(others)) => {
-            ones.len() == others.len()
-                && ones
-                    .iter()
-                    .all(|(key, one)| others.get(key).is_some_and(|other| values_equal(of, one, other)))
-        }
-        (Type::Object(of), Value::Map(_), Value::Map(_)) => of
+        (Type::Object(types), Value::Map(_), Value::Map(_)) => types
             .iter()
-            .all(|(name, of)| values_equal(of, one.entry(name), other.entry(name))),
-        _ => one == other,
+            .all(|(name, item_type)| values_equal(item_type, left.entry(name), right.entry(name))),
+        _ => left == right,
     }
+}
+
+fn sets_equal(item_type: &Type, left: &[Value], right: &[Value]) -> bool {
+    if left.len() != right.len() {
+        return false;
+    }
+    let mut unmatched: Vec<&Value> = right.iter().collect();
+    for item in left {
+        let Some(index) = unmatched.iter().position(|other| values_equal(item_type, item, other)) else {
+            return false;
+        };
+        unmatched.swap_remove(index);
+    }
+    true
 }
 
 /// Returns the paths of the `requires_replace` attributes that differ between `prior` and `planned`.
 #[must_use]
 pub(crate) fn paths_requiring_replace(schema: &Schema, prior: &Value, planned: &Value) -> Vec<Path> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     if !prior.is_null() && !planned.is_null() {
-        collect_paths_requiring_replace(&schema.attributes, prior, planned, &Path::root(), &mut found);
+        collect_paths_requiring_replace(&schema.attributes, prior, planned, &Path::root(), &mut paths);
     }
-    found
+    paths
 }
 
 fn collect_paths_requiring_replace(
@@ -201,79 +209,81 @@ fn collect_paths_requiring_replace(
     prior: &Value,
     planned: &Value,
     path: &Path,
-    found: &mut Vec<Path>,
+    paths: &mut Vec<Path>,
 ) {
-    for one in attributes {
-        let (before, after) = (prior.entry(one.name), planned.entry(one.name));
-        let here = path.attribute(one.name);
-        let changed = || !values_equal(&object_type_of_attributes(std::slice::from_ref(one)), prior, planned);
-        if one.requires_replace {
-            if changed() {
-                found.push(here);
+    for attribute in attributes {
+        let prior_value = prior.entry(attribute.name);
+        let planned_value = planned.entry(attribute.name);
+        let path = path.attribute(attribute.name);
+        let has_changed = || {
+            !values_equal(
+                &object_type_of_attributes(std::slice::from_ref(attribute)),
+                prior,
+                planned,
+            )
+        };
+        if attribute.requires_replace {
+            if has_changed() {
+                paths.push(path);
             }
             continue;
         }
-        match &one.kind {
+        match &attribute.kind {
             AttributeKind::Plain(_) => {}
             AttributeKind::SingleNested(attributes) => {
-                collect_paths_requiring_replace(attributes, before, after, &here, found)
+                collect_paths_requiring_replace(attributes, prior_value, planned_value, &path, paths)
             }
             AttributeKind::MapNested(attributes) => {
-                let keys = |value: &Value| {
-                    value
-                        .as_map()
-                        .into_iter()
-                        .flatten()
-                        .map(|(key, _)| key.clone())
-                        .collect()
-                };
-                let mut all: Vec<String> = keys(before);
-                all.extend(keys(after).into_iter().filter(|key| before.entry(key).is_null()));
-                for key in all {
+                let prior_entries = prior_value.as_map().into_iter().flatten();
+                let new_entries = planned_value
+                    .as_map()
+                    .into_iter()
+                    .flatten()
+                    .filter(|(key, _)| prior_value.entry(key).is_null());
+                for (key, _) in prior_entries.chain(new_entries) {
                     collect_paths_requiring_replace(
                         attributes,
-                        before.entry(&key),
-                        after.entry(&key),
-                        &here.key(&key),
-                        found,
+                        prior_value.entry(key),
+                        planned_value.entry(key),
+                        &path.key(key),
+                        paths,
                     );
                 }
             }
             AttributeKind::ListNested(attributes) => {
-                let items = |value: &Value| value.as_list().map(<[Value]>::to_vec).unwrap_or_default();
-                let (mut before, mut after) = (items(before), items(after));
-                let length = before.len().max(after.len());
-                before.resize(length, Value::Null);
-                after.resize(length, Value::Null);
-                for ((before, after), at) in before.iter().zip(&after).zip(0..) {
-                    collect_paths_requiring_replace(attributes, before, after, &here.index(at), found);
+                let prior_items = prior_value.as_list().unwrap_or_default();
+                let planned_items = planned_value.as_list().unwrap_or_default();
+                for (position, index) in zip(0..prior_items.len().max(planned_items.len()), 0..) {
+                    let prior_value = prior_items.get(position).unwrap_or(&Value::Null);
+                    let planned_value = planned_items.get(position).unwrap_or(&Value::Null);
+                    collect_paths_requiring_replace(attributes, prior_value, planned_value, &path.index(index), paths);
                 }
             }
             AttributeKind::SetNested(attributes) => {
-                if any_attribute_at_any_depth(attributes, &|one| one.requires_replace) && changed() {
-                    found.push(here);
+                if any_attribute_at_any_depth(attributes, &|attribute| attribute.requires_replace) && has_changed() {
+                    paths.push(path);
                 }
             }
         }
     }
 }
 
-fn any_attribute_at_any_depth(attributes: &[Attribute], test: &dyn Fn(&Attribute) -> bool) -> bool {
-    attributes.iter().any(|one| {
-        test(one)
-            || match &one.kind {
+fn any_attribute_at_any_depth(attributes: &[Attribute], predicate: &dyn Fn(&Attribute) -> bool) -> bool {
+    attributes.iter().any(|attribute| {
+        predicate(attribute)
+            || match &attribute.kind {
                 AttributeKind::Plain(_) => false,
                 AttributeKind::SingleNested(nested)
                 | AttributeKind::ListNested(nested)
                 | AttributeKind::SetNested(nested)
-                | AttributeKind::MapNested(nested) => any_attribute_at_any_depth(nested, test),
+                | AttributeKind::MapNested(nested) => any_attribute_at_any_depth(nested, predicate),
             }
     })
 }
 
 /// Sets all write-only attributes to null, at any depth.
 pub(crate) fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value) {
-    set_null_where(attributes, value, &|one, _| one.write_only);
+    set_null_where(attributes, value, &|attribute, _| attribute.write_only);
 }
 
 /// Derives a configuration from a state. Omits attributes that are write-only, computed-only or deprecated, or that
@@ -281,33 +291,37 @@ pub(crate) fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value
 #[must_use]
 pub(crate) fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
-    set_null_where(&schema.attributes, &mut config, &|one, value| {
-        one.write_only
-            || one.presence == Presence::Computed
-            || one.deprecation.is_some()
-            || one.default.as_ref() == Some(value)
+    set_null_where(&schema.attributes, &mut config, &|attribute, value| {
+        attribute.write_only
+            || attribute.presence == Presence::Computed
+            || attribute.deprecation.is_some()
+            || attribute.default.as_ref() == Some(value)
     });
     config
 }
 
-/// Sets to null, at any depth, each attribute for which the predicate `which` is true.
-fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&Attribute, &Value) -> bool) {
+/// Sets to null, at any depth, each attribute for which the predicate `should_clear` is true.
+fn set_null_where(attributes: &[Attribute], value: &mut Value, should_clear: &dyn Fn(&Attribute, &Value) -> bool) {
     let Value::Map(object) = value else { return };
-    for one in attributes {
-        let Some(slot) = object.get_mut(one.name) else { continue };
-        if which(one, slot) {
+    for attribute in attributes {
+        let Some(slot) = object.get_mut(attribute.name) else {
+            continue;
+        };
+        if should_clear(attribute, slot) {
             *slot = Value::Null;
             continue;
         }
-        match (&one.kind, slot) {
-            (AttributeKind::SingleNested(nested), slot) => set_null_where(nested, slot, which),
+        match (&attribute.kind, slot) {
+            (AttributeKind::SingleNested(nested), slot) => set_null_where(nested, slot, should_clear),
             (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 entries
                     .values_mut()
-                    .for_each(|entry| set_null_where(nested, entry, which));
+                    .for_each(|entry| set_null_where(nested, entry, should_clear));
             }
             (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
-                items.iter_mut().for_each(|item| set_null_where(nested, item, which));
+                items
+                    .iter_mut()
+                    .for_each(|item| set_null_where(nested, item, should_clear));
             }
             _ => {}
         }
@@ -317,35 +331,37 @@ fn set_null_where(attributes: &[Attribute], value: &mut Value, which: &dyn Fn(&A
 /// An error for every write-only value in a configuration, for a Terraform that would store it.
 #[must_use]
 pub(crate) fn errors_for_write_only_values(schema: &Schema, config: &Value) -> Diagnostics {
-    let mut found = Diagnostics::new();
-    collect_write_only_errors(&schema.attributes, config, &Path::root(), &mut found);
-    found
+    let mut errors = Diagnostics::new();
+    collect_write_only_errors(&schema.attributes, config, &Path::root(), &mut errors);
+    errors
 }
 
-fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Path, found: &mut Diagnostics) {
-    for one in attributes {
-        let given = config.entry(one.name);
-        let here = path.attribute(one.name);
-        if one.write_only && !given.is_null() {
+fn collect_write_only_errors(attributes: &[Attribute], config: &Value, path: &Path, errors: &mut Diagnostics) {
+    for attribute in attributes {
+        let configured_value = config.entry(attribute.name);
+        let path = path.attribute(attribute.name);
+        if attribute.write_only && !configured_value.is_null() {
             let detail = format!(
-                "{here} is write-only: it must not be stored, and this version of Terraform would store it. \
+                "{path} is write-only: it must not be stored, and this version of Terraform would store it. \
                  Use Terraform 1.11 or later (OpenTofu 1.11 or later), or leave the attribute out."
             );
-            found.push(Diagnostic::error("Write-only attributes need Terraform 1.11", detail).at(here));
+            errors.push(Diagnostic::error("Write-only attributes need Terraform 1.11", detail).at(path));
             continue;
         }
-        match (&one.kind, given) {
-            (AttributeKind::SingleNested(nested), given) => collect_write_only_errors(nested, given, &here, found),
+        match (&attribute.kind, configured_value) {
+            (AttributeKind::SingleNested(nested), configured_value) => {
+                collect_write_only_errors(nested, configured_value, &path, errors)
+            }
             (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 entries
                     .iter()
-                    .for_each(|(key, entry)| collect_write_only_errors(nested, entry, &here.key(key), found));
+                    .for_each(|(key, entry)| collect_write_only_errors(nested, entry, &path.key(key), errors));
             }
             (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 items
                     .iter()
                     .zip(0..)
-                    .for_each(|(item, at)| collect_write_only_errors(nested, item, &here.index(at), found));
+                    .for_each(|(item, index)| collect_write_only_errors(nested, item, &path.index(index), errors));
             }
             _ => {}
         }
@@ -369,7 +385,7 @@ pub(crate) fn set_unknowns_to_null(value: &mut Value, path: &Path) -> Vec<Path> 
         Value::List(items) => items
             .iter_mut()
             .zip(0..)
-            .flat_map(|(item, at)| set_unknowns_to_null(item, &path.index(at)))
+            .flat_map(|(item, index)| set_unknowns_to_null(item, &path.index(index)))
             .collect(),
         _ => Vec::new(),
     }

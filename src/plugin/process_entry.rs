@@ -16,6 +16,13 @@ use super::rpc_handlers::Service;
 use super::tls::ServerTls;
 use super::{grpc_server, log};
 
+/// Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. Unused stack
+/// takes no memory.
+const THREAD_STACK_BYTES: usize = 8 << 20;
+const WORKER_THREADS: usize = 4;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
+const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Clone, Copy)]
 pub struct ProviderInfo {
     /// Source address as in `required_providers`: `namespace/name`.
@@ -46,9 +53,9 @@ struct Arguments {
 }
 
 /// Runs the provider process to its end.
-pub fn serve(about: ProviderInfo, provider: impl Provider + 'static) -> ExitCode {
+pub fn serve(info: ProviderInfo, provider: impl Provider + 'static) -> ExitCode {
     let arguments = Arguments::parse();
-    match run(about, &arguments, provider) {
+    match run(info, &arguments, provider) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Terraform shows standard error when a plugin doesn't come up.
@@ -58,48 +65,47 @@ pub fn serve(about: ProviderInfo, provider: impl Provider + 'static) -> ExitCode
     }
 }
 
-fn run(about: ProviderInfo, arguments: &Arguments, provider: impl Provider + 'static) -> anyhow::Result<()> {
+fn run(info: ProviderInfo, arguments: &Arguments, provider: impl Provider + 'static) -> anyhow::Result<()> {
     if arguments.version {
         return print_line(&format!(
             "terraform-provider-{} {}",
-            about.provider_type_name(),
-            about.version
+            info.provider_type_name(),
+            info.version
         ));
     }
     let environment = |name: &str| std::env::var(name).ok();
-    let mode = if arguments.debug {
+    let handshake = if arguments.debug {
         None
     } else {
         Some(HandshakeSettings::from_environment(environment)?)
     };
-    log::start(about.provider_type_name(), environment);
+    log::start(info.provider_type_name(), environment);
     // A panic becomes a diagnostic where it is caught; on standard error it would only garble the log.
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        // Futures of changes are deep, and a stack that overflows ends the provider in the middle of one. Unused stack
-        // takes no memory.
-        .thread_stack_size(8 << 20)
-        .worker_threads(4)
+        .thread_stack_size(THREAD_STACK_BYTES)
+        .worker_threads(WORKER_THREADS)
         .enable_all()
         .build()
         .context("starting the asynchronous runtime")?;
-    let ending = CancellationToken::new();
+    let shutdown = CancellationToken::new();
     let service = Service::new(Arc::new(provider));
     let result = runtime.block_on(async {
-        match &mode {
-            Some(handshake) => serve_terraform(handshake, service, ending).await,
-            None => serve_in_debug_mode(about, service, ending).await,
+        match &handshake {
+            Some(handshake) => serve_terraform(handshake, service, shutdown).await,
+            None => serve_in_debug_mode(info, service, shutdown).await,
         }
     });
     // A blocking call to a dead machine must not keep the process.
-    runtime.shutdown_timeout(Duration::from_millis(100));
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
 }
 
 async fn serve_terraform(
     handshake: &HandshakeSettings,
     service: Service,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     if !handshake.client_offers_protocol_6 {
         tracing::warn!("this Terraform doesn't offer plugin protocol 6, the only one spoken here");
@@ -112,43 +118,43 @@ async fn serve_terraform(
         .as_deref()
         .map(ServerTls::new)
         .transpose()?;
-    let answer = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
-    print_line(&answer)?;
+    let response = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
+    print_line(&response)?;
     tokio::spawn(ignore_interrupts());
-    tokio::spawn(shut_down_when_parent_exits(parent, ending.clone()));
+    tokio::spawn(shut_down_when_parent_exits(parent, shutdown.clone()));
     let connections = listener.connections(tls.map(|tls| tls.config));
-    serve_until_shutdown(service, connections, ending).await
+    serve_until_shutdown(service, connections, shutdown).await
 }
 
-async fn serve_in_debug_mode(about: ProviderInfo, service: Service, ending: CancellationToken) -> anyhow::Result<()> {
+async fn serve_in_debug_mode(info: ProviderInfo, service: Service, shutdown: CancellationToken) -> anyhow::Result<()> {
     let listener = Listener::bind(&ListenConfig::platform_default()).await?;
     let reattach = listener
         .address()
-        .reattach_config(about.source_address, std::process::id());
+        .reattach_config(info.source_address, std::process::id());
     print_line(&format!(
         "The provider runs until Ctrl-C. Where you run Terraform, set:\n\n  export TF_REATTACH_PROVIDERS='{reattach}'\n"
     ))?;
-    let interrupted = ending.clone();
+    let shutdown_trigger = shutdown.clone();
     tokio::spawn(async move {
         if tokio::signal::ctrl_c().await.is_ok() {
-            interrupted.cancel();
+            shutdown_trigger.cancel();
         }
     });
-    serve_until_shutdown(service, listener.connections(None), ending).await
+    serve_until_shutdown(service, listener.connections(None), shutdown).await
 }
 
 async fn serve_until_shutdown(
     service: Service,
     connections: impl tokio_stream::Stream<Item = io::Result<super::listener::Connection>>,
-    ending: CancellationToken,
+    shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     let stop = service.stop_token();
-    let at_the_end = ending.clone();
+    let shutdown_signal = shutdown.clone();
     tokio::spawn(async move {
-        at_the_end.cancelled().await;
+        shutdown_signal.cancelled().await;
         stop.cancel();
     });
-    grpc_server::run(service, connections, ending)
+    grpc_server::run(service, connections, shutdown)
         .await
         .context("serving Terraform")
 }
@@ -162,12 +168,12 @@ async fn ignore_interrupts() {
 
 /// Cancels the shutdown token once the parent process has exited. A killed Terraform sends no shutdown request, so the
 /// provider would run forever.
-async fn shut_down_when_parent_exits(began_under: Option<u32>, ending: CancellationToken) {
-    while parent_pid() == began_under {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+async fn shut_down_when_parent_exits(original_parent: Option<u32>, shutdown: CancellationToken) {
+    while parent_pid() == original_parent {
+        tokio::time::sleep(PARENT_POLL_INTERVAL).await;
     }
     tracing::warn!("Terraform is gone");
-    ending.cancel();
+    shutdown.cancel();
 }
 
 /// The ID of the parent process, which changes when the parent exits. `None` on systems other than Unix.

@@ -26,7 +26,7 @@ pub fn encode_schema(schema: &Schema) -> pb::Schema {
     }
 }
 
-fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
+fn encode_attribute(attribute: &Attribute) -> pb::schema::Attribute {
     let nested = |attributes: &[Attribute], nesting: NestingMode| {
         (
             Bytes::new(),
@@ -36,7 +36,7 @@ fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
             }),
         )
     };
-    let (r#type, nested_type) = match &one.kind {
+    let (r#type, nested_type) = match &attribute.kind {
         AttributeKind::Plain(r#type) => (encode_type(r#type), None),
         AttributeKind::SingleNested(attributes) => nested(attributes, NestingMode::Single),
         AttributeKind::ListNested(attributes) => nested(attributes, NestingMode::List),
@@ -44,54 +44,54 @@ fn encode_attribute(one: &Attribute) -> pb::schema::Attribute {
         AttributeKind::MapNested(attributes) => nested(attributes, NestingMode::Map),
     };
     pb::schema::Attribute {
-        name: one.name.to_owned(),
+        name: attribute.name.to_owned(),
         r#type,
         nested_type,
-        description: one.description.to_owned(),
+        description: attribute.description.to_owned(),
         description_kind: pb::StringKind::Markdown.into(),
-        required: one.presence == Presence::Required,
-        optional: matches!(one.presence, Presence::Optional | Presence::OptionalComputed),
-        computed: matches!(one.presence, Presence::Computed | Presence::OptionalComputed),
-        sensitive: one.sensitive,
-        write_only: one.write_only || one.kept_in_private_state.is_some(),
-        deprecated: one.deprecation.is_some(),
-        deprecation_message: one.deprecation.unwrap_or_default().to_owned(),
+        required: attribute.presence == Presence::Required,
+        optional: matches!(attribute.presence, Presence::Optional | Presence::OptionalComputed),
+        computed: matches!(attribute.presence, Presence::Computed | Presence::OptionalComputed),
+        sensitive: attribute.sensitive,
+        write_only: attribute.write_only || attribute.kept_in_private_state.is_some(),
+        deprecated: attribute.deprecation.is_some(),
+        deprecation_message: attribute.deprecation.unwrap_or_default().to_owned(),
     }
 }
 
 /// Encodes the identity schema of a resource. `None` if the resource has no identity attributes.
 #[must_use]
 pub(crate) fn encode_identity_schema(attributes: &[Attribute]) -> Option<pb::ResourceIdentitySchema> {
-    let one = |one: &Attribute| pb::resource_identity_schema::IdentityAttribute {
-        name: one.name.to_owned(),
-        r#type: match &one.kind {
+    let encode = |attribute: &Attribute| pb::resource_identity_schema::IdentityAttribute {
+        name: attribute.name.to_owned(),
+        r#type: match &attribute.kind {
             AttributeKind::Plain(r#type) => encode_type(r#type),
             // Identities are of primitive types; Terraform refuses anything else by name.
             _ => encode_type(&Type::Dynamic),
         },
-        required_for_import: one.presence == Presence::Required,
-        optional_for_import: one.presence != Presence::Required,
-        description: one.description.to_owned(),
+        required_for_import: attribute.presence == Presence::Required,
+        optional_for_import: attribute.presence != Presence::Required,
+        description: attribute.description.to_owned(),
     };
     (!attributes.is_empty()).then(|| pb::ResourceIdentitySchema {
         version: 0,
-        identity_attributes: attributes.iter().map(one).collect(),
+        identity_attributes: attributes.iter().map(encode).collect(),
     })
 }
 
 #[must_use]
 pub(crate) fn encode_function(function: &dyn Function) -> pb::Function {
-    let parameter = |one: &Parameter| pb::function::Parameter {
-        name: one.name.to_owned(),
-        r#type: encode_type(&one.r#type),
-        allow_unknown_values: one.allows_unknown,
-        description: one.description.to_owned(),
+    let encode_parameter = |parameter: &Parameter| pb::function::Parameter {
+        name: parameter.name.to_owned(),
+        r#type: encode_type(&parameter.r#type),
+        allow_unknown_values: parameter.allows_unknown,
+        description: parameter.description.to_owned(),
         description_kind: pb::StringKind::Markdown.into(),
         ..Default::default()
     };
     pb::Function {
-        parameters: function.parameters().iter().map(parameter).collect(),
-        variadic_parameter: function.optional_last_parameter().as_ref().map(parameter),
+        parameters: function.parameters().iter().map(encode_parameter).collect(),
+        variadic_parameter: function.optional_last_parameter().as_ref().map(encode_parameter),
         r#return: Some(pb::function::Return {
             r#type: encode_type(&function.return_type()),
         }),
@@ -108,7 +108,7 @@ fn encode_type(r#type: &Type) -> Bytes {
 
 #[must_use]
 pub fn encode_path(path: &Path) -> pb::AttributePath {
-    let step = |step: &Step| pb::attribute_path::Step {
+    let encode_step = |step: &Step| pb::attribute_path::Step {
         selector: Some(match step {
             Step::Attribute(name) => Selector::AttributeName(name.clone()),
             Step::Key(key) => Selector::ElementKeyString(key.clone()),
@@ -116,7 +116,7 @@ pub fn encode_path(path: &Path) -> pb::AttributePath {
         }),
     };
     pb::AttributePath {
-        steps: path.steps().iter().map(step).collect(),
+        steps: path.steps().iter().map(encode_step).collect(),
     }
 }
 
@@ -127,24 +127,35 @@ const MAX_DIAGNOSTICS: usize = 100;
 /// number and length limited.
 #[must_use]
 pub fn encode_diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
-    let mut all: Vec<Diagnostic> = diagnostics.into_iter().collect();
-    if all.len() > MAX_DIAGNOSTICS {
+    let mut diagnostics: Vec<Diagnostic> = diagnostics.into_iter().collect();
+    if diagnostics.len() > MAX_DIAGNOSTICS {
         // An omitted error must still count as an error, or Terraform would continue.
-        let left: Vec<Diagnostic> = all.drain(MAX_DIAGNOSTICS - 1..).collect();
-        let errors = left.iter().filter(|one| one.severity == Severity::Error).count();
+        let omitted: Vec<Diagnostic> = diagnostics.drain(MAX_DIAGNOSTICS - 1..).collect();
+        let error_count = omitted
+            .iter()
+            .filter(|diagnostic| diagnostic.severity == Severity::Error)
+            .count();
         let summary = format!(
-            "{} more messages are not shown, of which {errors} are errors",
-            left.len()
+            "{} more messages are not shown, of which {error_count} are errors",
+            omitted.len()
         );
-        let more = Diagnostic::error(
+        let notice = Diagnostic::error(
             summary,
             "Correct the errors that are shown, and run Terraform again to see the remaining messages.",
         );
-        let severity = if errors > 0 { Severity::Error } else { Severity::Warning };
+        let severity = if error_count > 0 {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
         let code = Some(ProtocolCode::TooManyDiagnostics.into());
-        all.push(Diagnostic { severity, code, ..more });
+        diagnostics.push(Diagnostic {
+            severity,
+            code,
+            ..notice
+        });
     }
-    all.into_iter().map(encode_diagnostic).collect()
+    diagnostics.into_iter().map(encode_diagnostic).collect()
 }
 
 #[must_use]
@@ -155,32 +166,32 @@ pub(crate) fn encode_function_error(text: &str, argument: Option<i64>) -> pb::Fu
     }
 }
 
-fn encode_diagnostic(one: Diagnostic) -> pb::Diagnostic {
-    let severity = match one.severity {
+fn encode_diagnostic(diagnostic: Diagnostic) -> pb::Diagnostic {
+    let severity = match diagnostic.severity {
         Severity::Error => pb::diagnostic::Severity::Error,
         Severity::Warning => pb::diagnostic::Severity::Warning,
     };
     // Texts may quote a configuration or a server, so they stay out of the log.
-    let code = one.code.unwrap_or("none");
-    let is_error = one.severity == Severity::Error;
+    let code = diagnostic.code.unwrap_or("none");
+    let is_error = diagnostic.severity == Severity::Error;
     tracing::info!(code, is_error, "diagnostic");
-    let mut detail = one.detail;
+    let mut detail = diagnostic.detail;
     let mut attribute = None;
-    if let Some(full_path) = &one.path {
-        let shown = full_path.shortened_to_what_terraform_locates();
-        if *full_path != shown
-            && !full_path.last_attribute_is_named_in(&one.summary)
+    if let Some(full_path) = &diagnostic.path {
+        let short_path = full_path.shortened_to_what_terraform_locates();
+        if *full_path != short_path
+            && !full_path.last_attribute_is_named_in(&diagnostic.summary)
             && !full_path.last_attribute_is_named_in(&detail)
         {
-            let gap = if detail.is_empty() { "" } else { "\n\n" };
-            detail.push_str(&format!("{gap}This message is about the attribute {full_path}."));
+            let separator = if detail.is_empty() { "" } else { "\n\n" };
+            detail.push_str(&format!("{separator}This message is about the attribute {full_path}."));
         }
-        attribute = Some(encode_path(&shown));
+        attribute = Some(encode_path(&short_path));
     }
     pb::Diagnostic {
         severity: severity.into(),
-        summary: terminal_text_sanitizing::sanitize_line(&one.summary),
-        detail: append_code(terminal_text_sanitizing::sanitize_multiline(&detail), one.code),
+        summary: terminal_text_sanitizing::sanitize_line(&diagnostic.summary),
+        detail: append_code(terminal_text_sanitizing::sanitize_multiline(&detail), diagnostic.code),
         attribute,
     }
 }

@@ -26,6 +26,9 @@ use super::value::{Value, from_value};
 /// private state follows.
 const SAVED_VALUES_LINE_PREFIX: &[u8] = b"remembered=";
 
+const SHORT_DIGEST_DIGITS: usize = 8;
+const LONG_DIGEST_DIGITS: usize = 32;
+
 /// The values of remembered attributes by name, as private state has them.
 pub(crate) type SavedWriteOnlyValues = BTreeMap<String, Json>;
 
@@ -45,12 +48,12 @@ fn attributes_kept_in_private_state(schema: &Schema) -> impl Iterator<Item = (&A
     schema
         .attributes
         .iter()
-        .filter_map(|one| Some((one, one.kept_in_private_state?)))
+        .filter_map(|attribute| Some((attribute, attribute.kept_in_private_state?)))
 }
 
-fn attribute_type(one: &Attribute) -> Type {
-    match object_type_of_attributes(std::slice::from_ref(one)) {
-        Type::Object(mut types) => types.remove(one.name).unwrap_or(Type::Dynamic),
+fn attribute_type(attribute: &Attribute) -> Type {
+    match object_type_of_attributes(std::slice::from_ref(attribute)) {
+        Type::Object(mut types) => types.remove(attribute.name).unwrap_or(Type::Dynamic),
         other => other,
     }
 }
@@ -66,7 +69,7 @@ pub(crate) fn keeps_attributes_in_private_state(schema: &Schema) -> bool {
 pub(crate) fn terraform_nulled_write_only_values(schema: &Schema, config: &Value, value: &Value) -> bool {
     !value.is_null()
         && attributes_kept_in_private_state(schema)
-            .any(|(one, _)| !config.entry(one.name).is_null() && value.entry(one.name).is_null())
+            .any(|(attribute, _)| !config.entry(attribute.name).is_null() && value.entry(attribute.name).is_null())
 }
 
 /// Restores the remembered values into a state, from private state or from the attributes that carry them over a state
@@ -80,20 +83,20 @@ pub(crate) fn restore_values_from_private_state(
     let (saved_values, block_private_state) = decode_private_state(private);
     let mut attribute_with_lost_value = None;
     if !state.is_null() {
-        for (one, companions) in attributes_kept_in_private_state(schema) {
-            let r#type = attribute_type(one);
-            if state.entry(one.name).is_null() {
-                let carried = state.entry(companions.state_upgrade_carry_over_attribute).as_str();
-                let carried = carried.and_then(|text| serde_json::from_str(text).ok());
-                let value = [saved_values.get(one.name), carried.as_ref()]
+        for (attribute, companions) in attributes_kept_in_private_state(schema) {
+            let r#type = attribute_type(attribute);
+            if state.entry(attribute.name).is_null() {
+                let carry_over = state.entry(companions.state_upgrade_carry_over_attribute).as_str();
+                let carry_over = carry_over.and_then(|text| serde_json::from_str(text).ok());
+                let value = [saved_values.get(attribute.name), carry_over.as_ref()]
                     .into_iter()
                     .flatten()
                     .find_map(|json| decode_stored_state_leniently(json, &r#type).ok())
                     .unwrap_or_default();
                 if value.is_null() {
-                    attribute_with_lost_value = Some(one.name);
+                    attribute_with_lost_value = Some(attribute.name);
                 }
-                state.set_entry(one.name, value);
+                state.set_entry(attribute.name, value);
             }
             state.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
         }
@@ -111,13 +114,13 @@ pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Val
     if planned.is_null() {
         return;
     }
-    for (one, companions) in attributes_kept_in_private_state(schema) {
-        if planned.entry(one.name).is_null() {
-            let this = std::slice::from_ref(one);
-            let mut value = Value::object([(one.name, config.entry(one.name).clone())]);
-            plan::fill_defaults(this, &mut value, config);
-            plan::set_write_only_to_null(this, &mut value);
-            planned.set_entry(one.name, value.entry(one.name).clone());
+    for (attribute, companions) in attributes_kept_in_private_state(schema) {
+        if planned.entry(attribute.name).is_null() {
+            let attributes = std::slice::from_ref(attribute);
+            let mut value = Value::object([(attribute.name, config.entry(attribute.name).clone())]);
+            plan::fill_defaults(attributes, &mut value, config);
+            plan::set_write_only_to_null(attributes, &mut value);
+            planned.set_entry(attribute.name, value.entry(attribute.name).clone());
         }
         planned.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
     }
@@ -126,15 +129,20 @@ pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Val
 /// Copies the nested attributes whose changes are ignored from the plan into the prior state, so that no block sees a
 /// change in them.
 pub(crate) fn copy_ignored_changes_into_prior(schema: &Schema, prior: &mut Value, planned: &Value) {
-    for (one, companions) in attributes_kept_in_private_state(schema) {
-        let mut value = prior.entry(one.name).clone();
-        let now = planned
-            .entry(one.name)
+    for (attribute, companions) in attributes_kept_in_private_state(schema) {
+        let mut value = prior.entry(attribute.name).clone();
+        let ignored_value = planned
+            .entry(attribute.name)
             .as_map()
-            .and_then(|all| all.get(companions.attribute_whose_changes_are_ignored));
-        if let Some(now) = now.filter(|_| !value.is_null()) {
-            value.set_entry(companions.attribute_whose_changes_are_ignored, now.unknown_as_null());
-            prior.set_entry(one.name, value);
+            .and_then(|entries| entries.get(companions.attribute_whose_changes_are_ignored));
+        if let Some(ignored_value) = ignored_value
+            && !value.is_null()
+        {
+            value.set_entry(
+                companions.attribute_whose_changes_are_ignored,
+                ignored_value.unknown_as_null(),
+            );
+            prior.set_entry(attribute.name, value);
         }
     }
 }
@@ -156,18 +164,18 @@ fn tracked_parts(attribute: &Attribute, value: &Value, companions: CompanionAttr
     value
 }
 
-/// Sets the revision text of each remembered attribute. If a state in `before` has the same value, its revision is
-/// kept.
-pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, before: &[&Value]) {
+/// Sets the revision text of each remembered attribute. If a state in `earlier_states` has the same value, its revision
+/// is kept.
+pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, earlier_states: &[&Value]) {
     if value.is_null() {
         return;
     }
-    for (one, companions) in attributes_kept_in_private_state(schema) {
-        let now = &tracked_parts(one, value.entry(one.name), companions);
-        let text = if now.is_null() {
+    for (attribute, companions) in attributes_kept_in_private_state(schema) {
+        let tracked_value = &tracked_parts(attribute, value.entry(attribute.name), companions);
+        let text = if tracked_value.is_null() {
             Value::Null
-        } else if now.is_wholly_known() {
-            reuse_or_format_revision_text(one, now, companions, before).into()
+        } else if tracked_value.is_wholly_known() {
+            reuse_or_format_revision_text(attribute, tracked_value, companions, earlier_states).into()
         } else {
             Value::Unknown
         };
@@ -177,38 +185,39 @@ pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, bef
 }
 
 fn reuse_or_format_revision_text(
-    one: &Attribute,
-    now: &Value,
+    attribute: &Attribute,
+    tracked_value: &Value,
     companions: CompanionAttributeNames,
-    before: &[&Value],
+    earlier_states: &[&Value],
 ) -> String {
-    let previous = || {
-        before.iter().filter_map(|before| {
-            Some((
-                before.entry(one.name),
-                before.entry(companions.revision_text_attribute).as_str()?,
-            ))
+    let earlier_revisions = || {
+        earlier_states.iter().filter_map(|state| {
+            let text = state.entry(companions.revision_text_attribute).as_str()?;
+            Some((state.entry(attribute.name), text))
         })
     };
-    if let Some((_, text)) = previous().find(|(value, _)| tracked_parts(one, value, companions) == *now) {
+    if let Some((_, text)) =
+        earlier_revisions().find(|(value, _)| tracked_parts(attribute, value, companions) == *tracked_value)
+    {
         return text.to_owned();
     }
-    let text = |digits| format_revision_text(one, now, digits);
-    let short = text(8);
-    if previous().any(|(_, previous)| previous == short) {
-        return text(32);
+
+    let short_text = format_revision_text(attribute, tracked_value, SHORT_DIGEST_DIGITS);
+    // A changed value must change the text, even if the short digests collide.
+    if earlier_revisions().any(|(_, text)| text == short_text) {
+        return format_revision_text(attribute, tracked_value, LONG_DIGEST_DIGITS);
     }
-    short
+    short_text
 }
 
 /// Formats a revision such as `main, 3 servers, 4f2a91c0`: the value's name, the number of entries in its maps of
 /// objects, and a digest of the whole value.
-fn format_revision_text(one: &Attribute, value: &Value, digits: usize) -> String {
-    let title = one
+fn format_revision_text(attribute: &Attribute, value: &Value, digits: usize) -> String {
+    let title = attribute
         .kept_in_private_state
-        .and_then(|remembered| value.entry(remembered.revision_label_attribute).as_str());
+        .and_then(|companions| value.entry(companions.revision_label_attribute).as_str());
     let mut parts: Vec<String> = title.map(str::to_owned).into_iter().collect();
-    if let AttributeKind::SingleNested(attributes) = &one.kind {
+    if let AttributeKind::SingleNested(attributes) = &attribute.kind {
         for map in attributes
             .iter()
             .filter(|nested| matches!(nested.kind, AttributeKind::MapNested(_)))
@@ -260,25 +269,25 @@ fn without_nulls(json: Json) -> Json {
 
 /// Sets the remembered attributes of a plan or state to null, and returns their values.
 pub(crate) fn take_values_for_private_state(schema: &Schema, value: &mut Value) -> SavedWriteOnlyValues {
-    let mut saved = SavedWriteOnlyValues::new();
+    let mut saved_values = SavedWriteOnlyValues::new();
     if value.is_null() {
-        return saved;
+        return saved_values;
     }
-    for (one, _) in attributes_kept_in_private_state(schema) {
-        let taken = value.entry(one.name);
-        if !taken.is_null() {
-            let json = to_lossless_json(&narrowed(one, taken).unknown_as_null());
+    for (attribute, _) in attributes_kept_in_private_state(schema) {
+        let attribute_value = value.entry(attribute.name);
+        if !attribute_value.is_null() {
+            let json = to_lossless_json(&narrowed(attribute, attribute_value).unknown_as_null());
             // What was dropped is null, and would still take up its name in each object's state.
-            let json = if one.narrow.is_some() {
+            let json = if attribute.narrow.is_some() {
                 without_nulls(json)
             } else {
                 json
             };
-            saved.insert(one.name.to_owned(), json);
+            saved_values.insert(attribute.name.to_owned(), json);
         }
-        value.set_entry(one.name, Value::Null);
+        value.set_entry(attribute.name, Value::Null);
     }
-    saved
+    saved_values
 }
 
 /// Moves the remembered values of an older state into their carry-over attributes, since a state upgrade has no private
@@ -289,7 +298,9 @@ pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut 
     }
     update_revisions_of_non_null_values(schema, state);
     for (name, json) in take_values_for_private_state(schema, state) {
-        if let Some((_, companions)) = attributes_kept_in_private_state(schema).find(|(one, _)| one.name == name) {
+        if let Some((_, companions)) =
+            attributes_kept_in_private_state(schema).find(|(attribute, _)| attribute.name == name)
+        {
             state.set_entry(companions.state_upgrade_carry_over_attribute, json.to_string());
         }
     }
@@ -297,33 +308,32 @@ pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut 
 
 /// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
 pub(crate) fn keep_carry_over_if_plan_is_empty(schema: &Schema, stored: &Value, planned: &mut Value) {
-    let carries = |(_, companions): &(&Attribute, CompanionAttributeNames)| {
-        !stored.entry(companions.state_upgrade_carry_over_attribute).is_null()
-    };
-    if attributes_kept_in_private_state(schema).any(|one| carries(&one)) {
-        let mut same = planned.clone();
-        for (_, companions) in attributes_kept_in_private_state(schema) {
-            same.set_entry(
-                companions.state_upgrade_carry_over_attribute,
-                stored.entry(companions.state_upgrade_carry_over_attribute).clone(),
-            );
-        }
-        if plan::values_equal(&object_type_of_attributes(&schema.attributes), stored, &same) {
-            *planned = same;
-        }
+    let carry_over_names: Vec<&str> = attributes_kept_in_private_state(schema)
+        .map(|(_, companions)| companions.state_upgrade_carry_over_attribute)
+        .collect();
+    if carry_over_names.iter().all(|name| stored.entry(name).is_null()) {
+        return;
+    }
+
+    let mut candidate = planned.clone();
+    for name in carry_over_names {
+        candidate.set_entry(name, stored.entry(name).clone());
+    }
+    if plan::values_equal(&object_type_of_attributes(&schema.attributes), stored, &candidate) {
+        *planned = candidate;
     }
 }
 
 fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
-    let before = state.clone();
-    update_revision_attributes(schema, state, &[&before]);
-    for (one, companions) in attributes_kept_in_private_state(schema) {
-        if before.entry(one.name).is_null() {
+    let original = state.clone();
+    update_revision_attributes(schema, state, &[&original]);
+    for (attribute, companions) in attributes_kept_in_private_state(schema) {
+        if original.entry(attribute.name).is_null() {
             for name in [
                 companions.revision_text_attribute,
                 companions.state_upgrade_carry_over_attribute,
             ] {
-                state.set_entry(name, before.entry(name).clone());
+                state.set_entry(name, original.entry(name).clone());
             }
         }
     }
@@ -331,26 +341,32 @@ fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
 
 /// Encodes the remembered values and the block's own private state into one private state.
 #[must_use]
-pub(crate) fn encode_private_state(saved: &SavedWriteOnlyValues, own: &[u8]) -> Vec<u8> {
-    if saved.is_empty() {
-        return own.to_vec();
+pub(crate) fn encode_private_state(saved_values: &SavedWriteOnlyValues, block_private_state: &[u8]) -> Vec<u8> {
+    if saved_values.is_empty() {
+        return block_private_state.to_vec();
     }
-    let json = serde_json::to_vec(saved).unwrap_or_default();
-    [SAVED_VALUES_LINE_PREFIX, STANDARD.encode(json).as_bytes(), b"\n", own].concat()
+    let json = serde_json::to_vec(saved_values).unwrap_or_default();
+    [
+        SAVED_VALUES_LINE_PREFIX,
+        STANDARD.encode(json).as_bytes(),
+        b"\n",
+        block_private_state,
+    ]
+    .concat()
 }
 
 fn decode_private_state(private: &[u8]) -> (SavedWriteOnlyValues, Vec<u8>) {
-    let sealed = private.strip_prefix(SAVED_VALUES_LINE_PREFIX);
-    let parts = sealed.and_then(|rest| {
+    let after_prefix = private.strip_prefix(SAVED_VALUES_LINE_PREFIX);
+    let parts = after_prefix.and_then(|rest| {
         let end = rest.iter().position(|byte| *byte == b'\n')?;
         Some((&rest[..end], &rest[end + 1..]))
     });
-    let Some((line, own)) = parts else {
+    let Some((line, block_private_state)) = parts else {
         return (SavedWriteOnlyValues::new(), private.to_vec());
     };
     let json = STANDARD.decode(line).ok();
-    let saved = json.and_then(|json| serde_json::from_slice(&json).ok());
-    (saved.unwrap_or_default(), own.to_vec())
+    let saved_values = json.and_then(|json| serde_json::from_slice(&json).ok());
+    (saved_values.unwrap_or_default(), block_private_state.to_vec())
 }
 
 /// Joins the revision texts of all remembered attributes of a state. `None` if it has no revision.
@@ -365,17 +381,17 @@ pub(crate) fn joined_revision_texts(schema: &Schema, state: &Value) -> Option<St
 /// Returns an object with only the remembered attributes of a state.
 #[must_use]
 pub(crate) fn select_values_kept_in_private_state(schema: &Schema, state: &Value) -> Value {
-    let values =
-        attributes_kept_in_private_state(schema).map(|(one, _)| (one.name.to_owned(), state.entry(one.name).clone()));
+    let values = attributes_kept_in_private_state(schema)
+        .map(|(attribute, _)| (attribute.name.to_owned(), state.entry(attribute.name).clone()));
     Value::Map(values.collect())
 }
 
 /// Fills the null remembered attributes of a state or configuration from `values`.
 #[must_use]
 pub(crate) fn with_missing_values_from(schema: &Schema, mut state: Value, values: &Value) -> Value {
-    for (one, _) in attributes_kept_in_private_state(schema) {
-        if state.entry(one.name).is_null() {
-            state.set_entry(one.name, values.entry(one.name).clone());
+    for (attribute, _) in attributes_kept_in_private_state(schema) {
+        if state.entry(attribute.name).is_null() {
+            state.set_entry(attribute.name, values.entry(attribute.name).clone());
         }
     }
     state
@@ -385,10 +401,10 @@ pub(crate) fn with_missing_values_from(schema: &Schema, mut state: Value, values
 /// unchanged.
 #[must_use]
 pub(crate) fn redirect_path_to_revision_attribute(schema: &Schema, path: Path) -> Path {
-    let Some(Step::Attribute(first)) = path.steps().first() else {
+    let Some(Step::Attribute(root_name)) = path.steps().first() else {
         return path;
     };
-    match attributes_kept_in_private_state(schema).find(|(one, _)| one.name == first) {
+    match attributes_kept_in_private_state(schema).find(|(attribute, _)| attribute.name == root_name) {
         Some((_, companions)) => Path::from_attribute(companions.revision_text_attribute),
         None => path,
     }

@@ -42,6 +42,13 @@ pub enum Presence {
     Computed,
 }
 
+impl Presence {
+    /// The presence that a nested attribute has in effect: everything in a computed object is computed.
+    pub(crate) fn within(self, parent: Self) -> Self {
+        if parent == Self::Computed { parent } else { self }
+    }
+}
+
 /// The names of the attributes that support a remembered attribute, which is write-only and kept in private state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompanionAttributeNames {
@@ -128,12 +135,12 @@ impl Attribute {
     }
 
     #[cfg(test)]
-    pub(crate) fn list(name: &'static str, of: Type) -> Self {
-        Self::plain(name, Type::List(Box::new(of)))
+    pub(crate) fn list(name: &'static str, item_type: Type) -> Self {
+        Self::plain(name, Type::List(Box::new(item_type)))
     }
 
-    pub fn map(name: &'static str, of: Type) -> Self {
-        Self::plain(name, Type::Map(Box::new(of)))
+    pub fn map(name: &'static str, item_type: Type) -> Self {
+        Self::plain(name, Type::Map(Box::new(item_type)))
     }
 
     pub fn object(name: &'static str, attributes: Vec<Attribute>) -> Self {
@@ -184,8 +191,8 @@ impl Attribute {
     /// Marks the attribute as write-only, with its value kept in private state. The schema must also have the computed
     /// revision and carry-over attributes. This works only for a top-level object of a block.
     #[must_use]
-    pub fn write_only_kept_in_private_state(mut self, next_to_it: CompanionAttributeNames) -> Self {
-        self.kept_in_private_state = Some(next_to_it);
+    pub fn write_only_kept_in_private_state(mut self, companions: CompanionAttributeNames) -> Self {
+        self.kept_in_private_state = Some(companions);
         self
     }
 
@@ -267,34 +274,34 @@ pub struct Schema {
 
 /// Runs the validators of these attributes and of their nested attributes on a configuration.
 pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
-    let mut found = Diagnostics::new();
-    validate_object(attributes, config, &Path::root(), &mut found);
-    found
+    let mut diagnostics = Diagnostics::new();
+    validate_object(attributes, config, &Path::root(), &mut diagnostics);
+    diagnostics
 }
 
-fn validate_object(attributes: &[Attribute], object: &Value, at: &Path, found: &mut Diagnostics) {
+fn validate_object(attributes: &[Attribute], object: &Value, path: &Path, diagnostics: &mut Diagnostics) {
     for attribute in attributes {
         let value = object.entry(attribute.name);
         if value.is_null() || value.is_unknown() {
             continue;
         }
-        let at = at.attribute(attribute.name);
+        let path = path.attribute(attribute.name);
         match (&attribute.kind, value) {
-            (AttributeKind::SingleNested(nested), _) => validate_object(nested, value, &at, found),
+            (AttributeKind::SingleNested(nested), _) => validate_object(nested, value, &path, diagnostics),
             (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 for (index, item) in (0..).zip(items) {
-                    validate_object(nested, item, &at.index(index), found);
+                    validate_object(nested, item, &path.index(index), diagnostics);
                 }
             }
             (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 for (key, entry) in entries {
-                    validate_object(nested, entry, &at.key(key), found);
+                    validate_object(nested, entry, &path.key(key), diagnostics);
                 }
             }
             _ => {}
         }
         if let Some(diagnostic) = attribute.validator.and_then(|check| check(value)) {
-            found.push(diagnostic.at(at));
+            diagnostics.push(diagnostic.at(path));
         }
     }
 }

@@ -56,10 +56,10 @@ impl Value {
 
     /// Sets the attribute. Does nothing if an object around it is null or unknown.
     pub fn set<O, K: AttributeSelector<O>>(&mut self, field: K, value: impl AssignableTo<K::Holds>) {
-        let Some((name, around)) = field.attribute_names_from_root().split_last() else {
+        let Some((name, parents)) = field.attribute_names_from_root().split_last() else {
             return;
         };
-        let object = around.iter().try_fold(self, |object, name| match object {
+        let object = parents.iter().try_fold(self, |object, name| match object {
             Value::Map(entries) => entries.get_mut(*name),
             _ => None,
         });
@@ -70,10 +70,10 @@ impl Value {
 
     /// Builds an object from fields that are chosen at run time. For a fixed set of fields use `object!`.
     pub fn from_fields(fields: impl IntoIterator<Item = (impl AttributeSelector, Value)>) -> Value {
-        let named = fields
+        let entries = fields
             .into_iter()
             .filter_map(|(field, value)| Some(((*field.attribute_names_from_root().last()?).to_owned(), value)));
-        Value::Map(named.collect())
+        Value::Map(entries.collect())
     }
 }
 

@@ -51,9 +51,9 @@ pub fn sanitize_line(text: &str) -> String {
             other => to_printable(other),
         })
         .collect();
-    let left = characters.count();
-    if left > 0 {
-        line.push_str(&format!("… ({left} more characters)"));
+    let omitted_count = characters.count();
+    if omitted_count > 0 {
+        line.push_str(&format!("… ({omitted_count} more characters)"));
     }
     line
 }
@@ -65,21 +65,21 @@ pub(crate) fn sanitize_multiline(text: &str) -> String {
     let text = redact_private_keys(text);
     let end = (0..=MAX_DETAIL_BYTES.min(text.len()))
         .rev()
-        .find(|at| text.is_char_boundary(*at));
-    let (retained, left) = text.split_at(end.unwrap_or(0));
-    let mut lines = String::with_capacity(retained.len());
-    for (at, line) in retained.split('\n').enumerate() {
-        if at > 0 {
+        .find(|index| text.is_char_boundary(*index));
+    let (shown_text, omitted_text) = text.split_at(end.unwrap_or(0));
+    let mut lines = String::with_capacity(shown_text.len());
+    for (index, line) in shown_text.split('\n').enumerate() {
+        if index > 0 {
             lines.push('\n');
         }
         let line = replace_unprintable(line.strip_suffix('\r').unwrap_or(line));
-        if TERRAFORM_OUTPUT_PREFIXES.iter().any(|own| line.starts_with(own)) {
+        if TERRAFORM_OUTPUT_PREFIXES.iter().any(|prefix| line.starts_with(prefix)) {
             lines.push_str("  ");
         }
         lines.push_str(&line);
     }
-    if !left.is_empty() {
-        lines.push_str(&format!("…\n\n({} more bytes are left out.)", left.len()));
+    if !omitted_text.is_empty() {
+        lines.push_str(&format!("…\n\n({} more bytes are left out.)", omitted_text.len()));
     }
     lines
 }
@@ -115,34 +115,38 @@ fn is_visible_character(character: char) -> bool {
 /// that plan and state agree.
 #[must_use]
 pub fn sanitize_id(text: &str) -> String {
-    let cleaned = sanitize_line(text);
-    match cleaned.char_indices().nth(MAX_LINE_CHARS) {
-        Some(_) => cleaned.chars().take(MAX_LINE_CHARS - 1).chain(['…']).collect(),
-        None => cleaned,
+    let safe_text = sanitize_line(text);
+    match safe_text.char_indices().nth(MAX_LINE_CHARS) {
+        Some(_) => safe_text.chars().take(MAX_LINE_CHARS - 1).chain(['…']).collect(),
+        None => safe_text,
     }
 }
 
 /// Sanitizes the computed values of a state, except for those that are `verbatim`. Terraform escapes the state that it
 /// shows, except for texts of several lines.
 pub fn sanitize_computed_attributes(attributes: &[Attribute], state: &mut Value) {
-    sanitize_object(attributes, state, false);
+    sanitize_object(attributes, state, Presence::Required);
 }
 
-fn sanitize_object(attributes: &[Attribute], state: &mut Value, in_computed: bool) {
+fn sanitize_object(attributes: &[Attribute], state: &mut Value, parent_presence: Presence) {
     let Value::Map(object) = state else { return };
-    for one in attributes.iter().filter(|one| !one.is_exempt_from_sanitizing) {
-        let Some(value) = object.get_mut(one.name) else {
+    for attribute in attributes
+        .iter()
+        .filter(|attribute| !attribute.is_exempt_from_sanitizing)
+    {
+        let Some(value) = object.get_mut(attribute.name) else {
             continue;
         };
-        let is_computed = in_computed || one.presence == Presence::Computed;
-        match (&one.kind, value) {
-            (_, Value::String(text)) if is_computed && one.name == "id" => *text = sanitize_id(text),
+        let presence = attribute.presence.within(parent_presence);
+        let is_computed = presence == Presence::Computed;
+        match (&attribute.kind, value) {
+            (_, Value::String(text)) if is_computed && attribute.name == "id" => *text = sanitize_id(text),
             (AttributeKind::Plain(_), value) if is_computed => sanitize_all_strings(value),
-            (AttributeKind::SingleNested(nested), value) => sanitize_object(nested, value, is_computed),
+            (AttributeKind::SingleNested(nested), value) => sanitize_object(nested, value, presence),
             (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                 items
                     .iter_mut()
-                    .for_each(|item| sanitize_object(nested, item, is_computed));
+                    .for_each(|item| sanitize_object(nested, item, presence));
             }
             (AttributeKind::MapNested(nested), Value::Map(entries)) => {
                 if is_computed {
@@ -150,7 +154,7 @@ fn sanitize_object(attributes: &[Attribute], state: &mut Value, in_computed: boo
                 }
                 entries
                     .values_mut()
-                    .for_each(|entry| sanitize_object(nested, entry, is_computed));
+                    .for_each(|entry| sanitize_object(nested, entry, presence));
             }
             _ => {}
         }
@@ -170,8 +174,8 @@ fn sanitize_all_strings(value: &mut Value) {
 }
 
 fn sanitize_map_keys(entries: &mut BTreeMap<String, Value>) {
-    let cleaned = std::mem::take(entries).into_iter();
-    *entries = cleaned
+    let raw_entries = std::mem::take(entries).into_iter();
+    *entries = raw_entries
         .map(|(name, value)| (replace_unprintable(&name), value))
         .collect();
 }
@@ -180,13 +184,13 @@ fn sanitize_map_keys(entries: &mut BTreeMap<String, Value>) {
 /// sequences in JSON are checked too.
 pub(super) fn sanitize_state_string(text: &str) -> String {
     // A file from a server may have Windows' line ends, and is read again from the state.
-    let cleaned = replace_unprintable(&text.replace("\r\n", "\n"));
-    if !cleaned.starts_with(['[', '{']) || !cleaned.contains('\\') {
-        return cleaned;
+    let safe_text = replace_unprintable(&text.replace("\r\n", "\n"));
+    if !safe_text.starts_with(['[', '{']) || !safe_text.contains('\\') {
+        return safe_text;
     }
-    match serde_json::from_str::<Json>(&cleaned) {
-        Ok(json) if json_is_printable(&json) => cleaned,
-        _ => cleaned.replace('\\', &REPLACEMENT_CHARACTER.to_string()),
+    match serde_json::from_str::<Json>(&safe_text) {
+        Ok(json) if json_is_printable(&json) => safe_text,
+        _ => safe_text.replace('\\', &REPLACEMENT_CHARACTER.to_string()),
     }
 }
 

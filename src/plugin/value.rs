@@ -99,7 +99,7 @@ impl Value {
     /// Returns the boolean, if the value is one.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
-            Value::Bool(truth) => Some(*truth),
+            Value::Bool(boolean) => Some(*boolean),
             _ => None,
         }
     }
@@ -165,8 +165,8 @@ impl From<String> for Value {
 }
 
 impl From<bool> for Value {
-    fn from(truth: bool) -> Self {
-        Value::Bool(truth)
+    fn from(boolean: bool) -> Self {
+        Value::Bool(boolean)
     }
 }
 
@@ -234,7 +234,7 @@ fn to_json(value: &Value) -> serde_json::Value {
     match value {
         Value::Null => Json::Null,
         Value::Unknown => serde_json::json!({ UNKNOWN_MARKER_KEY: true }),
-        Value::Bool(truth) => Json::Bool(*truth),
+        Value::Bool(boolean) => Json::Bool(*boolean),
         Value::Number(Number::Int(number)) => (*number).into(),
         Value::Number(Number::Float(number)) => (*number).into(),
         Value::Number(Number::Decimal(digits)) => Json::String(digits.clone()),
@@ -251,7 +251,7 @@ fn from_json(json: serde_json::Value) -> Value {
     use serde_json::Value as Json;
     match json {
         Json::Null => Value::Null,
-        Json::Bool(truth) => Value::Bool(truth),
+        Json::Bool(boolean) => Value::Bool(boolean),
         Json::Number(number) => Value::Number(match (number.as_i64(), number.as_f64()) {
             (Some(integer), _) => Number::Int(integer),
             (None, Some(fraction)) => Number::Float(fraction),

@@ -40,15 +40,15 @@ pub fn as_safe_text(bytes: &[u8]) -> Result<&str, UnsafeTextError> {
 /// Whether the text has characters that control a terminal. Terraform prints a text of several lines unescaped, and
 /// decodes JSON first, even JSON within JSON.
 fn controls_terminal(text: &str) -> bool {
-    let acts = |(at, character): (usize, char)| match character {
+    let is_control = |(index, character): (usize, char)| match character {
         // Before a line feed it overwrites nothing.
-        '\r' => !text[at..].starts_with("\r\n"),
+        '\r' => !text[index..].starts_with("\r\n"),
         '\u{5}' | '\u{7}' | '\u{8}' | '\u{b}' | '\u{c}' | '\u{e}' | '\u{f}' | '\u{1b}' | '\u{80}'..='\u{9f}' => true,
         // They reverse the letters behind them.
         '\u{202d}' | '\u{202e}' => true,
         _ => false,
     };
-    if text.char_indices().any(acts) {
+    if text.char_indices().any(is_control) {
         return true;
     }
     if !text.trim_start().starts_with(['[', '{', '"']) || !text.contains('\\') {
@@ -84,15 +84,15 @@ fn json_controls_terminal(json: &Json) -> bool {
 /// An argument becomes null, since Terraform may write it into a configuration. A computed attribute is sanitized.
 pub(crate) fn withhold_unsafe_strings(
     attributes: &[Attribute],
-    found: &mut Value,
+    state: &mut Value,
     exempt_user_values: &Value,
 ) -> Diagnostics {
-    let mut withholding = UnsafeStringFilter {
+    let mut filter = UnsafeStringFilter {
         exempt_user_values,
         warnings: Diagnostics::new(),
     };
-    withholding.filter_object(attributes, found, &Path::root(), false);
-    withholding.warnings
+    filter.filter_object(attributes, state, &Path::root(), Presence::Required);
+    filter.warnings
 }
 
 struct UnsafeStringFilter<'a> {
@@ -101,26 +101,26 @@ struct UnsafeStringFilter<'a> {
 }
 
 impl UnsafeStringFilter<'_> {
-    fn filter_object(&mut self, attributes: &[Attribute], object: &mut Value, path: &Path, in_computed: bool) {
+    fn filter_object(&mut self, attributes: &[Attribute], object: &mut Value, path: &Path, parent_presence: Presence) {
         let Value::Map(entries) = object else { return };
-        for one in attributes {
-            let Some(value) = entries.get_mut(one.name) else {
+        for attribute in attributes {
+            let Some(value) = entries.get_mut(attribute.name) else {
                 continue;
             };
-            let path = path.attribute(one.name);
-            let is_computed = in_computed || one.presence == Presence::Computed;
-            match (&one.kind, value) {
-                (AttributeKind::Plain(_), value) => self.filter_plain_value(value, &path, is_computed),
-                (AttributeKind::SingleNested(nested), value) => self.filter_object(nested, value, &path, is_computed),
+            let path = path.attribute(attribute.name);
+            let presence = attribute.presence.within(parent_presence);
+            match (&attribute.kind, value) {
+                (AttributeKind::Plain(_), value) => self.filter_plain_value(value, &path, presence),
+                (AttributeKind::SingleNested(nested), value) => self.filter_object(nested, value, &path, presence),
                 (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
                     items
                         .iter_mut()
-                        .for_each(|item| self.filter_object(nested, item, &path, is_computed));
+                        .for_each(|item| self.filter_object(nested, item, &path, presence));
                 }
                 (AttributeKind::MapNested(nested), Value::Map(entries)) => {
-                    entries.retain(|name, _| self.is_allowed_or_add_warning(name, &path, is_computed));
+                    entries.retain(|name, _| self.is_allowed_or_add_warning(name, &path, presence));
                     for (name, entry) in entries {
-                        self.filter_object(nested, entry, &path.key(name), is_computed);
+                        self.filter_object(nested, entry, &path.key(name), presence);
                     }
                 }
                 _ => {}
@@ -128,37 +128,45 @@ impl UnsafeStringFilter<'_> {
         }
     }
 
-    fn filter_plain_value(&mut self, value: &mut Value, path: &Path, is_computed: bool) {
+    fn filter_plain_value(&mut self, value: &mut Value, path: &Path, presence: Presence) {
         match value {
-            Value::String(found)
-                if is_computed && self.reason_to_withhold(found) == Some(UnsafeTextError::ControlsTerminal) =>
+            Value::String(text)
+                if presence == Presence::Computed
+                    && self.reason_to_withhold(text) == Some(UnsafeTextError::ControlsTerminal) =>
             {
-                *found = terminal_text_sanitizing::sanitize_state_string(found)
+                *text = terminal_text_sanitizing::sanitize_state_string(text)
             }
-            Value::String(found) if !self.is_allowed_or_add_warning(found, path, is_computed) => *value = Value::Null,
+            Value::String(text) if !self.is_allowed_or_add_warning(text, path, presence) => *value = Value::Null,
             Value::List(items) => items
                 .iter_mut()
-                .for_each(|item| self.filter_plain_value(item, path, is_computed)),
+                .for_each(|item| self.filter_plain_value(item, path, presence)),
             Value::Map(entries) => {
-                entries.retain(|name, _| self.is_allowed_or_add_warning(name, path, is_computed));
+                entries.retain(|name, _| self.is_allowed_or_add_warning(name, path, presence));
                 for (name, entry) in entries {
-                    self.filter_plain_value(entry, &path.key(name), is_computed);
+                    self.filter_plain_value(entry, &path.key(name), presence);
                 }
             }
             _ => {}
         }
     }
 
-    fn reason_to_withhold(&self, found: &str) -> Option<UnsafeTextError> {
-        let flaw = controls_terminal(found).then_some(UnsafeTextError::ControlsTerminal);
-        flaw.or_else(|| as_safe_text(found.as_bytes()).err())
-            .filter(|_| !contains_string(self.exempt_user_values, found))
+    fn reason_to_withhold(&self, text: &str) -> Option<UnsafeTextError> {
+        let flaw = if controls_terminal(text) {
+            UnsafeTextError::ControlsTerminal
+        } else {
+            as_safe_text(text.as_bytes()).err()?
+        };
+        let is_exempt = contains_string(self.exempt_user_values, text);
+        (!is_exempt).then_some(flaw)
     }
 
     /// Returns whether the string may go into the state, and adds a warning if not. The warning does not quote the
     /// string, since it may be a secret.
-    fn is_allowed_or_add_warning(&mut self, found: &str, path: &Path, is_computed: bool) -> bool {
-        let Some(flaw) = self.reason_to_withhold(found).filter(|_| !is_computed) else {
+    fn is_allowed_or_add_warning(&mut self, text: &str, path: &Path, presence: Presence) -> bool {
+        if presence == Presence::Computed {
+            return true;
+        }
+        let Some(flaw) = self.reason_to_withhold(text) else {
             return true;
         };
         let detail = format!(
@@ -177,7 +185,7 @@ impl UnsafeStringFilter<'_> {
 
 fn contains_string(value: &Value, text: &str) -> bool {
     match value {
-        Value::String(own) => own == text,
+        Value::String(string) => string == text,
         Value::List(items) => items.iter().any(|item| contains_string(item, text)),
         Value::Map(entries) => entries
             .iter()

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::destination::SnapshotDestination;
-use crate::host::platform::{create_private, create_private_folder, delete_left_over, is_written, sync_folder};
+use crate::host::platform::{create_private, create_private_folder, delete_left_over, file_in_use_error, sync_folder};
 
 /// A temporary file that is being written. It is deleted when dropped, unless it was persisted.
 pub struct DraftFile {
@@ -17,8 +17,8 @@ pub struct DraftFile {
 
 impl DraftFile {
     /// Creates a draft in the destination's directory, and removes the leftover of a killed run if needed.
-    pub fn create_in_destination(place: &SnapshotDestination, cluster: &str) -> io::Result<Self> {
-        let (folder, name) = match place {
+    pub fn create_in_destination(destination: &SnapshotDestination, cluster: &str) -> io::Result<Self> {
+        let (folder, name) = match destination {
             SnapshotDestination::File(path) => {
                 let path = Path::new(path);
                 let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
@@ -39,7 +39,7 @@ impl DraftFile {
                 }
             }
         }
-        Err(is_written(&path))
+        Err(file_in_use_error(&path))
     }
 
     /// Creates a draft in the system's temporary directory.
@@ -52,18 +52,18 @@ impl DraftFile {
         })
     }
 
-    /// Creates a temporary file that `convert` fills from the file `from`, on a thread that may block.
+    /// Creates a temporary file that `convert` fills from the file `source`, on a thread that may block.
     pub async fn create_by_converting<E: From<io::Error> + Send + 'static>(
-        from: &Path,
+        source: &Path,
         convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
     ) -> Result<Self, E> {
-        let made = Self::create_in_system_temp_dir()?;
-        let from = from.to_owned();
-        let into = made.writer()?;
-        tokio::task::spawn_blocking(move || convert(&from, into))
+        let draft = Self::create_in_system_temp_dir()?;
+        let source = source.to_owned();
+        let output = draft.writer()?;
+        tokio::task::spawn_blocking(move || convert(&source, output))
             .await
             .map_err(io::Error::from)??;
-        Ok(made)
+        Ok(draft)
     }
 
     pub fn writer(&self) -> io::Result<File> {
@@ -76,11 +76,11 @@ impl DraftFile {
     }
 
     /// Renames the draft to its final path, and syncs the file and its directory to disk.
-    pub fn persist(mut self, place: &Path) -> io::Result<()> {
+    pub fn persist(mut self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::rename(&self.path, place)?;
+        fs::rename(&self.path, destination)?;
         self.persisted = true;
-        sync_folder(&parent_dir(place))
+        sync_folder(&parent_dir(destination))
     }
 }
 

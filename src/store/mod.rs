@@ -67,7 +67,7 @@ pub trait Store: Send + Sync {
     fn is_directory_path(&self, path: &str) -> bool;
 
     /// Creates the temporary local file that [`Self::store_atomically`] stores once it is complete.
-    fn create_draft_file(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
+    fn create_draft_file(&self, destination: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
 
     /// Stores the draft at the path `file`, atomically. Returns its [`SnapshotMetadata::write_id`].
     async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>>;
@@ -105,7 +105,7 @@ impl dyn Store {
         cluster: &str,
         now: OffsetDateTime,
     ) -> io::Result<Vec<ListedSnapshot>> {
-        let listed = self.list_files(folder).await?.into_iter().filter_map(|(path, size)| {
+        let snapshots = self.list_files(folder).await?.into_iter().filter_map(|(path, size)| {
             Some(ListedSnapshot {
                 name: SnapshotName::parse(cluster, path.rsplit('/').next()?)
                     .filter(|name| name.taken_at <= now + MAX_CLOCK_SKEW)?,
@@ -114,44 +114,52 @@ impl dyn Store {
                 is_in_subdirectory: path.contains('/'),
             })
         });
-        let mut listed: Vec<ListedSnapshot> = listed.collect();
-        listed.sort();
-        Ok(listed)
+        let mut snapshots: Vec<ListedSnapshot> = snapshots.collect();
+        snapshots.sort();
+        Ok(snapshots)
     }
 
-    /// Deletes the cluster's snapshots that exceed `retention`, but never `own` or those in subdirectories. Snapshots
-    /// from before `since` belong to an earlier cluster, and stay.
+    /// Deletes the cluster's snapshots that exceed `retention`, but never `new_snapshot` or those in subdirectories.
+    /// Snapshots from before `since` belong to an earlier cluster, and stay.
     pub async fn prune(
         &self,
-        place: &SnapshotDestination,
+        destination: &SnapshotDestination,
         (cluster, since): (&str, Option<OffsetDateTime>),
         retention: Retention,
-        own: &str,
+        new_snapshot: &str,
     ) -> io::Result<PruneResult> {
-        let (SnapshotDestination::Directory(folder), true) = (place, retention != Retention::default()) else {
+        let SnapshotDestination::Directory(folder) = destination else {
             return Ok(PruneResult::default());
         };
+        if retention == Retention::default() {
+            return Ok(PruneResult::default());
+        }
+
         let now = clock::now();
-        let (earlier, listed): (Vec<ListedSnapshot>, Vec<ListedSnapshot>) = self
+        let (earlier_snapshots, snapshots): (Vec<ListedSnapshot>, Vec<ListedSnapshot>) = self
             .list_snapshots(folder, cluster, now)
             .await?
             .into_iter()
-            .filter(|one| !one.is_in_subdirectory)
-            .partition(|one| since.is_some_and(|since| one.name.taken_at < since));
-        let aged = listed
-            .into_iter()
-            .map(|one| ((now - one.name.taken_at).try_into().unwrap_or_default(), one.path));
+            .filter(|snapshot| !snapshot.is_in_subdirectory)
+            .partition(|snapshot| since.is_some_and(|since| snapshot.name.taken_at < since));
+        let ages_and_paths = snapshots.into_iter().map(|snapshot| {
+            (
+                (now - snapshot.name.taken_at).try_into().unwrap_or_default(),
+                snapshot.path,
+            )
+        });
+
         let mut deleted_paths = Vec::new();
-        for file in retention.snapshots_to_delete(aged.collect()) {
-            if file != own && !self.is_protected_from_pruning(&file).await? {
+        for file in retention.snapshots_to_delete(ages_and_paths.collect()) {
+            if file != new_snapshot && !self.is_protected_from_pruning(&file).await? {
                 self.delete(&file).await?;
                 deleted_paths.push(file);
             }
         }
-        let earlier = earlier.len();
+
         Ok(PruneResult {
             deleted_paths,
-            earlier_cluster_snapshots_kept: earlier,
+            earlier_cluster_snapshots_kept: earlier_snapshots.len(),
         })
     }
 }

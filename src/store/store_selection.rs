@@ -78,27 +78,32 @@ impl Stores {
             path: file.to_owned(),
             source,
         };
-        let mut temporary = self
+        let mut temporary_file = self
             .store_for_path(file)
             .download_if_remote(file)
             .await
             .map_err(unreadable)?;
-        let mut local = temporary.as_ref().map_or(file.as_ref(), DraftFile::path).to_owned();
-        if is_encrypted(&local) {
+        let mut local_path = temporary_file
+            .as_ref()
+            .map_or(file.as_ref(), DraftFile::path)
+            .to_owned();
+        if is_encrypted(&local_path) {
             let identity = self.age_identity.clone();
-            let plain =
-                DraftFile::create_by_converting(&local, move |from, into| decrypt(from, into, identity.as_ref())).await;
-            let plain = plain.map_err(|error| unreadable(std::io::Error::other(error)))?;
-            local = temporary.insert(plain).path().to_owned();
+            let plaintext = DraftFile::create_by_converting(&local_path, move |input, output| {
+                decrypt(input, output, identity.as_ref())
+            })
+            .await;
+            let plaintext = plaintext.map_err(|error| unreadable(std::io::Error::other(error)))?;
+            local_path = temporary_file.insert(plaintext).path().to_owned();
         }
-        let path = local.clone();
-        let facts = tokio::task::spawn_blocking(move || snapshot::read_and_verify(&path)).await;
+        let path = local_path.clone();
+        let verification = tokio::task::spawn_blocking(move || snapshot::read_and_verify(&path)).await;
         Ok(VerifiedLocalSnapshot {
-            snapshot_info: facts
+            snapshot_info: verification
                 .map_err(|error| unreadable(error.into()))?
                 .map_err(|error| error.with_path(file))?,
-            file: local,
-            _temporary_file: temporary,
+            file: local_path,
+            _temporary_file: temporary_file,
         })
     }
 }

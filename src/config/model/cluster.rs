@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::core::membership::leadership::LeaderPreference;
-use crate::core::topology::{Server, TopologyError};
+use crate::core::topology::{
+    ClusterName, Domain, PeerAddressError, Scheme, Server, Topology, TopologyError, raft_timing,
+};
 use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
 use crate::config::field::Field;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 pub use crate::config::schema::cluster::{CaModel, ClusterCas, ClusterModel, RestoreModel, TlsModel};
-use crate::core::topology::{ClusterName, Domain, PeerAddressError, Scheme, Topology, raft_timing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;

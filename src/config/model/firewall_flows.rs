@@ -118,7 +118,7 @@ impl FlowEndpoints<'_> {
     ) {
         let (source_name, source_server) = self.source_name_and_server;
         let (destination_name, destination_server) = self.destination_name_and_server;
-        let key = format!("{} {} from {source_label}", destination_name, service.purpose_label);
+        let key = format!("{destination_name} {} from {source_label}", service.purpose_label);
         let flow = object!(FLOW {
             from: source_name,
             from_network: source_server.get(SERVER.network()).clone(),

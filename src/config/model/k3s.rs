@@ -10,8 +10,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 pub use crate::config::schema::k3s::{DEFAULT_VIRTUAL_ADDRESS_POOL, ExternalDatastoreModel, K3sClusterModel};
 use crate::config::schema::server::SERVER;
-use crate::core::topology::Server;
-use crate::core::topology::{K3sAddressTranslation, ServerName, Topology, VirtualAddressPool};
+use crate::core::topology::{K3sAddressTranslation, Server, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
@@ -229,13 +228,13 @@ mod tests {
 
     #[test]
     fn another_port_is_the_same_datastore() {
-        let path = |endpoint: &str| Value::object([("endpoint", endpoint.into())]);
-        let before = path("https://127.0.0.1:2379");
+        let at = |endpoint: &str| Value::object([("endpoint", endpoint.into())]);
+        let before = at("https://127.0.0.1:2379");
         for (same, after) in [
-            (true, path("https://127.0.0.1:2389")),
-            (true, path("https://127.0.0.1:2379, https://127.0.0.1:2389")),
-            (false, path("https://10.0.0.2:2379")),
-            (false, path("postgres://k3s@127.0.0.1:5432/k3s")),
+            (true, at("https://127.0.0.1:2389")),
+            (true, at("https://127.0.0.1:2379, https://127.0.0.1:2389")),
+            (false, at("https://10.0.0.2:2379")),
+            (false, at("postgres://k3s@127.0.0.1:5432/k3s")),
             (false, Value::Null),
         ] {
             assert_eq!(is_same_datastore(&before, &after), same);
@@ -244,16 +243,16 @@ mod tests {
 
     #[test]
     fn changed_members_under_one_ca_are_the_same_datastore() {
-        let path =
+        let at =
             |endpoint: Value, authority: &str| Value::object([("endpoint", endpoint), ("ca_file", authority.into())]);
-        let before = path("https://a1.main:2379,https://b1.main:2379".into(), "ca");
+        let before = at("https://a1.main:2379,https://b1.main:2379".into(), "ca");
         for (same, after) in [
-            (true, path("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
-            (false, path("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
-            (true, path(Value::Unknown, "ca")),
-            (false, path("https://a1.main:2379,https://c1.main:2379".into(), "other")),
-            (false, path("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
-            (false, path("https://a1.other:2379".into(), "ca")),
+            (true, at("https://a1.main:2379,https://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.main:2379,https://x1.other:2379".into(), "ca")),
+            (true, at(Value::Unknown, "ca")),
+            (false, at("https://a1.main:2379,https://c1.main:2379".into(), "other")),
+            (false, at("https://a1.main:2379,http://c1.main:2379".into(), "ca")),
+            (false, at("https://a1.other:2379".into(), "ca")),
         ] {
             assert_eq!(is_same_datastore(&before, &after), same, "{after:?}");
         }

@@ -358,8 +358,8 @@ mod tests {
         let less = private_state.without_flag(PrivateFlag::PlanCreatesResource);
         assert!(!less.has_flag(PrivateFlag::PlanCreatesResource) && less.has_flag(PrivateFlag::PlanKeepsCluster));
         assert_eq!(PrivateState::default().encode(), b"", "nothing to keep");
-        for flag in PrivateFlag::ALL {
-            let one = PrivateState::default().with_flag(flag);
+        for note in PrivateFlag::ALL {
+            let one = PrivateState::default().with_flag(note);
             assert_eq!(PrivateState::decode(&one.encode()), one);
         }
     }

@@ -74,52 +74,46 @@ mod tests {
         Value::object([("servers", Value::Map(servers.iter().map(server).collect()))])
     }
 
-    fn moved_name_pairs(prior_servers: &[(&str, u8)], planned_servers: &[(&str, u8)]) -> Vec<(String, String)> {
-        names_moved_to_other_servers_machines(
-            &cluster_with_servers(prior_servers),
-            &cluster_with_servers(planned_servers),
-        )
-        .into_iter()
-        .collect()
+    fn moved_name_pairs(before: &[(&str, u8)], after: &[(&str, u8)]) -> Vec<(String, String)> {
+        names_moved_to_other_servers_machines(&cluster_with_servers(before), &cluster_with_servers(after))
+            .into_iter()
+            .collect()
     }
 
     #[test]
     fn removing_the_first_of_a_count_shifts_all_names() {
         let pair = |one: &str, other: &str| (one.to_owned(), other.to_owned());
-        let prior_servers = [("s0", 10), ("s1", 11), ("s2", 12)];
+        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
         assert_eq!(
-            moved_name_pairs(&prior_servers, &[("s0", 11), ("s1", 12)]),
+            moved_name_pairs(&before, &[("s0", 11), ("s1", 12)]),
             [pair("s0", "s1"), pair("s1", "s2")]
         );
         assert_eq!(
-            moved_name_pairs(&prior_servers, &[("s0", 11), ("s1", 10), ("s2", 12)]),
+            moved_name_pairs(&before, &[("s0", 11), ("s1", 10), ("s2", 12)]),
             [pair("s0", "s1"), pair("s1", "s0")]
         );
         // A second name for a machine that keeps its first one.
         assert_eq!(
-            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
+            moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("s2", 12), ("t", 11)]),
             [pair("t", "s1")]
         );
     }
 
     #[test]
     fn plain_renames_and_new_machines_shift_no_name() {
-        let prior_servers = [("s0", 10), ("s1", 11), ("s2", 12)];
-        assert_eq!(moved_name_pairs(&prior_servers, &[("s1", 11), ("s2", 12)]), []);
-        assert_eq!(
-            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 11), ("t", 12)]),
-            []
-        );
+        let before = [("s0", 10), ("s1", 11), ("s2", 12)];
+        assert_eq!(moved_name_pairs(&before, &[("s1", 11), ("s2", 12)]), []);
+        assert_eq!(moved_name_pairs(&before, &[("s0", 10), ("s1", 11), ("t", 12)]), []);
         assert!(renames_a_machine(
-            &cluster_with_servers(&prior_servers),
+            &cluster_with_servers(&before),
             &cluster_with_servers(&[("s0", 10), ("s1", 11), ("t", 12)])
         ));
         assert_eq!(
-            moved_name_pairs(&prior_servers, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
+            moved_name_pairs(&before, &[("s0", 10), ("s1", 21), ("s2", 12), ("t", 13)]),
             []
         );
         assert!(!renames_a_machine(
-            &cluster_with_servers(&prior_servers),
+            &cluster_with_servers(&before),
             &cluster_with_servers(&[("s0", 10), ("s1", 21), ("t", 13)])
         ));
     }

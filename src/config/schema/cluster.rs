@@ -346,7 +346,8 @@ fn check_bump_revision(value: &Value) -> Option<Diagnostic> {
     checks::check_whole_number(value, 0..=1_000_000_000_000_000, "Invalid bump_revision", detail)
 }
 
-/// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by `extra_attributes`.
+/// The nested attributes of another block's `cluster` argument: `name`, `servers` and `tls`, followed by
+/// `extra_attributes`.
 pub fn cluster_argument_with(extra_attributes: impl IntoIterator<Item = Attribute>) -> Vec<Attribute> {
     let name = CLUSTER.name().optional_input_schema().required();
     [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()]

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::SshConfigError;
 use super::openssh_paths::{self as paths, path_with_suffix};
+use crate::host::known_hosts::DEFAULT_PORT;
 use crate::host::platform::with_home;
 use crate::host::server_text_sanitizing::to_single_line;
 
@@ -223,7 +224,7 @@ impl OpenSshHostSettings {
 
     /// Expands the common tokens of ssh_config(5), such as `%h`, in `line`. Other tokens stay as they are.
     fn expand_tokens(&self, line: &str, original_host: &str) -> String {
-        let port = self.port.unwrap_or(super::DEFAULT_PORT).to_string();
+        let port = self.port.unwrap_or(DEFAULT_PORT).to_string();
         let mut text = String::new();
         let mut characters = line.chars();
         while let Some(character) = characters.next() {

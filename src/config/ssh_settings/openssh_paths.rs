@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn paths_with_spaces_stay_whole() {
-        let files = ["/home/John Doe/known", "/a  b /c", "near"];
+        let there = ["/home/John Doe/known", "/a  b /c", "near"];
         for desired in [
             &["/home/John Doe/known", "/home/John Doe/known2"][..],
             &["/not there/known", "near", "/a  b /c", "/etc/ssh/known"],
         ] {
             let paths = split_path_list(&desired.join(" "), |path| {
-                files.iter().any(|file| Path::new(file) == path)
+                there.iter().any(|one| Path::new(one) == path)
             });
             assert_eq!(paths, desired.iter().map(PathBuf::from).collect::<Vec<_>>());
         }

@@ -29,25 +29,25 @@ impl SshConnectionPool {
         &'a self,
         bastion: &'a SshTarget,
         target: &'a SshTarget,
-        until: Instant,
+        deadline: Instant,
         status: Arc<ConnectionStatus>,
     ) -> Pin<Box<dyn Future<Output = Result<SessionSocket, ConnectError>> + Send + 'a>> {
         Box::pin(async move {
             let server = || target.to_string();
-            let in_bastion = |source| ConnectError::BastionConnectionFailed {
+            let bastion_error = |source| ConnectError::BastionConnectionFailed {
                 server: server(),
                 source: Box::new(source),
             };
-            let refused = |detail: String| ConnectError::BastionCannotReachServer {
+            let unreachable_error = |detail: String| ConnectError::BastionCannotReachServer {
                 server: server(),
                 bastion: bastion.to_string(),
                 detail,
             };
-            let opened = self
-                .open_bastion_tunnel(bastion, target, until)
+            let attempt = self
+                .open_bastion_tunnel(bastion, target, deadline)
                 .await
-                .map_err(in_bastion)?;
-            let (connection, tunnel) = opened.ok_or_else(|| refused("no answer in time".to_owned()))?;
+                .map_err(bastion_error)?;
+            let (connection, tunnel) = attempt.ok_or_else(|| unreachable_error("no answer in time".to_owned()))?;
             if let Err(TunnelError::Refused {
                 detail,
                 is_forwarding_prohibited: true,
@@ -62,14 +62,14 @@ impl SshConnectionPool {
                 });
             }
             let tunnel = tunnel.map_err(|error| match error {
-                TunnelError::Connect(source) => in_bastion(source),
+                TunnelError::Connect(source) => bastion_error(source),
                 TunnelError::Refused { detail, .. } if ["127.0.0.1", "localhost"].contains(&target.host.as_str()) => {
-                    refused(detail + SSH_LINK_DOWN_HINT)
+                    unreachable_error(detail + SSH_LINK_DOWN_HINT)
                 }
-                TunnelError::Refused { detail, .. } => refused(detail),
+                TunnelError::Refused { detail, .. } => unreachable_error(detail),
                 TunnelError::Cancelled { .. } => ConnectError::Cancelled { server: server() },
             })?;
-            SessionSocket::spawn_relay_to(tunnel, status).map_err(|error| refused(error.to_string()))
+            SessionSocket::spawn_relay_to(tunnel, status).map_err(|error| unreachable_error(error.to_string()))
         })
     }
 
@@ -79,40 +79,43 @@ impl SshConnectionPool {
         &self,
         bastion: &SshTarget,
         target: &SshTarget,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Option<(Connection, Result<Tunnel, TunnelError>)>, ConnectError> {
-        let shared = self.get_or_create_entry(bastion);
-        let own = self.get_or_create_entry(target);
-        let Ok(turn) = timeout_at(until, shared.bastion_tunnel_opening_lock.lock()).await else {
+        let bastion_entry = self.get_or_create_entry(bastion);
+        let target_entry = self.get_or_create_entry(target);
+        let Ok(turn) = timeout_at(deadline, bastion_entry.bastion_tunnel_opening_lock.lock()).await else {
             return Ok(None);
         };
         let options = ConnectOptions {
-            timeout: until.saturating_duration_since(Instant::now()),
+            timeout: deadline.saturating_duration_since(Instant::now()),
             retry_until_timeout: false,
         };
         let host = self.connect_in_role(bastion, options, ConnectionRole::Bastion).await?;
-        let stalled = own
+        let blocked_connection = target_entry
             .bastion_connection_blocked_by_dial
             .lock()
             .await
             .clone()
-            .filter(|kept| kept.ssh.status().close_reason().is_none());
-        let (connection, turn) = match stalled {
-            Some(kept) => {
+            .filter(|connection| connection.ssh.status().close_reason().is_none());
+        let (connection, turn) = match blocked_connection {
+            Some(connection) => {
                 drop(turn);
-                (kept, None)
+                (connection, None)
             }
             None => (host.reuse_or_reconnect().await?, Some(turn)),
         };
-        let until = until.min(Instant::now() + DIAL_TIMEOUT);
-        let mut opening = pin!(host.open_tunnel_over(connection.clone(), &target.host, target.port));
+        let deadline = deadline.min(Instant::now() + DIAL_TIMEOUT);
+        let mut open_tunnel = pin!(host.open_tunnel_over(connection.clone(), &target.host, target.port));
         if let Some(_turn) = turn {
-            if let Ok(tunnel) = timeout(MAX_SHARED_BASTION_BLOCKING_TIME, &mut opening).await {
+            if let Ok(tunnel) = timeout(MAX_SHARED_BASTION_BLOCKING_TIME, &mut open_tunnel).await {
                 return Ok(Some((connection, tunnel)));
             }
-            *shared.connection.lock().await = None;
-            *own.bastion_connection_blocked_by_dial.lock().await = Some(connection.clone());
+            *bastion_entry.connection.lock().await = None;
+            *target_entry.bastion_connection_blocked_by_dial.lock().await = Some(connection.clone());
         }
-        Ok(timeout_at(until, opening).await.ok().map(|tunnel| (connection, tunnel)))
+        Ok(timeout_at(deadline, open_tunnel)
+            .await
+            .ok()
+            .map(|tunnel| (connection, tunnel)))
     }
 }

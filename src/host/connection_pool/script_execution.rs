@@ -28,8 +28,8 @@ impl Host {
 
     /// The time until the caller's deadline. Zero if there is no deadline.
     pub(in crate::host) fn time_until_deadline(&self) -> Duration {
-        let left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        self.operation_deadline.map_or(Duration::ZERO, left)
+        let time_until = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
+        self.operation_deadline.map_or(Duration::ZERO, time_until)
     }
 
     /// The server's clock offset, as last measured. `None` before the first script.
@@ -60,14 +60,14 @@ impl Host {
             let shell = RootShell::new(ssh, self.target.sudo.clone(), self.pool.cancelled.clone());
             shell.run(script.clone(), MIN_WAIT_FOR_EARLIER_SCRIPTS).await
         };
-        let ran = match run_on(self.reuse_or_reconnect().await?.ssh).await {
+        let result = match run_on(self.reuse_or_reconnect().await?.ssh).await {
             // Its SSH server may allow one session for each connection.
             Err(ShellError::ConnectionLost {
                 script_was_sent: false, ..
             }) => run_on(self.open_extra_connection().await?).await,
-            ran => ran,
+            result => result,
         };
-        ran.map_err(|error| self.to_run_error(script.title(), error))
+        result.map_err(|error| self.to_run_error(script.title(), error))
     }
 
     /// Runs a script as root, after those that are queued already, whatever its exit code. It costs one round trip (the
@@ -83,22 +83,25 @@ impl Host {
         tracing::debug!(server = %self.target, "{}", script.title());
         #[cfg(feature = "acceptance")]
         crate::host::script_recorder::record(&self.target, script);
-        let mut sent = script.clone().extend_timeout_unless_fixed(self.time_until_deadline());
+        let mut final_script = script.clone().extend_timeout_unless_fixed(self.time_until_deadline());
         if self.clock_offset().is_none() {
-            sent = sent.with_server_time_report();
+            final_script = final_script.with_server_time_report();
         }
-        let mut running = connection
+        let mut execution = connection
             .shell
-            .run(sent, self.time_until_deadline().max(MIN_WAIT_FOR_EARLIER_SCRIPTS))
+            .run(
+                final_script,
+                self.time_until_deadline().max(MIN_WAIT_FOR_EARLIER_SCRIPTS),
+            )
             .boxed();
-        let ran = match tokio::time::timeout(LONG_STEP, &mut running).await {
-            Ok(ran) => ran,
+        let result = match tokio::time::timeout(LONG_STEP, &mut execution).await {
+            Ok(result) => result,
             Err(_) => {
                 tracing::info!("{}: still {}", self.target, script.title());
-                running.await
+                execution.await
             }
         };
-        let output = ran.map_err(|error| self.to_run_error(script.title(), error))?;
+        let output = result.map_err(|error| self.to_run_error(script.title(), error))?;
         if let Some(offset) = ClockOffset::from_one_reported_time(&output, clock::system_time()) {
             *self
                 .pool_entry
@@ -108,10 +111,10 @@ impl Host {
         }
         match output.reported_values_error() {
             None => Ok(output),
-            Some(fault) => Err(RunError::InvalidReportedValues {
+            Some(error) => Err(RunError::InvalidReportedValues {
                 server: self.target.to_string(),
                 script_title: script.title().to_owned(),
-                parse_error: fault.clone(),
+                parse_error: error.clone(),
             }),
         }
     }

@@ -42,18 +42,18 @@ pub(super) fn add_steps_to_resolve_dns_names(script: Script, topology: &Topology
 }
 
 fn peer_endpoints_of_dns_named_servers(topology: &Topology) -> String {
-    let named = topology
+    let servers = topology
         .servers()
         .values()
         .filter(|server| server.public_dns_name().is_some());
-    let places = named.map(|server| {
+    let endpoints = servers.map(|server| {
         format!(
             "{}:{}",
             topology.domain().stable_dns_name_of(&server.name),
             server.peer_port
         )
     });
-    places.collect::<Vec<String>>().join(" ")
+    endpoints.collect::<Vec<String>>().join(" ")
 }
 
 fn lookup_script_path(cluster: &ClusterName) -> String {
@@ -105,12 +105,8 @@ pub(super) fn add_install_steps(script: Script, topology: &Topology) -> Script {
         .write_file(&FileToWrite::owned_by_root(
             service,
             0o644,
-            self::render_service_unit(cluster),
+            render_service_unit(cluster),
         ))
-        .write_file(&FileToWrite::owned_by_root(
-            timer,
-            0o644,
-            self::render_timer_unit(cluster),
-        ))
+        .write_file(&FileToWrite::owned_by_root(timer, 0o644, render_timer_unit(cluster)))
         .line(include_str!("look_up/begin.sh"))
 }

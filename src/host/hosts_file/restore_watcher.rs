@@ -36,7 +36,7 @@ pub fn unit_paths(cluster: &ClusterName) -> [String; 2] {
 pub fn render_units(cluster: &ClusterName, guard: &str) -> [(String, String); 2] {
     let [service, path] = unit_paths(cluster);
     let description = format!("Puts the names of the etcd cluster {cluster} back into {PATH}");
-    let keeper = Unit::service(description, StartedWhen::Exited)
+    let restorer = Unit::service(description, StartedWhen::Exited)
         // At a limit, the watcher would give up too. The script pauses before it ends instead.
         .without_start_limit()
         .exec_start(format!("/bin/sh {guard} keep-names"))
@@ -50,5 +50,5 @@ pub fn render_units(cluster: &ClusterName, guard: &str) -> [(String, String); 2]
         });
     let description = format!("Waits for changes of {PATH}, for the names of the etcd cluster {cluster}");
     let watcher = Unit::path_watcher(description, PATH);
-    [(service, keeper.to_string()), (path, watcher.to_string())]
+    [(service, restorer.to_string()), (path, watcher.to_string())]
 }

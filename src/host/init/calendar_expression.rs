@@ -1,6 +1,8 @@
 //! Checks systemd's calendar expressions without systemd, so that a wrong one fails in the plan. The server's systemd
 //! makes the final check.
 
+use anyhow::{Context as _, Result, bail};
+
 /// Short names for a whole expression (`calendar_spec_from_string` in systemd's `shared/calendarspec.c`).
 const SHORTHANDS: [&str; 12] = [
     "minutely",
@@ -31,17 +33,17 @@ const WEEKDAYS: [&str; 7] = [
 /// # Errors
 ///
 /// A message with the reason, if systemd would reject the expression.
-pub fn check(text: &str) -> Result<(), String> {
-    let known = |c: char| c.is_ascii_alphanumeric() || " *,-/.:~_+".contains(c);
-    if let Some(other) = text.chars().find(|c| !known(*c)) {
-        return Err(format!("{other:?} is not allowed in a calendar expression"));
+pub fn check(text: &str) -> Result<()> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || " *,-/.:~_+".contains(c);
+    if let Some(character) = text.chars().find(|c| !is_allowed(*c)) {
+        bail!("{character:?} is not allowed in a calendar expression");
     }
     if text.trim() != text {
-        return Err("it begins or ends with a space".to_owned());
+        bail!("it begins or ends with a space");
     }
     let mut words: Vec<&str> = text.split(' ').filter(|word| !word.is_empty()).collect();
     if words.is_empty() {
-        return Err("it is empty".to_owned());
+        bail!("it is empty");
     }
     // Only the server knows which time zones are valid.
     if words.len() > 1 && words.last().is_some_and(|word| starts_with_letter(word)) {
@@ -57,16 +59,14 @@ pub fn check(text: &str) -> Result<(), String> {
         check_weekdays(days)?;
     }
     if let Some(date) = words.next_if(|word| !word.contains(':')) {
-        self::check_date(date)?;
+        check_date(date)?;
     }
     if let Some(time) = words.next() {
-        self::check_time(time)?;
+        check_time(time)?;
     }
     match words.next() {
         None => Ok(()),
-        Some(word) => Err(format!(
-            "{word:?} is one part too many. The order is weekdays, date, time and time zone"
-        )),
+        Some(word) => bail!("{word:?} is one part too many. The order is weekdays, date, time and time zone"),
     }
 }
 
@@ -74,37 +74,35 @@ fn starts_with_letter(word: &str) -> bool {
     word.starts_with(|c: char| c.is_ascii_alphabetic())
 }
 
-fn check_weekdays(text: &str) -> Result<(), String> {
-    let day = |name: &str| {
+fn check_weekdays(text: &str) -> Result<()> {
+    let day_number = |name: &str| {
         let name = name.to_ascii_lowercase();
-        let found = WEEKDAYS.iter().position(|day| *day == name || day[..3] == name);
-        found.ok_or_else(|| format!("{name:?} is neither a weekday nor one of {}", SHORTHANDS.join(", ")))
+        let index = WEEKDAYS.iter().position(|day| *day == name || day[..3] == name);
+        index.with_context(|| format!("{name:?} is neither a weekday nor one of {}", SHORTHANDS.join(", ")))
     };
     // A comma may be behind them.
     for part in text.strip_suffix(',').unwrap_or(text).split(',') {
-        match part.split_once("..").or_else(|| part.split_once('-')) {
-            None => drop(day(part)?),
-            Some((first, last)) if day(first)? > day(last)? => {
-                return Err(format!("{part:?} runs backwards: a week begins with Monday"));
-            }
-            Some(_) => {}
+        let (first, last) = part
+            .split_once("..")
+            .or_else(|| part.split_once('-'))
+            .unwrap_or((part, part));
+        if day_number(first)? > day_number(last)? {
+            bail!("{part:?} runs backwards: a week begins with Monday");
         }
     }
     Ok(())
 }
 
-fn check_date(text: &str) -> Result<(), String> {
+fn check_date(text: &str) -> Result<()> {
     let parts: Vec<&str> = text.split(['-', '~']).collect();
     // A tilde counts days from the end of the month, so it can only be before the day.
-    let marks: Vec<char> = text.chars().filter(|c| matches!(c, '-' | '~')).collect();
-    let from_end = marks.last() == Some(&'~');
+    let separators: Vec<char> = text.chars().filter(|c| matches!(c, '-' | '~')).collect();
+    let from_end = separators.last() == Some(&'~');
     let (year, month, day) = match parts[..] {
         [month, day] => (None, month, day),
-        [year, month, day] if marks[0] == '-' => (Some(year), month, day),
+        [year, month, day] if separators[0] == '-' => (Some(year), month, day),
         _ => {
-            return Err(format!(
-                "{text:?} is not a date. Write year-month-day or month-day, such as *-*-01"
-            ));
+            bail!("{text:?} is not a date. Write year-month-day or month-day, such as *-*-01");
         }
     };
     if let Some(year) = year {
@@ -117,21 +115,17 @@ fn check_date(text: &str) -> Result<(), String> {
     // systemd lowers the limit by three days for each item of the list (`chain_valid`).
     match DAY.max.checked_sub(3 * day.split(',').count() as u64) {
         Some(max) => CalendarField { max, ..DAY_FROM_END }.check(day),
-        None => Err(format!(
-            "{day:?} has more days from the end of the month than systemd accepts"
-        )),
+        None => bail!("{day:?} has more days from the end of the month than systemd accepts"),
     }
 }
 
-fn check_time(text: &str) -> Result<(), String> {
+fn check_time(text: &str) -> Result<()> {
     let parts: Vec<&str> = text.split(':').collect();
     let (hour, minute, second) = match parts[..] {
         [hour, minute] => (hour, minute, "0"),
         [hour, minute, second] => (hour, minute, second),
         _ => {
-            return Err(format!(
-                "{text:?} is not a time. Write hour:minute or hour:minute:second, such as *:0/15"
-            ));
+            bail!("{text:?} is not a time. Write hour:minute or hour:minute:second, such as *:0/15");
         }
     };
     HOUR.check(hour)?;
@@ -180,7 +174,7 @@ const fn calendar_field(name: &'static str, min: u64, max: u64) -> CalendarField
 impl CalendarField {
     /// Validates one field of a calendar expression: `*`, or a comma-separated list of numbers and ranges, each with an
     /// optional `/step`.
-    fn check(&self, text: &str) -> Result<(), String> {
+    fn check(&self, text: &str) -> Result<()> {
         if text == "*"
             || text
                 .split(',')
@@ -190,15 +184,15 @@ impl CalendarField {
         }
         let Self { name, min, max, .. } = self;
         let max = max / self.steps_per_unit;
-        Err(format!(
+        bail!(
             "{text:?} is not a valid {name}. It has to be *, or numbers from {min} to {max}, such as {min}, {min}..{max} or {min}/5. The first \
              repetition has to come before the end"
-        ))
+        )
     }
 
     fn accepts_number_or_range(&self, part: &str) -> Option<bool> {
-        let (range, again) = match part.split_once('/') {
-            Some((range, again)) => (range, Some(self.parse_number(again)?)),
+        let (range, step) = match part.split_once('/') {
+            Some((range, step)) => (range, Some(self.parse_number(step)?)),
             None => (part, None),
         };
         let (first, last) = match range.split_once("..") {
@@ -206,20 +200,20 @@ impl CalendarField {
             None => (range, None),
         };
         let first = self.expand_two_digit_year(self.parse_number(first)?);
-        let again = match (again, last) {
+        let step = match (step, last) {
             (Some(0), _) => return None,
-            (Some(again), _) => again,
+            (Some(step), _) => step,
             // A range of seconds without a step repeats every second.
             (None, Some(_)) if self.steps_per_unit > 1 => self.steps_per_unit,
             (None, _) => 0,
         };
-        let within = self.min..=self.max;
-        let repeats = match last {
-            Some(last) => within.contains(&last) && first + again <= last,
-            None if self.counts_from_month_end => first >= self.min + again,
-            None => first + again <= self.max,
+        let valid_range = self.min..=self.max;
+        let step_fits = match last {
+            Some(last) => valid_range.contains(&last) && first + step <= last,
+            None if self.counts_from_month_end => first >= self.min + step,
+            None => first + step <= self.max,
         };
-        Some(within.contains(&first) && again <= self.max - self.min && repeats)
+        Some(valid_range.contains(&first) && step <= self.max - self.min && step_fits)
     }
 
     /// Expands a two-digit year to one from 1970 to 2069. Other numbers and other fields stay unchanged.
@@ -232,20 +226,23 @@ impl CalendarField {
     }
 
     fn parse_number(&self, text: &str) -> Option<u64> {
-        let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let (integer, fraction) = match text.split_once('.') {
             Some((integer, fraction)) if self.steps_per_unit > 1 => (integer, fraction),
             Some(_) => return None,
             None => (text, "0"),
         };
-        if !digits(integer) || !digits(fraction) {
+        if !is_digits(integer) || !is_digits(fraction) {
             return None;
         }
         // A number that overflows a u32 is too large for every field.
         let integer = u64::from(integer.parse::<u32>().ok()?);
+        if self.steps_per_unit == 1 {
+            return Some(integer);
+        }
         // The seventh digit rounds.
-        let tenths = format!("{fraction:0<7}").get(..7)?.parse::<u64>().ok()?;
-        Some(integer * self.steps_per_unit + if self.steps_per_unit > 1 { (tenths + 5) / 10 } else { 0 })
+        let tenths_of_micros = format!("{fraction:0<7}").get(..7)?.parse::<u64>().ok()?;
+        Some(integer * self.steps_per_unit + (tenths_of_micros + 5) / 10)
     }
 }
 
@@ -339,7 +336,7 @@ mod tests {
     #[test]
     fn schedules_are_accepted_and_refused_as_by_systemd() {
         for text in VALID_EXPRESSIONS {
-            assert_eq!(check(text), Ok(()), "{text:?}");
+            assert_eq!(check(text).map_err(|error| error.to_string()), Ok(()), "{text:?}");
             assert_ne!(systemd_accepts(text), Some(false), "{text:?}");
         }
         for text in INVALID_EXPRESSIONS {
@@ -349,8 +346,8 @@ mod tests {
                 assert_ne!(systemd_accepts(text), Some(true), "{text:?}");
             }
         }
-        assert!(check("0 * * * *").unwrap_err().contains("is not a date"));
-        assert!(check("often").unwrap_err().contains("hourly, daily"));
+        assert!(check("0 * * * *").unwrap_err().to_string().contains("is not a date"));
+        assert!(check("often").unwrap_err().to_string().contains("hourly, daily"));
     }
 
     /// Generates calendar expressions that are valid or nearly valid.
@@ -418,7 +415,7 @@ mod tests {
         #[test]
         fn every_time_of_day_is_accepted(hour in 0u32..24, minute in 0u32..60, second in 0u32..60) {
             let text = format!("*-*-* {hour:02}:{minute:02}:{second:02}");
-            prop_assert_eq!(check(&text), Ok(()));
+            prop_assert_eq!(check(&text).map_err(|error| error.to_string()), Ok(()));
         }
     }
 }

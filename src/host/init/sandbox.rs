@@ -113,24 +113,24 @@ impl fmt::Display for Sandbox<'_> {
             WritablePaths::Everywhere => writeln!(f, "ProtectSystem=no")?,
         }
         if let Some(programs) = &self.allowed_programs {
-            if let Some(note) = programs.unit_file_comment {
-                writeln!(f, "{note}")?;
+            if let Some(comment) = programs.unit_file_comment {
+                writeln!(f, "{comment}")?;
             }
             writeln!(
                 f,
                 "NoExecPaths=/ {} {WRITABLE_MOUNTS_TO_MAKE_NOEXEC}",
                 join_as_ignore_if_missing_paths(programs.no_exec_dirs)
             )?;
-            let system = if programs.allows_system_programs {
+            let system_paths = if programs.allows_system_programs {
                 "/usr -/bin -/sbin"
             } else {
                 "/bin/sh"
             };
-            let own = programs
+            let extra_path = programs
                 .extra_program_or_dir
-                .map(|own| format!(" {own}"))
+                .map(|extra_path| format!(" {extra_path}"))
                 .unwrap_or_default();
-            writeln!(f, "ExecPaths={system}{own} {LIBRARY_DIRS}")?;
+            writeln!(f, "ExecPaths={system_paths}{extra_path} {LIBRARY_DIRS}")?;
         }
         if self.removes_ipc_objects_on_stop {
             writeln!(f, "RemoveIPC=yes")?;

@@ -202,13 +202,13 @@ impl Unit {
             .set_in_type_section("RuntimeDirectoryMode", "0750")
     }
 
-    /// Restarts the service after the exits that `when` selects, with a delay of `pause`.
-    pub fn restart(self, when: RestartPolicy, pause: &str) -> Self {
-        let when = match when {
+    /// Restarts the service after the exits that `policy` selects, with a delay of `pause`.
+    pub fn restart(self, policy: RestartPolicy, pause: &str) -> Self {
+        let policy = match policy {
             RestartPolicy::Always => "always",
             RestartPolicy::OnFailure => "on-failure",
         };
-        self.set_in_type_section("Restart", when)
+        self.set_in_type_section("Restart", policy)
             .set_in_type_section("RestartSec", pause)
     }
 

@@ -126,7 +126,7 @@ impl<'a> UnitProperties<'a> {
     /// Whether the init system has restarted the service at least `FREQUENT_RESTART_THRESHOLD` times.
     pub fn was_restarted_often(self) -> bool {
         self.restart_count()
-            .is_some_and(|times| times >= FREQUENT_RESTART_THRESHOLD)
+            .is_some_and(|count| count >= FREQUENT_RESTART_THRESHOLD)
     }
 
     /// Whether the service's process runs without its supervisor, so that nothing would restart it. That happens under

@@ -32,7 +32,7 @@ pub fn with_home(path: &str) -> PathBuf {
 
 /// Returns the error for a file that another run of the provider is writing.
 #[must_use]
-pub fn is_written(path: &Path) -> io::Error {
+pub fn file_in_use_error(path: &Path) -> io::Error {
     let text = format!("another run is writing {}", path.display());
     io::Error::new(io::ErrorKind::ResourceBusy, text)
 }

@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
-use super::is_written;
+use super::file_in_use_error;
 
 /// One end of a pair of local sockets, for code that blocks or polls.
 pub type Socket = std::os::unix::net::UnixStream;
@@ -23,14 +23,14 @@ pub type Stream = tokio::net::UnixStream;
 /// # Errors
 /// If the system has no more sockets.
 pub fn socket_pair() -> io::Result<(Socket, Socket)> {
-    let (one, other) = Socket::pair()?;
+    let (first, second) = Socket::pair()?;
     // macOS gives a pair 8 KiB, less than a packet of SSH's.
     #[cfg(not(target_os = "linux"))]
-    for socket in [&one, &other] {
+    for socket in [&first, &second] {
         rustix::net::sockopt::set_socket_send_buffer_size(socket, BUFFER)?;
         rustix::net::sockopt::set_socket_recv_buffer_size(socket, BUFFER)?;
     }
-    Ok((one, other))
+    Ok((first, second))
 }
 
 /// The buffer size of a socket pair, if the system's default is too small.
@@ -63,9 +63,9 @@ pub fn has_room_for(_other: &Stream, _bytes: usize) -> bool {
 #[cfg(not(target_os = "linux"))]
 #[must_use]
 pub fn has_room_for(other: &Stream, bytes: usize) -> bool {
-    let waiting =
+    let unread_bytes =
         rustix::io::ioctl_fionread(other).map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
-    waiting.saturating_add(bytes) <= BUFFER
+    unread_bytes.saturating_add(bytes) <= BUFFER
 }
 
 /// A Unix socket that only this user can connect to, in its own private directory. Both are removed when it is dropped.
@@ -83,9 +83,9 @@ impl PrivateSocket {
     ///
     /// If the directory or the socket can't be created. The error names the path.
     pub fn bind(prefix: &str, name: &'static str) -> io::Result<Self> {
-        let mut private = tempfile::Builder::new();
-        private.prefix(prefix).permissions(Permissions::from_mode(0o700));
-        let folder = private.tempdir()?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(prefix).permissions(Permissions::from_mode(0o700));
+        let folder = builder.tempdir()?;
         let path = folder.path().join(name);
         let listener = UnixListener::bind(&path)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
@@ -125,25 +125,25 @@ pub fn create_private_folder(path: &Path) -> io::Result<()> {
 pub fn private_temporary_folder(name: &str) -> io::Result<PathBuf> {
     let folder_in = |variable: &str| std::env::var_os(variable).filter(|path| Path::new(path).is_absolute());
     // Another user may have taken the name in the directory that all users share.
-    let places = [
+    let candidates = [
         folder_in("XDG_RUNTIME_DIR").map(PathBuf::from),
         Some(std::env::temp_dir()),
         folder_in("HOME").map(|home| Path::new(&home).join(".cache")),
     ];
-    let mut refused = ErrorKind::NotFound.into();
-    for place in places.into_iter().flatten() {
-        let path = place.join(format!("{name}-{}", geteuid().as_raw()));
-        match create_private_folder(&path).and_then(|()| is_private(&path)) {
+    let mut last_error = ErrorKind::NotFound.into();
+    for parent in candidates.into_iter().flatten() {
+        let path = parent.join(format!("{name}-{}", geteuid().as_raw()));
+        match create_private_folder(&path).and_then(|()| check_private(&path)) {
             Ok(()) => return Ok(path),
-            Err(error) => refused = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(refused)
+    Err(last_error)
 }
 
-fn is_private(folder: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(folder)?;
-    if !found.is_dir() || found.uid() != geteuid().as_raw() || found.mode() & 0o077 != 0 {
+fn check_private(folder: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(folder)?;
+    if !metadata.is_dir() || metadata.uid() != geteuid().as_raw() || metadata.mode() & 0o077 != 0 {
         return Err(ErrorKind::PermissionDenied.into());
     }
     Ok(())
@@ -153,12 +153,12 @@ fn is_private(folder: &Path) -> io::Result<()> {
 #[cfg(not(target_os = "macos"))]
 #[must_use]
 pub fn parent() -> Option<String> {
-    let number = rustix::process::getppid()?.as_raw_nonzero().get();
-    let about = fs::read_to_string(format!("/proc/{number}/stat")).unwrap_or_default();
+    let pid = rustix::process::getppid()?.as_raw_nonzero().get();
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // Behind the name, which may have spaces (proc_pid_stat(5)): the 22nd field is the 20th of these.
-    let (_, fields) = about.rsplit_once(')').unwrap_or_default();
-    let begun = fields.split_whitespace().nth(19).unwrap_or_default();
-    Some(format!("{number}-{begun}"))
+    let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
+    let start_time = fields.split_whitespace().nth(19).unwrap_or_default();
+    Some(format!("{pid}-{start_time}"))
 }
 
 /// Returns the command line of the parent process.
@@ -182,7 +182,7 @@ pub fn parent_arguments() -> Option<Vec<String>> {
 pub fn create_private(path: &Path) -> io::Result<File> {
     // Never a file that is there already: another user may have made it, and may have it open.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| is_written(path))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| file_in_use_error(path))?;
     Ok(file)
 }
 
@@ -201,7 +201,7 @@ pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
 /// # Errors
 /// If another run is writing it, or if it is not this user's own plain file.
 pub fn delete_left_over(path: &Path) -> io::Result<()> {
-    let strange = || {
+    let foreign_file_error = || {
         let text = format!(
             "{} exists, but was not created by this user. Delete it, or use a directory that no other user can write to",
             path.display()
@@ -211,16 +211,16 @@ pub fn delete_left_over(path: &Path) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = match open(path, flags, Mode::empty()) {
         Err(Errno::NOENT) => return Ok(()),
-        opened => File::from(opened.map_err(|_| strange())?),
+        result => File::from(result.map_err(|_| foreign_file_error())?),
     };
-    let found = file.metadata()?;
-    if !found.is_file() || found.uid() != geteuid().as_raw() || found.nlink() != 1 {
-        return Err(strange());
+    let metadata = file.metadata()?;
+    if !metadata.is_file() || metadata.uid() != geteuid().as_raw() || metadata.nlink() != 1 {
+        return Err(foreign_file_error());
     }
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| is_written(path))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| file_in_use_error(path))?;
     // The run that had the lock may have put this very file in place meanwhile.
     match fs::symlink_metadata(path) {
-        Ok(now) if now.ino() == found.ino() => fs::remove_file(path),
+        Ok(current) if current.ino() == metadata.ino() => fs::remove_file(path),
         _ => Ok(()),
     }
 }
@@ -274,12 +274,13 @@ pub fn intercept_agent(
     let agent = agent
         .map(PathBuf::from)
         .or_else(|| Some(std::env::var_os("SSH_AUTH_SOCK")?.into()));
-    let far = Socket::connect(agent.ok_or(ErrorKind::NotFound)?)?;
+    let agent_socket = Socket::connect(agent.ok_or(ErrorKind::NotFound)?)?;
     let folder = tempfile::Builder::new()
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
     let path = folder.path().join("agent");
     let listener = std::os::unix::net::UnixListener::bind(&path)?;
     connect(&path)?;
-    Ok((listener.accept()?.0, far))
+    let (library_socket, _) = listener.accept()?;
+    Ok((library_socket, agent_socket))
 }

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::windows::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::is_written;
+use super::file_in_use_error;
 
 /// One end of a pair of local sockets, for code that blocks or polls.
 pub type Socket = TcpStream;
@@ -29,19 +29,19 @@ const AGENT: &str = r"\\.\pipe\openssh-ssh-agent";
 /// If the system has no more sockets.
 pub fn socket_pair() -> io::Result<(Socket, Socket)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let one = TcpStream::connect(listener.local_addr()?)?;
+    let client = TcpStream::connect(listener.local_addr()?)?;
     // Another program may have been faster; it is shut out.
-    let other = loop {
-        let (stream, from) = listener.accept()?;
-        if from == one.local_addr()? {
+    let server = loop {
+        let (stream, peer_address) = listener.accept()?;
+        if peer_address == client.local_addr()? {
             break stream;
         }
     };
-    for socket in [&one, &other] {
+    for socket in [&client, &server] {
         socket.set_nodelay(true)?;
         socket2::SockRef::from(socket).set_send_buffer_size(BUFFER)?;
     }
-    Ok((one, other))
+    Ok((client, server))
 }
 
 /// Does nothing: only Linux can send an acknowledgement that TCP would delay.
@@ -126,7 +126,7 @@ pub fn set_read_only(path: &Path, read_only: bool) -> io::Result<()> {
 pub fn delete_left_over(path: &Path) -> io::Result<()> {
     match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) if error.raw_os_error() == Some(IN_USE) => return Err(is_written(path)),
+        Err(error) if error.raw_os_error() == Some(IN_USE) => return Err(file_in_use_error(path)),
         opened => drop(opened?),
     }
     fs::remove_file(path)

@@ -30,15 +30,15 @@ pub(super) struct IoThreadEnd {
 
 /// Creates the caller's end and the I/O thread's end of a channel. Both are nonblocking.
 pub(super) fn channel_socket_pair() -> io::Result<(ChannelStream, IoThreadEnd)> {
-    let (near, socket) = socket_pair()?;
-    near.set_nonblocking(true)?;
+    let (caller_socket, socket) = socket_pair()?;
+    caller_socket.set_nonblocking(true)?;
     socket.set_nonblocking(true)?;
-    let held = Arc::new(());
-    let caller_alive_token = Arc::downgrade(&held);
-    let stream = Stream::from_std(near)?;
+    let token = Arc::new(());
+    let caller_alive_token = Arc::downgrade(&token);
+    let stream = Stream::from_std(caller_socket)?;
     Ok((
         ChannelStream {
-            _caller_alive_token: held,
+            _caller_alive_token: token,
             stream,
             session_limit_permit: None,
         },

@@ -51,7 +51,14 @@ struct OpenChannelRequest {
     destination: ChannelDestination,
     local_socket: IoThreadEnd,
     local_stderr_socket: Option<IoThreadEnd>,
-    open_result_sender: oneshot::Sender<Result<(), String>>,
+    open_result_sender: oneshot::Sender<Result<(), ChannelRefused>>,
+}
+
+/// Why a channel was not opened, or its command not started. The text is the server's or libssh2's.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct ChannelRefused {
+    pub reason: String,
 }
 
 /// A command that runs on the server. Its input may be written before its start is confirmed, which saves a round trip.
@@ -60,8 +67,8 @@ pub(super) struct RemoteCommand {
     /// The command's standard input and output.
     pub stdio: ChannelStream,
     pub stderr: ChannelStream,
-    /// Receives whether the command could be started. The error text is the server's or libssh2's.
-    pub start_result_receiver: oneshot::Receiver<Result<(), String>>,
+    /// Receives whether the command could be started.
+    pub start_result_receiver: oneshot::Receiver<Result<(), ChannelRefused>>,
 }
 
 impl SshConnection {
@@ -80,8 +87,8 @@ impl SshConnection {
         let (io_thread_wakeup_socket, wakeup_socket) = socket_pair()?;
         io_thread_wakeup_socket.set_nonblocking(true)?;
         wakeup_socket.set_nonblocking(true)?;
-        let (commands, receiver) = std::sync::mpsc::channel();
-        let channels = IoThreadContext {
+        let (requests, receiver) = std::sync::mpsc::channel();
+        let context = IoThreadContext {
             session_socket,
             channel_requests: receiver,
             wakeup_socket,
@@ -91,9 +98,9 @@ impl SshConnection {
         };
         std::thread::Builder::new()
             .name("ssh".to_owned())
-            .spawn(move || session.serve_channels(channels))?;
+            .spawn(move || session.serve_channels(context))?;
         Ok(Self {
-            channel_requests: Some(commands),
+            channel_requests: Some(requests),
             io_thread_wakeup_socket,
             status,
             is_forwarding_prohibited: AtomicBool::new(false),
@@ -125,10 +132,10 @@ impl SshConnection {
     /// # Errors
     /// When the connection has ended, or the system has no more sockets.
     pub(super) fn execute(&self, command: String) -> io::Result<RemoteCommand> {
-        let (stdio, local) = channel_socket_pair()?;
+        let (stdio, local_socket) = channel_socket_pair()?;
         let (stderr, local_stderr) = channel_socket_pair()?;
         let start_result_receiver =
-            self.request_channel(ChannelDestination::Command(command), local, Some(local_stderr))?;
+            self.request_channel(ChannelDestination::Command(command), local_socket, Some(local_stderr))?;
         Ok(RemoteCommand {
             stdio,
             stderr,
@@ -145,17 +152,17 @@ impl SshConnection {
         &self,
         host: &str,
         port: u16,
-    ) -> io::Result<(ChannelStream, oneshot::Receiver<Result<(), String>>)> {
-        let (stream, local) = channel_socket_pair()?;
-        let opened = self.request_channel(
+    ) -> io::Result<(ChannelStream, oneshot::Receiver<Result<(), ChannelRefused>>)> {
+        let (stream, local_socket) = channel_socket_pair()?;
+        let open_result = self.request_channel(
             ChannelDestination::Tcp {
                 host: host.to_owned(),
                 port,
             },
-            local,
+            local_socket,
             None,
         )?;
-        Ok((stream, opened))
+        Ok((stream, open_result))
     }
 
     fn request_channel(
@@ -163,9 +170,9 @@ impl SshConnection {
         destination: ChannelDestination,
         local_socket: IoThreadEnd,
         local_stderr_socket: Option<IoThreadEnd>,
-    ) -> io::Result<oneshot::Receiver<Result<(), String>>> {
+    ) -> io::Result<oneshot::Receiver<Result<(), ChannelRefused>>> {
         let (open_result_sender, receiver) = oneshot::channel();
-        let ended = || {
+        let closed_error = || {
             io::Error::new(
                 io::ErrorKind::NotConnected,
                 self.status
@@ -174,15 +181,15 @@ impl SshConnection {
                     .to_owned(),
             )
         };
-        let commands = self.channel_requests.as_ref().ok_or_else(ended)?;
-        commands
+        let requests = self.channel_requests.as_ref().ok_or_else(closed_error)?;
+        requests
             .send(OpenChannelRequest {
                 destination,
                 local_socket,
                 local_stderr_socket,
                 open_result_sender,
             })
-            .map_err(|_| ended())?;
+            .map_err(|_| closed_error())?;
         self.wake_io_thread();
         Ok(receiver)
     }

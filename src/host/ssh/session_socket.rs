@@ -39,18 +39,18 @@ impl SessionSocket {
         peer: impl AsyncRead + AsyncWrite + Send + 'static,
         status: Arc<ConnectionStatus>,
     ) -> io::Result<Self> {
-        let (socket, other) = socket_pair()?;
-        other.set_nonblocking(true)?;
-        let other = Arc::new(Stream::from_std(other)?);
-        let (data_arrival_signal_socket, tell) = socket_pair()?;
+        let (socket, relay_end) = socket_pair()?;
+        relay_end.set_nonblocking(true)?;
+        let relay_end = Arc::new(Stream::from_std(relay_end)?);
+        let (data_arrival_signal_socket, arrival_signal) = socket_pair()?;
         data_arrival_signal_socket.set_nonblocking(true)?;
-        tell.set_nonblocking(true)?;
+        arrival_signal.set_nonblocking(true)?;
         let session_socket = Self {
             socket,
             data_arrival_signal_socket,
-            relay_task_socket_end: Arc::downgrade(&other),
+            relay_task_socket_end: Arc::downgrade(&relay_end),
         };
-        tokio::spawn(relay_bytes(peer, other, tell, status));
+        tokio::spawn(relay_bytes(peer, relay_end, arrival_signal, status));
         Ok(session_socket)
     }
 
@@ -68,19 +68,19 @@ impl SessionSocket {
 
     /// Whether the socket accepts a whole SSH packet without blocking.
     pub(super) fn can_send_whole_packet(&self) -> bool {
-        let mut polled = [PollFd::new(&self.socket, PollFlags::OUT)];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        poll(&mut polled, Some(&now)).is_ok()
-            && polled[0].revents().contains(PollFlags::OUT)
+        let mut poll_fds = [PollFd::new(&self.socket, PollFlags::OUT)];
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        poll(&mut poll_fds, Some(&no_wait)).is_ok()
+            && poll_fds[0].revents().contains(PollFlags::OUT)
             // Once the relay task has ended, it doesn't matter what becomes of the bytes.
-            && self.relay_task_socket_end.upgrade().is_none_or(|other| has_room_for(&other, MAX_PACKET_BYTES))
+            && self.relay_task_socket_end.upgrade().is_none_or(|relay_end| has_room_for(&relay_end, MAX_PACKET_BYTES))
     }
 }
 
 async fn relay_bytes(
     peer: impl AsyncRead + AsyncWrite,
     local: Arc<Stream>,
-    tell: Socket,
+    arrival_signal: Socket,
     status: Arc<ConnectionStatus>,
 ) {
     let (from_peer, mut to_peer) = tokio::io::split(peer);
@@ -93,7 +93,7 @@ async fn relay_bytes(
                 break;
             }
             status.count_received_or_abort(count);
-            write_all_and_signal_arrival(&local, &tell, bytes).await?;
+            write_all_and_signal_arrival(&local, &arrival_signal, bytes).await?;
             from_peer.consume(count);
         }
         Ok::<_, io::Error>(())
@@ -125,19 +125,19 @@ async fn read(local: &Stream, bytes: &mut [u8]) -> io::Result<usize> {
         local.readable().await?;
         match local.try_read(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            done => return done,
+            result => return result,
         }
     }
 }
 
-async fn write_all_and_signal_arrival(local: &Stream, mut tell: &Socket, mut bytes: &[u8]) -> io::Result<()> {
+async fn write_all_and_signal_arrival(local: &Stream, mut arrival_signal: &Socket, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         local.writable().await?;
         match local.try_write(bytes) {
             Ok(count) => {
                 bytes = &bytes[count..];
                 // If the signal socket is full, it is readable already.
-                let _ = tell.write(&[1]);
+                let _ = arrival_signal.write(&[1]);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),

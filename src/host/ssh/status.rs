@@ -81,9 +81,9 @@ impl ConnectionStatus {
     }
 
     fn count_received_with_memory_probe(&self, count: usize, memory: impl FnOnce() -> Option<u64>) {
-        let came = self.received_bytes.fetch_add(count as u64, Ordering::Relaxed) + count as u64;
+        let received_bytes = self.received_bytes.fetch_add(count as u64, Ordering::Relaxed) + count as u64;
         if !self.is_logged_in.load(Ordering::Acquire) {
-            if came > MAX_BYTES_BEFORE_LOGIN {
+            if received_bytes > MAX_BYTES_BEFORE_LOGIN {
                 let max = MAX_BYTES_BEFORE_LOGIN >> 10;
                 self.abort(format!(
                     "the server sent more than {max} KiB before the login was complete"
@@ -91,10 +91,12 @@ impl ConnectionStatus {
             }
             return;
         }
-        let handed_on = self.delivered_bytes.load(Ordering::Relaxed);
+        let delivered_bytes = self.delivered_bytes.load(Ordering::Relaxed);
         // For small payloads, SSH's overhead may be as large as the payload.
-        let surely = came.saturating_sub(2 * handed_on) > MAX_UNDELIVERED_BYTES;
-        if surely || self.exceeds_memory_growth_limit(came.saturating_sub(handed_on), memory) {
+        let exceeds_byte_limit = received_bytes.saturating_sub(2 * delivered_bytes) > MAX_UNDELIVERED_BYTES;
+        if exceeds_byte_limit
+            || self.exceeds_memory_growth_limit(received_bytes.saturating_sub(delivered_bytes), memory)
+        {
             let max = MAX_UNDELIVERED_BYTES >> 20;
             self.abort(format!(
                 "the server sent more than {max} MiB that the provider had not requested"
@@ -103,21 +105,21 @@ impl ConnectionStatus {
     }
 
     /// Whether the process's memory has grown too much while undelivered bytes piled up. This detects unrequested
-    /// packets that hide in a long transfer. `more` is the number of undelivered bytes.
-    fn exceeds_memory_growth_limit(&self, more: u64, memory: impl FnOnce() -> Option<u64>) -> bool {
-        let look_at = self
+    /// packets that hide in a long transfer. `undelivered_bytes` is the number of undelivered bytes.
+    fn exceeds_memory_growth_limit(&self, undelivered_bytes: u64, memory: impl FnOnce() -> Option<u64>) -> bool {
+        let threshold = self
             .undelivered_bytes_for_next_check
             .load(Ordering::Relaxed)
             .max(MEMORY_CHECK_INTERVAL_BYTES);
-        if more <= look_at {
+        if undelivered_bytes <= threshold {
             return false;
         }
         self.undelivered_bytes_for_next_check
-            .store(more + MEMORY_CHECK_INTERVAL_BYTES, Ordering::Relaxed);
+            .store(undelivered_bytes + MEMORY_CHECK_INTERVAL_BYTES, Ordering::Relaxed);
         let Some(memory) = memory() else { return false };
         // The first check sets the baseline for the later ones.
-        let before = self.process_memory_at_first_check.get_or_init(|| memory);
-        memory > before + MAX_MEMORY_GROWTH_BYTES
+        let baseline = self.process_memory_at_first_check.get_or_init(|| memory);
+        memory > baseline + MAX_MEMORY_GROWTH_BYTES
     }
 
     /// Counts bytes of channel data that were delivered to callers.

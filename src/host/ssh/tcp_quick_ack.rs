@@ -16,8 +16,12 @@ use crate::host::platform::acknowledge_now;
 pub(crate) struct QuickAckReader(pub OwnedReadHalf);
 
 impl AsyncRead for QuickAckReader {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.0).poll_read(context, into))?;
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
         acknowledge_now(self.0.as_ref());
         Poll::Ready(Ok(()))
     }

@@ -12,8 +12,8 @@ use crate::host::target::Credential;
 /// One session of an SSH library. Each method blocks, and runs on a thread that may block.
 pub(crate) trait Transport: Sized + Send + 'static {
     /// Performs the key exchange with the algorithms of [`crate::host::algorithms`], and sends no credential.
-    /// `time` limits the wait for each response.
-    fn handshake(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError>;
+    /// `timeout` limits the wait for each response.
+    fn handshake(socket: Socket, timeout: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError>;
 
     /// The host key that the server presented, in the format of RFC 4253, 6.6.
     fn host_key(&self) -> Option<&[u8]>;
@@ -26,7 +26,7 @@ pub(crate) trait Transport: Sized + Send + 'static {
     fn remaining_auth_methods(&self, user: &str) -> RemainingAuthMethods;
 
     /// Opens channels and copies their bytes, until the connection ends or is no longer used.
-    fn serve_channels(self, channels: IoThreadContext);
+    fn serve_channels(self, context: IoThreadContext);
 }
 
 pub(crate) enum TransportError {

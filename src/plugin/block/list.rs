@@ -38,8 +38,8 @@ impl ListResultSender {
         Self(events)
     }
 
-    pub fn send(&self, found: ListResult) {
-        let _ = self.0.send(found);
+    pub fn send(&self, result: ListResult) {
+        let _ = self.0.send(result);
     }
 }
 
@@ -59,5 +59,5 @@ pub trait ListResource: Send + Sync {
     }
 
     /// Reports each result as soon as it is found. Returns the diagnostics about the whole list.
-    async fn list(&self, context: &Context, request: ListRequest, findings: &ListResultSender) -> Diagnostics;
+    async fn list(&self, context: &Context, request: ListRequest, results: &ListResultSender) -> Diagnostics;
 }

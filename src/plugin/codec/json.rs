@@ -36,28 +36,28 @@ fn decode_at_path(json: &Json, r#type: &Type, extra: ExtraAttributes, path: &Pat
     match (json, r#type) {
         (Json::Null, _) => Ok(Value::Null),
         (Json::Object(pair), Type::Dynamic) => {
-            let told = pair
+            let type_json = pair
                 .get("type")
                 .ok_or_else(|| CodecError::InvalidType(ErrorPath(path.clone())))?;
             decode_at_path(
                 pair.get("value").unwrap_or(&Json::Null),
-                &type_from_json(told)?,
+                &type_from_json(type_json)?,
                 extra,
                 path,
             )
         }
-        (Json::Bool(truth), Type::Bool) => Ok(Value::Bool(*truth)),
+        (Json::Bool(boolean), Type::Bool) => Ok(Value::Bool(*boolean)),
         (Json::String(text), Type::Bool) => match text.as_str() {
             "true" | "1" => Ok(Value::Bool(true)),
             "false" | "0" => Ok(Value::Bool(false)),
             _ => Err(mismatch()),
         },
         (Json::String(text), Type::String) => Ok(Value::String(text.clone())),
-        (Json::Bool(truth), Type::String) => Ok(Value::String(truth.to_string())),
+        (Json::Bool(boolean), Type::String) => Ok(Value::String(boolean.to_string())),
         (Json::Number(number), Type::String) => Ok(Value::String(number.to_string())),
         (Json::Number(number), Type::Number) => Ok(Value::Number(match (number.as_i64(), number.as_u64()) {
             (Some(integer), _) => Number::Int(integer),
-            (None, Some(large)) => Number::Decimal(large.to_string()),
+            (None, Some(unsigned)) => Number::Decimal(unsigned.to_string()),
             (None, None) => number
                 .as_f64()
                 .and_then(|double| from_text(&double.to_string()))
@@ -66,35 +66,40 @@ fn decode_at_path(json: &Json, r#type: &Type, extra: ExtraAttributes, path: &Pat
         (Json::String(text), Type::Number) => from_text(text)
             .map(Value::Number)
             .ok_or_else(|| CodecError::InvalidNumber(ErrorPath(path.clone()))),
-        (Json::Array(items), Type::List(of) | Type::Set(of)) => {
+        (Json::Array(items), Type::List(item_type) | Type::Set(item_type)) => {
             let items = items
                 .iter()
                 .zip(0..)
-                .map(|(item, at)| decode_at_path(item, of, extra, &path.index(at)));
+                .map(|(item, index)| decode_at_path(item, item_type, extra, &path.index(index)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
-        (Json::Array(items), Type::Tuple(of)) if items.len() == of.len() => {
-            let items = items.iter().zip(of).zip(0..);
-            let items = items.map(|((item, of), at)| decode_at_path(item, of, extra, &path.index(at)));
+        (Json::Array(items), Type::Tuple(types)) if items.len() == types.len() => {
+            let items = items.iter().zip(types).zip(0..);
+            let items =
+                items.map(|((item, item_type), index)| decode_at_path(item, item_type, extra, &path.index(index)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
-        (Json::Object(entries), Type::Map(of)) => {
+        (Json::Object(entries), Type::Map(item_type)) => {
             let entries = entries
                 .iter()
-                .map(|(key, value)| Ok((key.clone(), decode_at_path(value, of, extra, &path.key(key))?)));
+                .map(|(key, value)| Ok((key.clone(), decode_at_path(value, item_type, extra, &path.key(key))?)));
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }
-        (Json::Object(entries), Type::Object(of)) => {
-            if let (ExtraAttributes::Refuse, Some(name)) = (extra, entries.keys().find(|name| !of.contains_key(*name)))
+        (Json::Object(entries), Type::Object(types)) => {
+            if extra == ExtraAttributes::Refuse
+                && let Some(name) = entries.keys().find(|name| !types.contains_key(*name))
             {
                 return Err(CodecError::UnknownAttribute {
                     path: ErrorPath(path.clone()),
                     name: name.clone(),
                 });
             }
-            let entries = of.iter().map(|(name, of)| {
+            let entries = types.iter().map(|(name, item_type)| {
                 let value = entries.get(name).unwrap_or(&Json::Null);
-                Ok((name.clone(), decode_at_path(value, of, extra, &path.attribute(name))?))
+                Ok((
+                    name.clone(),
+                    decode_at_path(value, item_type, extra, &path.attribute(name))?,
+                ))
             });
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }

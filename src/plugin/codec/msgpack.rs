@@ -34,7 +34,7 @@ fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Valu
         // Type 0 is plain unknown, 12 is unknown with refinements (such as "not null"), which are of no use here.
         (ValueRef::Ext(_, _), _) => Ok(Value::Unknown),
         (_, Type::Dynamic) => decode_dynamically_typed_value(raw, path),
-        (ValueRef::Boolean(truth), Type::Bool) => Ok(Value::Bool(*truth)),
+        (ValueRef::Boolean(boolean), Type::Bool) => Ok(Value::Bool(*boolean)),
         (ValueRef::String(text), Type::String) => text
             .as_str()
             .map(|text| Value::String(text.to_owned()))
@@ -42,37 +42,40 @@ fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Valu
         (_, Type::Number) => read_number(raw, path)?
             .map(Value::Number)
             .ok_or_else(|| mismatch(describe_msgpack_kind(raw))),
-        (ValueRef::Array(items), Type::List(of) | Type::Set(of)) => {
+        (ValueRef::Array(items), Type::List(item_type) | Type::Set(item_type)) => {
             let items = items
                 .iter()
                 .zip(0..)
-                .map(|(item, at)| decode_at_path(item, of, &path.index(at)));
+                .map(|(item, index)| decode_at_path(item, item_type, &path.index(index)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
-        (ValueRef::Array(items), Type::Tuple(of)) if items.len() == of.len() => {
+        (ValueRef::Array(items), Type::Tuple(types)) if items.len() == types.len() => {
             let items = items
                 .iter()
-                .zip(of)
+                .zip(types)
                 .zip(0..)
-                .map(|((item, of), at)| decode_at_path(item, of, &path.index(at)));
+                .map(|((item, item_type), index)| decode_at_path(item, item_type, &path.index(index)));
             Ok(Value::List(items.collect::<Result<_, _>>()?))
         }
-        (ValueRef::Map(entries), Type::Map(of)) => {
+        (ValueRef::Map(entries), Type::Map(item_type)) => {
             let entries = entries.iter().map(|(key, value)| {
                 let key = expect_string(key)?;
-                Ok((key.to_owned(), decode_at_path(value, of, &path.key(key))?))
+                Ok((key.to_owned(), decode_at_path(value, item_type, &path.key(key))?))
             });
             Ok(Value::Map(entries.collect::<Result<_, CodecError>>()?))
         }
-        (ValueRef::Map(entries), Type::Object(of)) => {
-            let mut object: BTreeMap<_, _> = of.keys().map(|name| (name.clone(), Value::Null)).collect();
+        (ValueRef::Map(entries), Type::Object(types)) => {
+            let mut object: BTreeMap<_, _> = types.keys().map(|name| (name.clone(), Value::Null)).collect();
             for (name, value) in entries {
                 let name = expect_string(name)?;
-                let of = of.get(name).ok_or_else(|| CodecError::UnknownAttribute {
+                let item_type = types.get(name).ok_or_else(|| CodecError::UnknownAttribute {
                     path: ErrorPath(path.clone()),
                     name: name.to_owned(),
                 })?;
-                object.insert(name.to_owned(), decode_at_path(value, of, &path.attribute(name))?);
+                object.insert(
+                    name.to_owned(),
+                    decode_at_path(value, item_type, &path.attribute(name))?,
+                );
             }
             Ok(Value::Map(object))
         }
@@ -81,19 +84,19 @@ fn decode_at_path(raw: &ValueRef<'_>, r#type: &Type, path: &Path) -> Result<Valu
 }
 
 fn decode_dynamically_typed_value(raw: &ValueRef<'_>, path: &Path) -> Result<Value, CodecError> {
-    let wrong = || CodecError::InvalidType(ErrorPath(path.clone()));
+    let invalid_type = || CodecError::InvalidType(ErrorPath(path.clone()));
     let ValueRef::Array(pair) = raw else {
-        return Err(wrong());
+        return Err(invalid_type());
     };
     let [r#type, value] = pair.as_slice() else {
-        return Err(wrong());
+        return Err(invalid_type());
     };
     let json = match r#type {
         ValueRef::Binary(bytes) => bytes,
         ValueRef::String(text) => text.as_bytes(),
-        _ => return Err(wrong()),
+        _ => return Err(invalid_type()),
     };
-    let json = serde_json::from_slice(json).map_err(|_| wrong())?;
+    let json = serde_json::from_slice(json).map_err(|_| invalid_type())?;
     decode_at_path(value, &type_from_json(&json)?, path)
 }
 
@@ -102,7 +105,7 @@ fn read_number(raw: &ValueRef<'_>, path: &Path) -> Result<Option<Number>, CodecE
         ValueRef::Integer(number) => number
             .as_i64()
             .map(Number::Int)
-            .or_else(|| number.as_u64().map(|large| Number::Decimal(large.to_string()))),
+            .or_else(|| number.as_u64().map(|unsigned| Number::Decimal(unsigned.to_string()))),
         ValueRef::F32(number) => from_double(f64::from(*number)),
         ValueRef::F64(number) => from_double(*number),
         ValueRef::String(digits) => digits.as_str().and_then(from_text),
@@ -147,47 +150,48 @@ fn encode_at_path(out: &mut Vec<u8>, value: &Value, r#type: &Type, path: &Path) 
             Ok(())
         }
         (_, Type::Dynamic) => {
-            let told = infer_type(value);
+            let inferred_type = infer_type(value);
             rmp::encode::write_array_len(out, 2).map_err(|_| INVALID_MSGPACK)?;
-            rmp::encode::write_bin(out, type_to_json(&told).to_string().as_bytes()).map_err(|_| INVALID_MSGPACK)?;
-            encode_at_path(out, value, &told, path)
+            rmp::encode::write_bin(out, type_to_json(&inferred_type).to_string().as_bytes())
+                .map_err(|_| INVALID_MSGPACK)?;
+            encode_at_path(out, value, &inferred_type, path)
         }
-        (Value::Bool(truth), Type::Bool) => rmp::encode::write_bool(out, *truth).map_err(|_| INVALID_MSGPACK),
+        (Value::Bool(boolean), Type::Bool) => rmp::encode::write_bool(out, *boolean).map_err(|_| INVALID_MSGPACK),
         (Value::String(text), Type::String) => rmp::encode::write_str(out, text).map_err(|_| INVALID_MSGPACK),
         (Value::Number(number), Type::Number) => write_number(out, number, path),
-        (Value::List(items), Type::List(of) | Type::Set(of)) => {
+        (Value::List(items), Type::List(item_type) | Type::Set(item_type)) => {
             rmp::encode::write_array_len(out, length_as_u32(items.len())?).map_err(|_| INVALID_MSGPACK)?;
             items
                 .iter()
                 .zip(0..)
-                .try_for_each(|(item, at)| encode_at_path(out, item, of, &path.index(at)))
+                .try_for_each(|(item, index)| encode_at_path(out, item, item_type, &path.index(index)))
         }
-        (Value::List(items), Type::Tuple(of)) if items.len() == of.len() => {
+        (Value::List(items), Type::Tuple(types)) if items.len() == types.len() => {
             rmp::encode::write_array_len(out, length_as_u32(items.len())?).map_err(|_| INVALID_MSGPACK)?;
-            let mut items = items.iter().zip(of).zip(0..);
-            items.try_for_each(|((item, of), at)| encode_at_path(out, item, of, &path.index(at)))
+            let mut items = items.iter().zip(types).zip(0..);
+            items.try_for_each(|((item, item_type), index)| encode_at_path(out, item, item_type, &path.index(index)))
         }
-        (Value::Map(entries), Type::Map(of)) => {
+        (Value::Map(entries), Type::Map(item_type)) => {
             rmp::encode::write_map_len(out, length_as_u32(entries.len())?).map_err(|_| INVALID_MSGPACK)?;
             entries.iter().try_for_each(|(key, value)| {
                 rmp::encode::write_str(out, key).map_err(|_| INVALID_MSGPACK)?;
-                encode_at_path(out, value, of, &path.key(key))
+                encode_at_path(out, value, item_type, &path.key(key))
             })
         }
-        (Value::Map(entries), Type::Object(of)) => {
-            if let Some(name) = entries.keys().find(|name| !of.contains_key(*name)) {
+        (Value::Map(entries), Type::Object(types)) => {
+            if let Some(name) = entries.keys().find(|name| !types.contains_key(*name)) {
                 return Err(CodecError::UnknownAttribute {
                     path: ErrorPath(path.clone()),
                     name: name.clone(),
                 });
             }
-            rmp::encode::write_map_len(out, length_as_u32(of.len())?).map_err(|_| INVALID_MSGPACK)?;
-            of.iter().try_for_each(|(name, of)| {
+            rmp::encode::write_map_len(out, length_as_u32(types.len())?).map_err(|_| INVALID_MSGPACK)?;
+            types.iter().try_for_each(|(name, item_type)| {
                 rmp::encode::write_str(out, name).map_err(|_| INVALID_MSGPACK)?;
                 encode_at_path(
                     out,
                     entries.get(name).unwrap_or(&Value::Null),
-                    of,
+                    item_type,
                     &path.attribute(name),
                 )
             })

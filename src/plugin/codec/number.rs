@@ -8,10 +8,10 @@ pub(super) fn from_text(text: &str) -> Option<Number> {
     if let Ok(integer) = text.parse::<i64>() {
         return Some(Number::Int(integer));
     }
-    let fraction: f64 = text.parse().ok().filter(|number: &f64| number.is_finite())?;
+    let double: f64 = text.parse().ok().filter(|number: &f64| number.is_finite())?;
     // A double represents its shortest decimal text, which is usually the text that the user wrote.
-    if fraction.to_string() == text {
-        Some(Number::Float(fraction))
+    if double.to_string() == text {
+        Some(Number::Float(double))
     } else {
         Some(Number::Decimal(text.to_owned()))
     }

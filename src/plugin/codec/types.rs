@@ -11,7 +11,7 @@ pub fn object_type_of_attributes(attributes: &[Attribute]) -> Type {
     Type::Object(
         attributes
             .iter()
-            .map(|one| (one.name.to_owned(), attribute_value_type(&one.kind)))
+            .map(|attribute| (attribute.name.to_owned(), attribute_value_type(&attribute.kind)))
             .collect(),
     )
 }
@@ -33,13 +33,13 @@ pub fn type_to_json(r#type: &Type) -> Json {
         Type::Number => "number".into(),
         Type::String => "string".into(),
         Type::Dynamic => "dynamic".into(),
-        Type::List(of) => json!(["list", type_to_json(of)]),
-        Type::Set(of) => json!(["set", type_to_json(of)]),
-        Type::Map(of) => json!(["map", type_to_json(of)]),
+        Type::List(item_type) => json!(["list", type_to_json(item_type)]),
+        Type::Set(item_type) => json!(["set", type_to_json(item_type)]),
+        Type::Map(item_type) => json!(["map", type_to_json(item_type)]),
         Type::Object(attributes) => {
             let attributes: serde_json::Map<_, _> = attributes
                 .iter()
-                .map(|(name, of)| (name.clone(), type_to_json(of)))
+                .map(|(name, item_type)| (name.clone(), type_to_json(item_type)))
                 .collect();
             json!(["object", attributes])
         }
@@ -53,30 +53,32 @@ pub fn type_to_json(r#type: &Type) -> Json {
 ///
 /// If the JSON is not a type constraint.
 pub fn type_from_json(json: &Json) -> Result<Type, CodecError> {
-    let wrong = || CodecError::InvalidType(ErrorPath::default());
+    let invalid_type = || CodecError::InvalidType(ErrorPath::default());
     match json {
         Json::String(name) => match name.as_str() {
             "bool" => Ok(Type::Bool),
             "number" => Ok(Type::Number),
             "string" => Ok(Type::String),
             "dynamic" => Ok(Type::Dynamic),
-            _ => Err(wrong()),
+            _ => Err(invalid_type()),
         },
         Json::Array(parts) => match parts.as_slice() {
-            [Json::String(name), of] if name == "list" => Ok(Type::List(Box::new(type_from_json(of)?))),
-            [Json::String(name), of] if name == "set" => Ok(Type::Set(Box::new(type_from_json(of)?))),
-            [Json::String(name), of] if name == "map" => Ok(Type::Map(Box::new(type_from_json(of)?))),
+            [Json::String(name), item_type] if name == "list" => Ok(Type::List(Box::new(type_from_json(item_type)?))),
+            [Json::String(name), item_type] if name == "set" => Ok(Type::Set(Box::new(type_from_json(item_type)?))),
+            [Json::String(name), item_type] if name == "map" => Ok(Type::Map(Box::new(type_from_json(item_type)?))),
             // A third part names optional attributes, which only constraints in configurations have.
-            [Json::String(name), Json::Object(of), ..] if name == "object" => {
-                let attributes = of.iter().map(|(name, of)| Ok((name.clone(), type_from_json(of)?)));
+            [Json::String(name), Json::Object(types), ..] if name == "object" => {
+                let attributes = types
+                    .iter()
+                    .map(|(name, item_type)| Ok((name.clone(), type_from_json(item_type)?)));
                 Ok(Type::Object(attributes.collect::<Result<_, CodecError>>()?))
             }
-            [Json::String(name), Json::Array(of)] if name == "tuple" => {
-                Ok(Type::Tuple(of.iter().map(type_from_json).collect::<Result<_, _>>()?))
+            [Json::String(name), Json::Array(types)] if name == "tuple" => {
+                Ok(Type::Tuple(types.iter().map(type_from_json).collect::<Result<_, _>>()?))
             }
-            _ => Err(wrong()),
+            _ => Err(invalid_type()),
         },
-        _ => Err(wrong()),
+        _ => Err(invalid_type()),
     }
 }
 

@@ -24,9 +24,9 @@ impl Service {
         let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = run_validators(&entry.schema.attributes, &config);
-                found.append(entry.implementation(&*provider).validate(&config).await);
-                found
+                let mut diagnostics = run_validators(&entry.schema.attributes, &config);
+                diagnostics.append(entry.implementation(&*provider).validate(&config).await);
+                diagnostics
             }
             .boxed()
         };
@@ -41,8 +41,8 @@ impl Service {
     ) -> Result<plan_action::Response, Diagnostics> {
         let entry = self.catalog.action(&request.action_type)?;
         let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
-        let defers = entry.implementation(&*self.provider).reason_to_defer(&config);
-        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
+        let deferral = entry.implementation(&*self.provider).reason_to_defer(&config);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), deferral) {
             return Ok(plan_action::Response {
                 deferred: Some(deferred),
                 ..Default::default()
@@ -51,9 +51,9 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move {
                 // Terraform validates an action only while the attributes of resources are unknown.
-                let found = entry.implementation(&*provider).validate(&config).await;
-                if found.has_errors() {
-                    return found;
+                let diagnostics = entry.implementation(&*provider).validate(&config).await;
+                if diagnostics.has_errors() {
+                    return diagnostics;
                 }
                 entry.implementation(&*provider).plan(&context, config).await
             }
@@ -70,14 +70,19 @@ impl Service {
 
     pub(super) fn stream_action_events(&self, request: invoke_action::Request) -> EventStream<invoke_action::Event> {
         let service = self.clone();
-        let (says, lines) = mpsc::unbounded_channel();
-        let work = async move { service.run_action(request, ProgressReporter::new(says)).await };
-        let line = |said: String| {
+        let (sender, lines) = mpsc::unbounded_channel();
+        let work = async move {
+            service
+                .run_action(request, ProgressReporter::new(sender))
+                .await
+                .unwrap_or_else(|errors| errors)
+        };
+        let to_progress = |line: String| {
             event::Type::Progress(event::Progress {
-                message: terminal_text_sanitizing::sanitize_line(&said),
+                message: terminal_text_sanitizing::sanitize_line(&line),
             })
         };
-        let completed = |diagnostics| {
+        let to_completion = |diagnostics| {
             event::Type::Completed(Completed {
                 diagnostics: protobuf_encoding::encode_diagnostics(diagnostics),
             })
@@ -85,34 +90,32 @@ impl Service {
         super::streaming::stream_events(
             work,
             lines,
-            move |said| invoke_action::Event {
-                r#type: Some(line(said)),
+            move |line| invoke_action::Event {
+                r#type: Some(to_progress(line)),
             },
             move |diagnostics| {
                 Some(invoke_action::Event {
-                    r#type: Some(completed(diagnostics)),
+                    r#type: Some(to_completion(diagnostics)),
                 })
             },
         )
     }
 
-    async fn run_action(&self, request: invoke_action::Request, progress: ProgressReporter) -> Diagnostics {
+    async fn run_action(
+        &self,
+        request: invoke_action::Request,
+        progress: ProgressReporter,
+    ) -> Result<Diagnostics, Diagnostics> {
         let name = request.action_type;
-        let config = self.catalog.action(&name).and_then(|entry| {
-            let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
-            if config.is_wholly_known() {
-                return Ok((entry, config));
-            }
-            Err(Diagnostic::error(
-                format!("{name}: something in the configuration is not known yet"),
-                "An action can only be invoked with known values. First apply the resources that the action depends on.",
-            )
-            .into())
-        });
-        let (entry, config) = match config {
-            Ok(known) => known,
-            Err(failed) => return failed,
-        };
+        let entry = self.catalog.action(&name)?;
+        let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
+        if !config.is_wholly_known() {
+            let summary = format!("{name}: something in the configuration is not known yet");
+            let detail = "An action can only be invoked with known values. First apply the resources that the action \
+                          depends on.";
+            return Err(Diagnostic::error(summary, detail).into());
+        }
+
         let task = move |provider: Arc<dyn Provider>, context| {
             async move {
                 entry
@@ -124,6 +127,6 @@ impl Service {
         };
         self.run_in_task_catching_panics("InvokeAction", &name, task)
             .await
-            .unwrap_or_else(Into::into)
+            .map_err(Into::into)
     }
 }

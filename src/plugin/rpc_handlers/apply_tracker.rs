@@ -23,16 +23,16 @@ struct ApplyCounters {
 pub(super) struct ApplyInProgressGuard<'a>(&'a ApplyTracker);
 
 impl ApplyTracker {
-    fn with_counters<T>(&self, use_them: impl FnOnce(&mut ApplyCounters) -> T) -> T {
-        use_them(&mut self.counters.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_counters<T>(&self, access: impl FnOnce(&mut ApplyCounters) -> T) -> T {
+        access(&mut self.counters.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records the start of an apply. The apply ends when the returned guard is dropped.
     pub(super) fn begin_apply(&self) -> ApplyInProgressGuard<'_> {
-        self.with_counters(|so_far| {
-            so_far.applies_in_progress += 1;
-            so_far.applies_started += 1;
-            so_far.has_applied_in_this_run = true;
+        self.with_counters(|counters| {
+            counters.applies_in_progress += 1;
+            counters.applies_started += 1;
+            counters.has_applied_in_this_run = true;
         });
         ApplyInProgressGuard(self)
     }
@@ -40,16 +40,16 @@ impl ApplyTracker {
     /// Runs `read` while no apply is in progress. If an apply starts during the read, the read is repeated after it.
     pub(super) async fn read_while_no_apply_runs<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
         loop {
-            let ended = self.apply_finished.notified();
-            let Some(begun) =
-                self.with_counters(|so_far| (so_far.applies_in_progress == 0).then_some(so_far.applies_started))
+            let apply_finished = self.apply_finished.notified();
+            let Some(applies_before) =
+                self.with_counters(|counters| (counters.applies_in_progress == 0).then_some(counters.applies_started))
             else {
-                ended.await;
+                apply_finished.await;
                 continue;
             };
-            let seen = read().await;
-            if self.with_counters(|so_far| so_far.applies_started == begun) {
-                return seen;
+            let result = read().await;
+            if self.with_counters(|counters| counters.applies_started == applies_before) {
+                return result;
             }
         }
     }
@@ -57,15 +57,15 @@ impl ApplyTracker {
     /// Whether the refresh or delete plan that is beginning belongs to a new Terraform run. Returns `true` only once
     /// after each series of applies.
     pub(super) fn take_new_terraform_run_signal(&self) -> bool {
-        self.with_counters(|so_far| {
-            so_far.applies_in_progress == 0 && std::mem::take(&mut so_far.has_applied_in_this_run)
+        self.with_counters(|counters| {
+            counters.applies_in_progress == 0 && std::mem::take(&mut counters.has_applied_in_this_run)
         })
     }
 }
 
 impl Drop for ApplyInProgressGuard<'_> {
     fn drop(&mut self) {
-        self.0.with_counters(|so_far| so_far.applies_in_progress -= 1);
+        self.0.with_counters(|counters| counters.applies_in_progress -= 1);
         self.0.apply_finished.notify_waiters();
     }
 }

@@ -62,26 +62,30 @@ impl Catalog {
             provider_config_type: object_type_of_attributes(&schema.attributes),
             provider_schema: schema,
             resources: resources
-                .map(|(at, one)| (one.name(), Arc::new(ResourceEntry::new(at, &**one))))
+                .map(|(index, block)| (block.name(), Arc::new(ResourceEntry::new(index, &**block))))
                 .collect(),
-            data_sources: index_by_name(provider, |all| all.data_sources(), |one| (one.name(), one.schema())),
+            data_sources: index_by_name(
+                provider,
+                |provider| provider.data_sources(),
+                |block| (block.name(), block.schema()),
+            ),
             actions: index_by_name(
                 provider,
-                |all| all.actions(),
-                |one| (one.name(), with_computed_made_optional(one.schema())),
+                |provider| provider.actions(),
+                |block| (block.name(), with_computed_made_optional(block.schema())),
             ),
             ephemeral_resources: index_by_name(
                 provider,
-                |all| all.ephemeral_resources(),
-                |one| (one.name(), one.schema()),
+                |provider| provider.ephemeral_resources(),
+                |block| (block.name(), block.schema()),
             ),
             list_resources: index_by_name(
                 provider,
-                |all| all.list_resources(),
-                |one| (one.name(), with_computed_made_optional(one.schema())),
+                |provider| provider.list_resources(),
+                |block| (block.name(), with_computed_made_optional(block.schema())),
             ),
             functions: functions
-                .map(|(at, one)| (one.name(), FunctionEntry::new(at, &**one)))
+                .map(|(index, block)| (block.name(), FunctionEntry::new(index, &**block)))
                 .collect(),
         }
     }
@@ -110,8 +114,13 @@ impl Catalog {
     }
 }
 
-fn find_entry<B: ?Sized>(all: &EntriesByName<B>, kind: &str, name: &str) -> Result<Arc<BlockEntry<B>>, Diagnostics> {
-    all.get(name)
+fn find_entry<B: ?Sized>(
+    entries: &EntriesByName<B>,
+    kind: &str,
+    name: &str,
+) -> Result<Arc<BlockEntry<B>>, Diagnostics> {
+    entries
+        .get(name)
         .cloned()
         .ok_or_else(|| unknown_block_type_error(kind, name))
 }
@@ -119,13 +128,13 @@ fn find_entry<B: ?Sized>(all: &EntriesByName<B>, kind: &str, name: &str) -> Resu
 fn index_by_name<B: ?Sized>(
     provider: &dyn Provider,
     get_blocks_of_this_kind: fn(&dyn Provider) -> &[Box<B>],
-    facts: impl Fn(&B) -> (&'static str, Schema),
+    name_and_schema: impl Fn(&B) -> (&'static str, Schema),
 ) -> EntriesByName<B> {
     let entries = get_blocks_of_this_kind(provider)
         .iter()
         .enumerate()
-        .map(|(index_in_provider, one)| {
-            let (name, schema) = facts(one);
+        .map(|(index_in_provider, block)| {
+            let (name, schema) = name_and_schema(block);
             let entry = BlockEntry {
                 index_in_provider,
                 get_blocks_of_this_kind,
@@ -198,8 +207,12 @@ impl FunctionEntry {
     fn new(index_in_provider: usize, function: &dyn Function) -> Self {
         Self {
             index_in_provider,
-            parameter_types: function.parameters().into_iter().map(|one| one.r#type).collect(),
-            optional_parameter_type: function.optional_last_parameter().map(|one| one.r#type),
+            parameter_types: function
+                .parameters()
+                .into_iter()
+                .map(|parameter| parameter.r#type)
+                .collect(),
+            optional_parameter_type: function.optional_last_parameter().map(|parameter| parameter.r#type),
             return_type: function.return_type(),
         }
     }

@@ -23,9 +23,9 @@ impl Service {
         let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = run_validators(&entry.schema.attributes, &config);
-                found.append(entry.implementation(&*provider).validate(&config).await);
-                found
+                let mut diagnostics = run_validators(&entry.schema.attributes, &config);
+                diagnostics.append(entry.implementation(&*provider).validate(&config).await);
+                diagnostics
             }
             .boxed()
         };
@@ -41,8 +41,8 @@ impl Service {
         let entry = self.catalog.data_source(&request.type_name)?;
         let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
         if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), self.provider.reason_to_defer()) {
-            let unknown = plan::plan_from_schema(&entry.schema, &Value::Null, config.clone(), &config);
-            let state = encode(&unknown, &entry.r#type)
+            let placeholder = plan::plan_from_schema(&entry.schema, &Value::Null, config.clone(), &config);
+            let state = encode(&placeholder, &entry.r#type)
                 .map_err(|error| schema_mismatch_error(entry.name, "data that are read later", &error))?;
             return Ok(read_data_source::Response {
                 state: Some(state),
@@ -52,30 +52,30 @@ impl Service {
         }
         // Terraform reads the data source of a `check` block while it still deletes resources.
         let block = Arc::clone(&entry);
-        let changes = Arc::clone(&self.apply_tracker);
+        let apply_tracker = Arc::clone(&self.apply_tracker);
         let task = move |provider: Arc<dyn Provider>, context| {
             async move {
-                changes
+                apply_tracker
                     .read_while_no_apply_runs(|| block.implementation(&*provider).read(&context, config.clone()))
                     .await
             }
             .boxed()
         };
-        let mut answer = self
+        let mut response = self
             .run_in_task_catching_panics("ReadDataSource", &request.type_name, task)
             .await?;
-        if !answer.state.is_wholly_known() && !answer.diagnostics.has_errors() {
-            answer.diagnostics.push(Diagnostic::error(
+        if !response.state.is_wholly_known() && !response.diagnostics.has_errors() {
+            response.diagnostics.push(Diagnostic::error(
                 format!("{}: the result has unknown values", entry.name),
                 "This is a bug in the provider; please report it.",
             ));
         }
-        terminal_text_sanitizing::sanitize_computed_attributes(&entry.schema.attributes, &mut answer.state);
-        let state = encode(&answer.state.unknown_as_null(), &entry.r#type)
+        terminal_text_sanitizing::sanitize_computed_attributes(&entry.schema.attributes, &mut response.state);
+        let state = encode(&response.state.unknown_as_null(), &entry.r#type)
             .map_err(|error| schema_mismatch_error(entry.name, "data that were read", &error))?;
         Ok(read_data_source::Response {
             state: Some(state),
-            diagnostics: protobuf_encoding::encode_diagnostics(answer.diagnostics),
+            diagnostics: protobuf_encoding::encode_diagnostics(response.diagnostics),
             deferred: None,
         })
     }

@@ -18,10 +18,10 @@ use crate::schema::run_validators;
 use crate::{protobuf_encoding, terminal_text_sanitizing};
 
 fn encode_timestamp(time: SystemTime) -> pb::Instant {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     pb::Instant {
-        seconds: since.as_secs().try_into().unwrap_or(i64::MAX),
-        nanos: since.subsec_nanos().try_into().unwrap_or_default(),
+        seconds: since_epoch.as_secs().try_into().unwrap_or(i64::MAX),
+        nanos: since_epoch.subsec_nanos().try_into().unwrap_or_default(),
     }
 }
 
@@ -34,9 +34,9 @@ impl Service {
         let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = run_validators(&entry.schema.attributes, &config);
-                found.append(entry.implementation(&*provider).validate(&config).await);
-                found
+                let mut diagnostics = run_validators(&entry.schema.attributes, &config);
+                diagnostics.append(entry.implementation(&*provider).validate(&config).await);
+                diagnostics
             }
             .boxed()
         };
@@ -51,8 +51,8 @@ impl Service {
     ) -> Result<open_ephemeral_resource::Response, Diagnostics> {
         let entry = self.catalog.ephemeral(&request.type_name)?;
         let config = plan::config_with_defaults(&entry.schema, &entry.decode_config(request.config.as_ref())?);
-        let defers = entry.implementation(&*self.provider).reason_to_defer(&config);
-        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), defers) {
+        let deferral = entry.implementation(&*self.provider).reason_to_defer(&config);
+        if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), deferral) {
             return Ok(open_ephemeral_resource::Response {
                 deferred: Some(deferred),
                 ..Default::default()
@@ -62,23 +62,23 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { block.implementation(&*provider).open(&context, config).await }.boxed()
         };
-        let mut opened = self
+        let mut response = self
             .run_in_task_catching_panics("OpenEphemeralResource", &request.type_name, task)
             .await?;
-        if !opened.result.is_wholly_known() && !opened.diagnostics.has_errors() {
-            opened.diagnostics.push(Diagnostic::error(
+        if !response.result.is_wholly_known() && !response.diagnostics.has_errors() {
+            response.diagnostics.push(Diagnostic::error(
                 format!("{}: the result has unknown values", entry.name),
                 "This is a bug in the provider; please report it.",
             ));
         }
-        terminal_text_sanitizing::sanitize_computed_attributes(&entry.schema.attributes, &mut opened.result);
-        let result = encode(&opened.result.unknown_as_null(), &entry.r#type)
+        terminal_text_sanitizing::sanitize_computed_attributes(&entry.schema.attributes, &mut response.result);
+        let result = encode(&response.result.unknown_as_null(), &entry.r#type)
             .map_err(|error| schema_mismatch_error(entry.name, "result", &error))?;
         Ok(open_ephemeral_resource::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(opened.diagnostics),
-            renew_at: opened.renew_at.map(encode_timestamp),
+            diagnostics: protobuf_encoding::encode_diagnostics(response.diagnostics),
+            renew_at: response.renew_at.map(encode_timestamp),
             result: Some(result),
-            private: Some(opened.private.into()),
+            private: Some(response.private.into()),
             deferred: None,
         })
     }
@@ -92,13 +92,13 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { entry.implementation(&*provider).renew(&context, private).await }.boxed()
         };
-        let renewed = self
+        let response = self
             .run_in_task_catching_panics("RenewEphemeralResource", &request.type_name, task)
             .await?;
         Ok(renew_ephemeral_resource::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(renewed.diagnostics),
-            renew_at: renewed.renew_at.map(encode_timestamp),
-            private: Some(renewed.private.into()),
+            diagnostics: protobuf_encoding::encode_diagnostics(response.diagnostics),
+            renew_at: response.renew_at.map(encode_timestamp),
+            private: Some(response.private.into()),
         })
     }
 

@@ -13,7 +13,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Encodes the diagnostics of a validation or a similar call, whether it returned them as `Ok` or as `Err`.
 fn encode_ok_or_err_diagnostics(result: Result<Diagnostics, Diagnostics>) -> Vec<pb::Diagnostic> {
-    protobuf_encoding::encode_diagnostics(result.unwrap_or_else(|failed| failed))
+    protobuf_encoding::encode_diagnostics(result.unwrap_or_else(|errors| errors))
 }
 
 fn respond<T>(response: T) -> RpcResult<T> {
@@ -83,8 +83,8 @@ impl Provider for Service {
                 upgraded_state: Some(state),
                 ..Default::default()
             },
-            Err(failed) => upgrade_resource_state::Response {
-                diagnostics: protobuf_encoding::encode_diagnostics(failed),
+            Err(errors) => upgrade_resource_state::Response {
+                diagnostics: protobuf_encoding::encode_diagnostics(errors),
                 ..Default::default()
             },
         })
@@ -99,8 +99,8 @@ impl Provider for Service {
                 upgraded_identity: Some(data),
                 ..Default::default()
             },
-            Err(failed) => upgrade_resource_identity::Response {
-                diagnostics: protobuf_encoding::encode_diagnostics(failed),
+            Err(errors) => upgrade_resource_identity::Response {
+                diagnostics: protobuf_encoding::encode_diagnostics(errors),
                 ..Default::default()
             },
         })
@@ -112,11 +112,11 @@ impl Provider for Service {
         let private = request.private.clone();
         let identity = request.current_identity.clone();
         let result = self.read(request).await;
-        respond(result.unwrap_or_else(|failed| read_resource::Response {
+        respond(result.unwrap_or_else(|errors| read_resource::Response {
             new_state: state,
             private,
             new_identity: identity,
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             deferred: None,
         }))
     }
@@ -126,8 +126,8 @@ impl Provider for Service {
         request: Request<plan_resource_change::Request>,
     ) -> RpcResult<plan_resource_change::Response> {
         let result = self.plan(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| plan_resource_change::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| plan_resource_change::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             ..Default::default()
         }))
     }
@@ -142,11 +142,11 @@ impl Provider for Service {
         let identity = request.planned_identity.clone();
         let result = self.apply(request).await;
         // After any failure, Terraform must keep its prior state.
-        respond(result.unwrap_or_else(|failed| apply_resource_change::Response {
+        respond(result.unwrap_or_else(|errors| apply_resource_change::Response {
             new_state: state,
             private,
             new_identity: identity,
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
         }))
     }
 
@@ -155,8 +155,8 @@ impl Provider for Service {
         request: Request<import_resource_state::Request>,
     ) -> RpcResult<import_resource_state::Response> {
         let result = self.import(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| import_resource_state::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| import_resource_state::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             ..Default::default()
         }))
     }
@@ -181,9 +181,9 @@ impl Provider for Service {
                 config: Some(config),
                 diagnostics: Vec::new(),
             },
-            Err(failed) => generate_resource_config::Response {
+            Err(errors) => generate_resource_config::Response {
                 config: None,
-                diagnostics: protobuf_encoding::encode_diagnostics(failed),
+                diagnostics: protobuf_encoding::encode_diagnostics(errors),
             },
         })
     }
@@ -214,8 +214,8 @@ impl Provider for Service {
         request: Request<read_data_source::Request>,
     ) -> RpcResult<read_data_source::Response> {
         let result = self.handle_read_data_source(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| read_data_source::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| read_data_source::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             ..Default::default()
         }))
     }
@@ -233,8 +233,8 @@ impl Provider for Service {
         request: Request<open_ephemeral_resource::Request>,
     ) -> RpcResult<open_ephemeral_resource::Response> {
         let result = self.open_ephemeral(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| open_ephemeral_resource::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| open_ephemeral_resource::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             ..Default::default()
         }))
     }
@@ -244,8 +244,8 @@ impl Provider for Service {
         request: Request<renew_ephemeral_resource::Request>,
     ) -> RpcResult<renew_ephemeral_resource::Response> {
         let result = self.renew_ephemeral(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| renew_ephemeral_resource::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| renew_ephemeral_resource::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             ..Default::default()
         }))
     }
@@ -282,8 +282,8 @@ impl Provider for Service {
 
     async fn plan_action(&self, request: Request<plan_action::Request>) -> RpcResult<plan_action::Response> {
         let result = self.handle_plan_action(request.into_inner()).await;
-        respond(result.unwrap_or_else(|failed| plan_action::Response {
-            diagnostics: protobuf_encoding::encode_diagnostics(failed),
+        respond(result.unwrap_or_else(|errors| plan_action::Response {
+            diagnostics: protobuf_encoding::encode_diagnostics(errors),
             deferred: None,
         }))
     }

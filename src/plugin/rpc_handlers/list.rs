@@ -25,9 +25,9 @@ impl Service {
         let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut found = run_validators(&entry.schema.attributes, &config);
-                found.append(entry.implementation(&*provider).validate(&config).await);
-                found
+                let mut diagnostics = run_validators(&entry.schema.attributes, &config);
+                diagnostics.append(entry.implementation(&*provider).validate(&config).await);
+                diagnostics
             }
             .boxed()
         };
@@ -38,48 +38,51 @@ impl Service {
 
     pub(super) fn stream_list_events(&self, request: list_resource::Request) -> EventStream<list_resource::Event> {
         let service = self.clone();
-        let shows = self.clone();
-        let (adds, coming) = mpsc::unbounded_channel();
+        let encoder = self.clone();
+        let (sender, results) = mpsc::unbounded_channel();
         let resource = self.catalog.resource(&request.type_name).ok();
-        let work = async move { service.run_list(request, ListResultSender::new(adds)).await };
-        let event = move |found| {
-            shows
-                .encode_list_result(resource.as_deref(), found)
+        let work = async move {
+            service
+                .run_list(request, ListResultSender::new(sender))
+                .await
+                .unwrap_or_else(|errors| errors)
+        };
+        let to_event = move |result| {
+            encoder
+                .encode_list_result(resource.as_deref(), result)
                 .unwrap_or_else(diagnostics_event)
         };
-        streaming::stream_events(work, coming, event, |diagnostics| {
+        streaming::stream_events(work, results, to_event, |diagnostics| {
             (!diagnostics.is_empty()).then(|| diagnostics_event(diagnostics))
         })
     }
 
-    async fn run_list(&self, request: list_resource::Request, findings: ListResultSender) -> Diagnostics {
+    async fn run_list(
+        &self,
+        request: list_resource::Request,
+        results: ListResultSender,
+    ) -> Result<Diagnostics, Diagnostics> {
         let name = request.type_name;
-        let ready = self.catalog.list(&name).and_then(|entry| {
-            let config = entry.decode_config(request.config.as_ref())?;
-            let config = plan::config_with_defaults(&entry.schema, &config);
-            Ok((entry, config))
-        });
-        let (entry, config) = match ready {
-            Ok(ready) => ready,
-            Err(failed) => return failed,
-        };
+        let entry = self.catalog.list(&name)?;
+        let config = entry.decode_config(request.config.as_ref())?;
+        let config = plan::config_with_defaults(&entry.schema, &config);
         let query = ListRequest {
             config,
             includes_resource_state: request.include_resource_object,
             limit: usize::try_from(request.limit).ok().filter(|limit| *limit > 0),
         };
         let task = move |provider: Arc<dyn Provider>, context| {
-            async move { entry.implementation(&*provider).list(&context, query, &findings).await }.boxed()
+            async move { entry.implementation(&*provider).list(&context, query, &results).await }.boxed()
         };
         self.run_in_task_catching_panics("ListResource", &name, task)
             .await
-            .unwrap_or_else(Into::into)
+            .map_err(Into::into)
     }
 
     fn encode_list_result(
         &self,
         entry: Option<&ResourceEntry>,
-        found: ListResult,
+        result: ListResult,
     ) -> Result<list_resource::Event, Diagnostics> {
         let Some(entry) = entry else {
             return Err(Diagnostic::error(
@@ -88,8 +91,8 @@ impl Service {
             )
             .into());
         };
-        let mut diagnostics = found.diagnostics;
-        let resource = found.resource_state.map(|mut state| {
+        let mut diagnostics = result.diagnostics;
+        let resource = result.resource_state.map(|mut state| {
             diagnostics.append(verbatim_user_data::withhold_unsafe_strings(
                 &entry.schema.attributes,
                 &mut state,
@@ -101,8 +104,8 @@ impl Service {
             entry.encode("resource that was found", &state)
         });
         Ok(list_resource::Event {
-            identity: Some(entry.encode_identity(&found.identity)?),
-            display_name: terminal_text_sanitizing::sanitize_line(&found.display_name),
+            identity: Some(entry.encode_identity(&result.identity)?),
+            display_name: terminal_text_sanitizing::sanitize_line(&result.display_name),
             resource_object: resource.transpose()?,
             diagnostic: protobuf_encoding::encode_diagnostics(diagnostics),
         })

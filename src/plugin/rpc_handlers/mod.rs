@@ -71,14 +71,14 @@ impl Service {
         task: impl FnOnce(Arc<dyn Provider>, Context) -> BoxFuture<'static, T>,
     ) -> Result<T, Diagnostic> {
         let stop = self.stop.child_token();
-        let abandoned = stop.clone().drop_guard();
-        let number = self.request_counter.fetch_add(1, Ordering::Relaxed);
-        let span = tracing::debug_span!("rpc", tf_rpc = rpc, tf_resource_type = block, tf_req_id = number);
+        let stop_on_drop = stop.clone().drop_guard();
+        let request_id = self.request_counter.fetch_add(1, Ordering::Relaxed);
+        let span = tracing::debug_span!("rpc", tf_rpc = rpc, tf_resource_type = block, tf_req_id = request_id);
         let work = task(Arc::clone(&self.provider), Context { stop }).instrument(span.clone());
         span.in_scope(|| tracing::trace!("begins"));
         let result = tokio::spawn(work).await;
         span.in_scope(|| tracing::trace!("ends"));
-        abandoned.disarm();
+        stop_on_drop.disarm();
         result.map_err(|error| match error.try_into_panic() {
             Ok(panic) => panic_diagnostic(rpc, block, &*panic),
             Err(_) => Diagnostic::error(
@@ -106,9 +106,9 @@ fn panic_diagnostic(rpc: &str, block: &str, panic: &(dyn Any + Send)) -> Diagnos
 }
 
 /// Returns the error for a value that doesn't match its schema. Only a bug on either side of the protocol can cause it.
-fn schema_mismatch_error(block: &str, what: &str, error: &CodecError) -> Diagnostics {
+fn schema_mismatch_error(block: &str, subject: &str, error: &CodecError) -> Diagnostics {
     let mut diagnostic = Diagnostic::error(
-        format!("{block}: the {what} doesn't fit the schema"),
+        format!("{block}: the {subject} doesn't fit the schema"),
         format!("{error}. This is a bug in the provider; please report it."),
     );
     if let CodecError::TypeMismatch { path, .. } | CodecError::UnknownAttribute { path, .. } = error {

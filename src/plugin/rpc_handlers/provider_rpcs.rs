@@ -1,5 +1,7 @@
 //! The RPCs about the provider itself: its schema, its configuration, its functions.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 
 use super::catalog::EntriesByName;
@@ -30,11 +32,11 @@ impl Service {
     }
 
     pub(super) fn metadata(&self) -> get_metadata::Response {
-        fn type_metadata<T>(all: &std::collections::HashMap<&'static str, T>) -> Vec<get_metadata::TypeMetadata> {
-            let one = |name: &&str| get_metadata::TypeMetadata {
+        fn type_metadata<T>(entries: &std::collections::HashMap<&'static str, T>) -> Vec<get_metadata::TypeMetadata> {
+            let encode = |name: &&str| get_metadata::TypeMetadata {
                 type_name: (*name).to_owned(),
             };
-            all.keys().map(one).collect()
+            entries.keys().map(encode).collect()
         }
         let function = |name: &&str| get_metadata::FunctionMetadata {
             name: (*name).to_owned(),
@@ -53,15 +55,16 @@ impl Service {
 
     pub(super) fn schemas(&self) -> get_provider_schema::Response {
         let resources = self.catalog.resources.iter();
-        fn encode_schemas<B: ?Sized>(all: &EntriesByName<B>) -> impl Iterator<Item = (String, pb::Schema)> {
-            all.iter()
-                .map(|(name, one)| ((*name).to_owned(), protobuf_encoding::encode_schema(&one.schema)))
+        fn encode_schemas<B: ?Sized>(entries: &EntriesByName<B>) -> impl Iterator<Item = (String, pb::Schema)> {
+            entries
+                .iter()
+                .map(|(name, entry)| ((*name).to_owned(), protobuf_encoding::encode_schema(&entry.schema)))
         }
         let action = |(name, schema)| (name, pb::ActionSchema { schema: Some(schema) });
         get_provider_schema::Response {
             provider: Some(protobuf_encoding::encode_schema(&self.catalog.provider_schema)),
             resource_schemas: resources
-                .map(|(name, one)| ((*name).to_owned(), protobuf_encoding::encode_schema(&one.schema)))
+                .map(|(name, entry)| ((*name).to_owned(), protobuf_encoding::encode_schema(&entry.schema)))
                 .collect(),
             data_source_schemas: encode_schemas(&self.catalog.data_sources).collect(),
             ephemeral_resource_schemas: encode_schemas(&self.catalog.ephemeral_resources).collect(),
@@ -74,12 +77,12 @@ impl Service {
     }
 
     pub(super) fn identity_schemas(&self) -> get_resource_identity_schemas::Response {
-        let one = |(name, one): (&&str, &std::sync::Arc<super::catalog::ResourceEntry>)| {
-            protobuf_encoding::encode_identity_schema(&one.identity_attributes)
+        let encode = |(name, entry): (&&str, &Arc<super::catalog::ResourceEntry>)| {
+            protobuf_encoding::encode_identity_schema(&entry.identity_attributes)
                 .map(|schema| ((*name).to_owned(), schema))
         };
         get_resource_identity_schemas::Response {
-            identity_schemas: self.catalog.resources.iter().filter_map(one).collect(),
+            identity_schemas: self.catalog.resources.iter().filter_map(encode).collect(),
             diagnostics: Vec::new(),
         }
     }
@@ -88,7 +91,12 @@ impl Service {
         let functions = self.provider.functions().iter();
         get_functions::Response {
             functions: functions
-                .map(|one| (one.name().to_owned(), protobuf_encoding::encode_function(&**one)))
+                .map(|function| {
+                    (
+                        function.name().to_owned(),
+                        protobuf_encoding::encode_function(&**function),
+                    )
+                })
                 .collect(),
             diagnostics: Vec::new(),
         }
@@ -104,11 +112,11 @@ impl Service {
         request: validate_provider_config::Request,
     ) -> Result<Diagnostics, Diagnostics> {
         let config = self.decode_provider_config(request.config.as_ref())?;
-        let task = move |provider: std::sync::Arc<dyn super::Provider>, _| {
+        let task = move |provider: Arc<dyn super::Provider>, _| {
             async move {
-                let mut found = run_validators(&provider.schema().attributes, &config);
-                found.append(provider.validate(&config).await);
-                found
+                let mut diagnostics = run_validators(&provider.schema().attributes, &config);
+                diagnostics.append(provider.validate(&config).await);
+                diagnostics
             }
             .boxed()
         };
@@ -125,12 +133,12 @@ impl Service {
             .client_capabilities
             .is_some_and(|client| client.write_only_attributes_allowed)
         {
-            let refused = plan::errors_for_write_only_values(&self.catalog.provider_schema, &config);
-            if refused.has_errors() {
-                return Err(refused);
+            let errors = plan::errors_for_write_only_values(&self.catalog.provider_schema, &config);
+            if errors.has_errors() {
+                return Err(errors);
             }
         }
-        let task = move |provider: std::sync::Arc<dyn super::Provider>, context| {
+        let task = move |provider: Arc<dyn super::Provider>, context| {
             async move { provider.configure(&context, &config).await }.boxed()
         };
         Ok(self
@@ -142,42 +150,48 @@ impl Service {
         &self,
         request: call_function::Request,
     ) -> Result<pb::DynamicValue, pb::FunctionError> {
-        let failed = |text: String, argument| protobuf_encoding::encode_function_error(&text, argument);
+        let function_error = |text: String, argument| protobuf_encoding::encode_function_error(&text, argument);
         let name = request.name;
         let Some(entry) = self.catalog.functions.get(name.as_str()).cloned() else {
-            return Err(failed(
+            return Err(function_error(
                 format!("This version of the provider has no function {name:?}."),
                 None,
             ));
         };
-        let wanted = entry.parameter_types.len();
-        let given = request.arguments.len();
-        let max = wanted + usize::from(entry.optional_parameter_type.is_some());
-        if !(wanted..=max).contains(&given) {
-            let wanted = if max == wanted {
-                wanted.to_string()
+
+        let expected_count = entry.parameter_types.len();
+        let actual_count = request.arguments.len();
+        let max_count = expected_count + usize::from(entry.optional_parameter_type.is_some());
+        if !(expected_count..=max_count).contains(&actual_count) {
+            let expected_count = if max_count == expected_count {
+                expected_count.to_string()
             } else {
-                format!("{wanted} or {max}")
+                format!("{expected_count} or {max_count}")
             };
-            return Err(failed(
-                format!("{name} takes {wanted} arguments, but got {given}."),
+            return Err(function_error(
+                format!("{name} takes {expected_count} arguments, but got {actual_count}."),
                 None,
             ));
         }
+
         let arguments = request
             .arguments
             .iter()
             .zip(entry.parameter_types.iter().chain(&entry.optional_parameter_type))
             .zip(0..)
-            .map(|((argument, of), at)| decode(argument, of).map_err(|error| failed(format!("{error}."), Some(at))));
+            .map(|((argument, parameter_type), index)| {
+                decode(argument, parameter_type).map_err(|error| function_error(format!("{error}."), Some(index)))
+            });
         let arguments: Vec<Value> = arguments.collect::<Result<_, _>>()?;
-        let returns = entry.return_type.clone();
-        let task = move |provider: std::sync::Arc<dyn super::Provider>, _| {
+
+        let return_type = entry.return_type.clone();
+        let task = move |provider: Arc<dyn super::Provider>, _| {
             async move { entry.implementation(&*provider).call(&arguments) }.boxed()
         };
         let result = self.run_in_task_catching_panics("CallFunction", &name, task).await;
-        let result = result.map_err(|bug| failed(format!("{}: {}", bug.summary, bug.detail), None))?;
-        let value = result.map_err(|error| failed(error.message, error.argument_index))?;
-        encode(&value, &returns).map_err(|error| failed(format!("{name} returned an invalid value: {error}."), None))
+        let result = result.map_err(|panic| function_error(format!("{}: {}", panic.summary, panic.detail), None))?;
+        let value = result.map_err(|error| function_error(error.message, error.argument_index))?;
+        encode(&value, &return_type)
+            .map_err(|error| function_error(format!("{name} returned an invalid value: {error}."), None))
     }
 }

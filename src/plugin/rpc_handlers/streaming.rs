@@ -11,13 +11,13 @@ use crate::diagnostics::Diagnostics;
 
 pub(super) type EventStream<E> = Pin<Box<dyn Stream<Item = Result<E, Status>> + Send>>;
 
-/// Runs `work`, streams each item from `coming` as an event, and ends with an event for the work's diagnostics. If the
+/// Runs `work`, streams each item from `items` as an event, and ends with an event for the work's diagnostics. If the
 /// client disconnects, the work is dropped, which signals the block to stop.
 pub(super) fn stream_events<T, E>(
     work: impl Future<Output = Diagnostics> + Send + 'static,
-    mut coming: mpsc::UnboundedReceiver<T>,
-    event: impl Fn(T) -> E + Send + 'static,
-    end: impl FnOnce(Diagnostics) -> Option<E> + Send + 'static,
+    mut items: mpsc::UnboundedReceiver<T>,
+    to_event: impl Fn(T) -> E + Send + 'static,
+    to_final_event: impl FnOnce(Diagnostics) -> Option<E> + Send + 'static,
 ) -> EventStream<E>
 where
     T: Send + 'static,
@@ -26,20 +26,20 @@ where
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         tokio::pin!(work);
-        let ended = loop {
+        let diagnostics = loop {
             tokio::select! {
                 biased;
                 () = sender.closed() => return,
-                Some(one) = coming.recv() => { let _ = sender.send(Ok(event(one))); }
-                ended = &mut work => break ended,
+                Some(item) = items.recv() => { let _ = sender.send(Ok(to_event(item))); }
+                diagnostics = &mut work => break diagnostics,
             }
         };
         // Forward the events that are still queued.
-        while let Ok(one) = coming.try_recv() {
-            let _ = sender.send(Ok(event(one)));
+        while let Ok(item) = items.try_recv() {
+            let _ = sender.send(Ok(to_event(item)));
         }
-        if let Some(last) = end(ended) {
-            let _ = sender.send(Ok(last));
+        if let Some(final_event) = to_final_event(diagnostics) {
+            let _ = sender.send(Ok(final_event));
         }
     });
     Box::pin(UnboundedReceiverStream::new(receiver))

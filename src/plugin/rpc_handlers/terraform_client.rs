@@ -22,13 +22,13 @@ impl TerraformClient {
     /// Records whether Terraform supports write-only attributes, from the capabilities in its request to configure the
     /// provider.
     pub(super) fn record_capabilities(&self, capabilities: Option<pb::ClientCapabilities>) {
-        let can = capabilities.is_some_and(|client| client.write_only_attributes_allowed);
-        self.lacks_write_only_support.store(!can, Ordering::Relaxed);
+        let is_supported = capabilities.is_some_and(|client| client.write_only_attributes_allowed);
+        self.lacks_write_only_support.store(!is_supported, Ordering::Relaxed);
     }
 
     /// Records that Terraform supports write-only attributes, if a later request shows that. `false` changes nothing.
-    pub(super) fn record_write_only_support_if_true(&self, whether: bool) {
-        if whether {
+    pub(super) fn record_write_only_support_if_true(&self, is_supported: bool) {
+        if is_supported {
             self.lacks_write_only_support.store(false, Ordering::Relaxed);
         }
     }
@@ -39,37 +39,37 @@ impl TerraformClient {
         &self,
         entry: &ResourceEntry,
         state: &mut Value,
-        own: Vec<u8>,
-        before: &[&Value],
+        block_private_state: Vec<u8>,
+        earlier_states: &[&Value],
     ) -> Vec<u8> {
         let schema = &entry.schema;
         if !remembered_write_only::keeps_attributes_in_private_state(schema) || state.is_null() {
-            return own;
+            return block_private_state;
         }
-        remembered_write_only::update_revision_attributes(schema, state, before);
+        remembered_write_only::update_revision_attributes(schema, state, earlier_states);
         if let Some(revision) = remembered_write_only::joined_revision_texts(schema, state) {
-            let mut seen = self
+            let mut cache = self
                 .write_only_values_by_revision
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            seen.insert(
+            cache.insert(
                 (entry.name, revision),
                 remembered_write_only::select_values_kept_in_private_state(schema, state),
             );
         }
         if self.lacks_write_only_support.load(Ordering::Relaxed) {
-            return own;
+            return block_private_state;
         }
         remembered_write_only::encode_private_state(
             &remembered_write_only::take_values_for_private_state(schema, state),
-            &own,
+            &block_private_state,
         )
     }
 
     /// Updates a plan's revisions and, if Terraform supports write-only attributes, removes its remembered values. The
     /// apply gets them from the configuration.
-    pub(super) fn strip_write_only_from_plan(&self, entry: &ResourceEntry, planned: &mut Value, before: &Value) {
-        remembered_write_only::update_revision_attributes(&entry.schema, planned, &[before]);
+    pub(super) fn strip_write_only_from_plan(&self, entry: &ResourceEntry, planned: &mut Value, prior: &Value) {
+        remembered_write_only::update_revision_attributes(&entry.schema, planned, &[prior]);
         if !self.lacks_write_only_support.load(Ordering::Relaxed) {
             remembered_write_only::take_values_for_private_state(&entry.schema, planned);
         }
@@ -97,11 +97,11 @@ impl TerraformClient {
     /// generate the configuration of an import.
     pub(super) fn restore_cached_write_only_values(&self, entry: &ResourceEntry, state: Value) -> Value {
         let revision = remembered_write_only::joined_revision_texts(&entry.schema, &state);
-        let seen = self
+        let cache = self
             .write_only_values_by_revision
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        match revision.and_then(|revision| seen.get(&(entry.name, revision))) {
+        match revision.and_then(|revision| cache.get(&(entry.name, revision))) {
             Some(values) => remembered_write_only::with_missing_values_from(&entry.schema, state, values),
             None => state,
         }

@@ -23,6 +23,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// reference).
 const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(600);
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_ERROR_CODE_CHARS: usize = 60;
+
 #[derive(Debug)]
 pub(super) struct BoundedHttpConnector {
     pub ca_certificates: Option<String>,
@@ -47,8 +51,8 @@ impl BoundedHttpConnector {
         rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
         let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         let mut builder = match is_for_instance_metadata {
-            true => builder.no_proxy().connect_timeout(Duration::from_secs(1)),
-            false => builder.https_only(true).connect_timeout(Duration::from_secs(10)),
+            true => builder.no_proxy().connect_timeout(METADATA_CONNECT_TIMEOUT),
+            false => builder.https_only(true).connect_timeout(CONNECT_TIMEOUT),
         };
         if let Some(cas) = &self.ca_certificates {
             let cas = reqwest::Certificate::from_pem_bundle(crate::input::normalize_whitespace(cas).as_bytes())?;
@@ -102,15 +106,15 @@ impl BoundedHttpClient {
     /// are skipped, so the timeout applies to each chunk.
     async fn read_range_from_full_response(
         &self,
-        mut rest: FullResponseRangeReader,
+        mut reader: FullResponseRangeReader,
         range: &Range<u64>,
     ) -> Result<HttpResponse, RequestError> {
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let mut body = Vec::new();
-        let time = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_TRANSFER_BYTES_PER_SECOND as u64);
+        let time_limit = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_TRANSFER_BYTES_PER_SECOND as u64);
         while let Some(chunk) = timeout(
-            RESPONSE_TIMEOUT.min(time.saturating_sub(began.elapsed())),
-            rest.next_chunk(range),
+            RESPONSE_TIMEOUT.min(time_limit.saturating_sub(started.elapsed())),
+            reader.next_chunk(range),
         )
         .await??
         {
@@ -121,11 +125,11 @@ impl BoundedHttpClient {
         }
         let mut response = HttpResponse::new(body.into());
         *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
-        *response.headers_mut() = rest.partial_content_headers(range);
+        *response.headers_mut() = reader.partial_content_headers(range);
         *self
             .partly_read_whole_object_response
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(rest);
+            .unwrap_or_else(PoisonError::into_inner) = Some(reader);
         Ok(response)
     }
 
@@ -135,14 +139,14 @@ impl BoundedHttpClient {
             return String::new();
         };
         // An error of input and output does not give the one inside as its source.
-        let inner = |error: &'_ (dyn Error + 'static)| -> bool {
+        let is_certificate_error = |error: &'_ (dyn Error + 'static)| -> bool {
             let mut error = error;
             while let Some(next) = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
                 error = next;
             }
             matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
         };
-        let is_refused = std::iter::successors(error.source(), |error| (*error).source()).any(inner);
+        let is_refused = std::iter::successors(error.source(), |error| (*error).source()).any(is_certificate_error);
         match (is_refused, self.ca_certificate_error) {
             (false, _) => String::new(),
             (true, None) => {
@@ -157,56 +161,71 @@ impl BoundedHttpClient {
     async fn send_request(&self, request: HttpRequest) -> Result<HttpResponse, RequestError> {
         let (head, body) = request.into_parts();
         let query = head.uri.query().unwrap_or_default();
-        let lists = query.contains("list-type=");
-        let joins = head.method == http::Method::POST && query.contains("uploadId=");
-        let time_limit = if joins {
+        let is_listing = query.contains("list-type=");
+        let completes_upload = head.method == http::Method::POST && query.contains("uploadId=");
+        let time_limit = if completes_upload {
             COMPLETE_MULTIPART_TIMEOUT
         } else {
             RESPONSE_TIMEOUT
         };
-        let began = tokio::time::Instant::now();
-        let sent = body.content_length();
-        let left = |bytes: usize| {
+        let started = tokio::time::Instant::now();
+        let sent_bytes = body.content_length();
+        let time_left = |bytes: usize| {
             (time_limit + Duration::from_secs((bytes / MIN_TRANSFER_BYTES_PER_SECOND) as u64))
-                .saturating_sub(began.elapsed())
+                .saturating_sub(started.elapsed())
         };
+
         let url = head.uri.to_string();
         let range = range_request_fallback::requested_range(&head.headers).filter(|range| !range.is_empty());
-        let rest = self
+        let reader = self
             .partly_read_whole_object_response
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        if let (Some(rest), Some(range)) = (rest, &range)
-            && rest.unread_part_begins_at_range(&url, range)
+        if let (Some(reader), Some(range)) = (reader, &range)
+            && reader.unread_part_begins_at_range(&url, range)
         {
-            return self.read_range_from_full_response(rest, range).await;
+            return self.read_range_from_full_response(reader, range).await;
         }
+
         let request = self.client.request(head.method, url);
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
-        let mut answer = timeout(left(sent), request.send()).await??;
-        if let Some(range) = range.filter(|_| answer.status() == http::StatusCode::OK) {
+        let mut store_response = timeout(time_left(sent_bytes), request.send()).await??;
+        if let Some(range) = range.filter(|_| store_response.status() == http::StatusCode::OK) {
             return self
-                .read_range_from_full_response(FullResponseRangeReader::new(answer, &range), &range)
+                .read_range_from_full_response(FullResponseRangeReader::new(store_response, &range), &range)
                 .await;
         }
-        let mut body = Vec::new();
-        while let Some(chunk) = timeout(left(sent + body.len()), answer.chunk()).await?? {
-            body.extend_from_slice(&chunk);
-            if body.len() as u64 > PART_BYTES {
-                return Err(RequestError::ResponseTooLong);
-            }
-        }
-        if !answer.status().is_success() {
+
+        let mut body = read_body(&mut store_response, |received_bytes| {
+            time_left(sent_bytes + received_bytes)
+        })
+        .await?;
+        if !store_response.status().is_success() {
             body = extract_error_code(&body).into();
-        } else if lists {
+        } else if is_listing {
             body = listing_without_invalid_object_keys(&String::from_utf8_lossy(&body)).into();
         }
         let mut response = HttpResponse::new(body.into());
-        *response.status_mut() = answer.status();
-        *response.headers_mut() = std::mem::take(answer.headers_mut());
+        *response.status_mut() = store_response.status();
+        *response.headers_mut() = std::mem::take(store_response.headers_mut());
         Ok(response)
     }
+}
+
+/// Reads a body of up to [`PART_BYTES`]. `time_left` gives the time limit after so many bytes.
+async fn read_body(
+    response: &mut reqwest::Response,
+    time_left: impl Fn(usize) -> Duration,
+) -> Result<Vec<u8>, RequestError> {
+    let mut body = Vec::new();
+    while let Some(chunk) = timeout(time_left(body.len()), response.chunk()).await?? {
+        body.extend_from_slice(&chunk);
+        if body.len() as u64 > PART_BYTES {
+            return Err(RequestError::ResponseTooLong);
+        }
+    }
+    Ok(body)
 }
 
 #[async_trait]
@@ -241,7 +260,7 @@ impl HttpService for BoundedHttpClient {
 /// Removes entries with keys such as `a//b` from a listing's XML, since `object_store` would reject the whole listing.
 /// A compromised server could write such a key, and so block a restore.
 fn listing_without_invalid_object_keys(listing: &str) -> String {
-    let is_usual = |entry: &str| {
+    let has_valid_key = |entry: &str| {
         let key = entry
             .split_once("<Key>")
             .and_then(|(_, rest)| rest.split_once("</Key>"));
@@ -252,7 +271,7 @@ fn listing_without_invalid_object_keys(listing: &str) -> String {
     let chunks = listing
         .split_inclusive("</Contents>")
         .map(|chunk| match chunk.split_once("<Contents>") {
-            Some((before, entry)) if !is_usual(entry) => before,
+            Some((before, entry)) if !has_valid_key(entry) => before,
             _ => chunk,
         });
     chunks.collect()
@@ -263,7 +282,10 @@ fn listing_without_invalid_object_keys(listing: &str) -> String {
 fn extract_error_code(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let code = text.split_once("<Code>").map_or("", |(_, code)| code);
-    code.chars().take_while(char::is_ascii_alphanumeric).take(60).collect()
+    code.chars()
+        .take_while(char::is_ascii_alphanumeric)
+        .take(MAX_ERROR_CODE_CHARS)
+        .collect()
 }
 
 /// S3's codes for a request that was signed for, or sent to, another region than the bucket's.

@@ -23,8 +23,8 @@ impl Location {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let rest = text.strip_prefix("s3://").ok_or("a URL has to begin with s3://")?;
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-        let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
-        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(plain) {
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_allowed) {
             return Err("the bucket's name may contain only letters, digits, dots, hyphens and underscores");
         }
         Ok(Self {

@@ -89,24 +89,24 @@ pub struct ObjectHandle {
 
 impl Settings {
     fn client_builder(&self, environment: impl Iterator<Item = (String, String)>) -> AmazonS3Builder {
-        let inherited = environment.filter_map(|(name, value)| {
+        let env_settings = environment.filter_map(|(name, value)| {
             let key = name.to_ascii_lowercase().parse::<Key>().ok()?;
             // The token of another key would make the configured one invalid.
-            let foreign = key == Key::Token && self.access_key.is_some();
-            (name.starts_with("AWS_") && !value.is_empty() && !foreign).then_some((key, value))
+            let is_foreign_token = key == Key::Token && self.access_key.is_some();
+            (name.starts_with("AWS_") && !value.is_empty() && !is_foreign_token).then_some((key, value))
         });
-        let given = [
+        let configured_settings = [
             (Key::S3Endpoint, self.endpoint.as_deref()),
             (Key::Region, self.region.as_deref()),
             (Key::AccessKeyId, self.access_key.as_deref()),
             (Key::SecretAccessKey, self.secret_key.as_ref().map(Secret::expose)),
             (Key::Token, self.session_token.as_ref().map(Secret::expose)),
         ];
-        let given = given
+        let configured_settings = configured_settings
             .into_iter()
             .filter_map(|(key, value)| Some((key, value?.to_owned())));
-        let all = inherited.chain(given);
-        all.fold(AmazonS3Builder::new(), |builder, (key, value)| {
+        let settings = env_settings.chain(configured_settings);
+        settings.fold(AmazonS3Builder::new(), |builder, (key, value)| {
             builder.with_config(key, value.trim())
         })
     }
@@ -144,7 +144,7 @@ impl Settings {
 /// Checks the endpoint, region, access key and token, since `object_store` panics if it can't build a request from
 /// them.
 fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Error> {
-    let of = |key| builder.get_config_value(&key);
+    let value_of = |key| builder.get_config_value(&key);
     let is_url = |text: String| {
         text.starts_with("https://") && text.parse::<::http::Uri>().is_ok() && reqwest::Url::parse(&text).is_ok()
     };
@@ -152,12 +152,12 @@ fn validate_settings(builder: AmazonS3Builder) -> Result<AmazonS3Builder, S3Erro
         text.bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     };
-    let is_word = |key| of(key).is_none_or(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
-    if !of(Key::S3Endpoint).or(of(Key::Endpoint)).is_none_or(is_url) {
+    let is_printable = |key| value_of(key).is_none_or(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
+    if !value_of(Key::S3Endpoint).or(value_of(Key::Endpoint)).is_none_or(is_url) {
         Err(S3Error::InvalidSetting("endpoint is not a URL with https://"))
-    } else if !of(Key::Region).is_none_or(is_name) {
+    } else if !value_of(Key::Region).is_none_or(is_name) {
         Err(S3Error::InvalidSetting("region is not a plain name"))
-    } else if !is_word(Key::AccessKeyId) || !is_word(Key::Token) {
+    } else if !is_printable(Key::AccessKeyId) || !is_printable(Key::Token) {
         Err(S3Error::InvalidSetting("key or token has a space or a line break"))
     } else {
         Ok(builder)
@@ -173,27 +173,27 @@ impl ObjectHandle {
     pub async fn head(&self) -> Result<Option<ObjectMetadata>, S3Error> {
         let options = GetOptions::new().with_head(true);
         match self.client.get_opts(&self.location.key, options).await {
-            Ok(found) => Ok(Some(ObjectMetadata {
-                size: found.meta.size,
-                write_id: found
+            Ok(object) => Ok(Some(ObjectMetadata {
+                size: object.meta.size,
+                write_id: object
                     .attributes
                     .get(&WRITE_ID_METADATA_KEY)
-                    .map(|mark| mark.to_string()),
+                    .map(|write_id| write_id.to_string()),
             })),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Uploads a file, and checks that the store has it. The object appears whole or not at all. `mark` is stored as
-    /// the object's write ID.
+    /// Uploads a file, and checks that the store has it. The object appears whole or not at all. `write_id` is stored
+    /// as the object's write ID.
     ///
     /// # Errors
     /// If the store refuses it or loses it.
-    pub async fn put(&self, mut file: File, mark: &str) -> Result<(), S3Error> {
+    pub async fn put(&self, mut file: File, write_id: &str) -> Result<(), S3Error> {
         let key = &self.location.key;
         let size = file.metadata().await?.len();
-        let attributes = Attributes::from_iter([(WRITE_ID_METADATA_KEY, mark.to_owned())]);
+        let attributes = Attributes::from_iter([(WRITE_ID_METADATA_KEY, write_id.to_owned())]);
         if size <= PART_BYTES {
             let contents = read_next_part(&mut file).await?;
             self.client.put_opts(key, contents.into(), attributes.into()).await?;
@@ -204,8 +204,11 @@ impl ObjectHandle {
                 return Err(error);
             }
         }
-        let mark = Some(mark.to_owned());
-        match self.head().await? == Some(ObjectMetadata { size, write_id: mark }) {
+        let expected = ObjectMetadata {
+            size,
+            write_id: Some(write_id.to_owned()),
+        };
+        match self.head().await? == Some(expected) {
             true => Ok(()),
             false => Err(S3Error::UploadNotFullyStored),
         }
@@ -217,13 +220,14 @@ impl ObjectHandle {
     /// # Errors
     ///
     /// If a part can't be downloaded.
-    pub async fn download(&self, size: u64, mut into: File) -> Result<(), S3Error> {
+    pub async fn download(&self, size: u64, mut output: File) -> Result<(), S3Error> {
         for part in 0..size.div_ceil(PART_BYTES) {
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
-            into.write_all(&self.client.get_range(&self.location.key, range).await?)
+            output
+                .write_all(&self.client.get_range(&self.location.key, range).await?)
                 .await?;
         }
-        Ok(into.flush().await?)
+        Ok(output.flush().await?)
     }
 
     /// Lists the objects below this prefix, as relative paths with their sizes in bytes.
@@ -233,20 +237,23 @@ impl ObjectHandle {
     /// If the request fails, or there are too many objects.
     pub async fn list(&self) -> Result<Vec<(String, u64)>, S3Error> {
         let folder = &self.location.key;
-        let listed = self
+        let objects = self
             .client
             .list(Some(folder))
             .take(MAX_LISTED_OBJECTS + 1)
             .map_ok(|object| {
-                let below = object.location.prefix_match(folder)?;
-                let path = below.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/");
+                let relative_parts = object.location.prefix_match(folder)?;
+                let path = relative_parts
+                    .map(|part| part.as_ref().to_owned())
+                    .collect::<Vec<_>>()
+                    .join("/");
                 (path.len() <= MAX_LISTED_PATH_BYTES).then_some((path, object.size))
             });
-        let listed = tokio::time::timeout(LIST_TIMEOUT, listed.try_collect::<Vec<_>>()).await;
-        let listed = listed.map_err(|_| S3Error::ListingTooLarge)??;
-        match listed.len() > MAX_LISTED_OBJECTS {
+        let objects = tokio::time::timeout(LIST_TIMEOUT, objects.try_collect::<Vec<_>>()).await;
+        let objects = objects.map_err(|_| S3Error::ListingTooLarge)??;
+        match objects.len() > MAX_LISTED_OBJECTS {
             true => Err(S3Error::ListingTooLarge),
-            false => Ok(listed.into_iter().flatten().collect()),
+            false => Ok(objects.into_iter().flatten().collect()),
         }
     }
 

@@ -59,12 +59,13 @@ impl FullResponseRangeReader {
                 None => return Ok(None),
             }
         }
-        let within = |end: u64| {
+        let index_in_unread = |end: u64| {
             usize::try_from(end.saturating_sub(self.unread_offset_in_object))
                 .unwrap_or(usize::MAX)
                 .min(self.unread.len())
         };
-        let (start, end) = (within(range.start), within(range.end));
+        let start = index_in_unread(range.start);
+        let end = index_in_unread(range.end);
         self.unread_offset_in_object += end as u64;
         Ok(Some(self.unread.split_to(end).slice(start..)))
     }

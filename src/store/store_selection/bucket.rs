@@ -21,9 +21,9 @@ pub(super) struct BucketStore {
 
 impl BucketStore {
     fn open_object(&self, path: &str) -> io::Result<ObjectHandle> {
-        let unknown =
+        let unknown_settings_error =
             || Error::other("the provider's `s3` is not known yet. First apply the resources that `s3` depends on");
-        let settings = self.s3_settings_if_known.as_ref().ok_or_else(unknown)?;
+        let settings = self.s3_settings_if_known.as_ref().ok_or_else(unknown_settings_error)?;
         let location = Location::parse(path).map_err(Error::other)?;
         settings.object_handle(location, &self.stop).map_err(Error::other)
     }
@@ -47,21 +47,21 @@ impl Store for BucketStore {
     }
 
     fn is_directory_path(&self, path: &str) -> bool {
-        path.ends_with('/') || Location::parse(path).is_ok_and(|at| at.is_whole_bucket())
+        path.ends_with('/') || Location::parse(path).is_ok_and(|location| location.is_whole_bucket())
     }
 
-    fn create_draft_file(&self, _place: &SnapshotDestination, _cluster: &str) -> io::Result<DraftFile> {
+    fn create_draft_file(&self, _destination: &SnapshotDestination, _cluster: &str) -> io::Result<DraftFile> {
         DraftFile::create_in_system_temp_dir()
     }
 
     async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
-        let mark = clock::now().unix_timestamp_nanos().to_string();
+        let write_id = clock::now().unix_timestamp_nanos().to_string();
         let contents = tokio::fs::File::open(draft.path()).await?;
         self.open_object(file)?
-            .put(contents, &mark)
+            .put(contents, &write_id)
             .await
             .map_err(Error::other)?;
-        Ok(TerraformObjectId::parse(&mark))
+        Ok(TerraformObjectId::parse(&write_id))
     }
 
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>> {
@@ -77,10 +77,10 @@ impl Store for BucketStore {
         let head = object.head().await.map_err(Error::other)?;
         let size = head.ok_or_else(|| Error::other("the store has no such object"))?.size;
         let copy = DraftFile::create_in_system_temp_dir()?;
-        let free = free_space(copy.path())?;
-        if size > free {
+        let free_bytes = free_space(copy.path())?;
+        if size > free_bytes {
             return Err(Error::other(format!(
-                "the object has {size} bytes, but only {free} are free for temporary files. Set TMPDIR to a larger disk"
+                "the object has {size} bytes, but only {free_bytes} are free for temporary files. Set TMPDIR to a larger disk"
             )));
         }
         object
@@ -102,10 +102,11 @@ impl Store for BucketStore {
         if !protected {
             return self.delete(&prune_protection_marker_path(file)).await;
         }
-        let note = DraftFile::create_in_system_temp_dir()?;
-        note.writer()?
+        let marker = DraftFile::create_in_system_temp_dir()?;
+        marker
+            .writer()?
             .write_all(b"This snapshot belongs to a resource of Terraform.\n")?;
-        self.store_atomically(note, &prune_protection_marker_path(file))
+        self.store_atomically(marker, &prune_protection_marker_path(file))
             .await
             .map(drop)
     }

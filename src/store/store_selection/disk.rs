@@ -39,23 +39,23 @@ impl Store for LocalDiskStore {
         path.ends_with('/')
     }
 
-    fn create_draft_file(&self, place: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile> {
-        DraftFile::create_in_destination(place, cluster)
+    fn create_draft_file(&self, destination: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile> {
+        DraftFile::create_in_destination(destination, cluster)
     }
 
     async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
         draft.persist(Path::new(file))?;
-        Ok(self.metadata(file).await?.and_then(|stored| stored.write_id))
+        Ok(self.metadata(file).await?.and_then(|metadata| metadata.write_id))
     }
 
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>> {
-        let written = |found: &fs::Metadata| {
-            let since = found.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-            TerraformObjectId::parse(&since.as_nanos().to_string())
+        let write_id_of = |metadata: &fs::Metadata| {
+            let since_epoch = metadata.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
+            TerraformObjectId::parse(&since_epoch.as_nanos().to_string())
         };
-        Ok(none_if_not_found(fs::metadata(file))?.map(|found| SnapshotMetadata {
-            size: found.len(),
-            write_id: written(&found),
+        Ok(none_if_not_found(fs::metadata(file))?.map(|metadata| SnapshotMetadata {
+            size: metadata.len(),
+            write_id: write_id_of(&metadata),
         }))
     }
 
@@ -67,7 +67,7 @@ impl Store for LocalDiskStore {
         let mut files = Vec::new();
         for entry in none_if_not_found(fs::read_dir(folder))?.into_iter().flatten() {
             let entry = entry?;
-            let size = none_if_not_found(entry.metadata())?.map(|found| found.len());
+            let size = none_if_not_found(entry.metadata())?.map(|metadata| metadata.len());
             files.extend(entry.file_name().into_string().ok().zip(size));
         }
         Ok(files)
@@ -86,7 +86,7 @@ impl Store for LocalDiskStore {
     }
 
     async fn is_protected_from_pruning(&self, file: &str) -> io::Result<bool> {
-        Ok(fs::metadata(file).is_ok_and(|found| found.permissions().readonly()))
+        Ok(fs::metadata(file).is_ok_and(|metadata| metadata.permissions().readonly()))
     }
 }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use rustix::event::{PollFd, PollFlags};
 use tokio::sync::oneshot;
 
+use super::codes;
+use crate::host::ssh::ChannelRefused;
 use crate::host::ssh::channel_socket::IoThreadEnd;
 
 /// The size of each copy buffer, which holds two of SSH's largest packets.
@@ -15,11 +17,14 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// channel's window, which limits how much of a snapshot arrives in one round trip.
 const BULK_BUFFER_BYTES: usize = 1024 * 1024;
 
+/// How many buffers one channel may deliver before the others get their turn.
+const MAX_BUFFERS_PER_STEP: usize = 8;
+
 pub(super) struct ChannelPump {
     channel: ssh2::Channel,
     /// The command that is being started; `None` once it runs (a tunnel needs none).
     command_awaiting_start: Option<String>,
-    open_result_sender: Option<oneshot::Sender<Result<(), String>>>,
+    open_result_sender: Option<oneshot::Sender<Result<(), ChannelRefused>>>,
     buffer_to_server: OutgoingBuffer,
     stdout: IncomingBuffer,
     stderr: Option<IncomingBuffer>,
@@ -63,17 +68,40 @@ pub(super) struct PumpStepResult {
 /// A failure of the whole connection.
 pub(super) struct FatalSessionError(pub String);
 
+impl From<ssh2::Error> for FatalSessionError {
+    fn from(error: ssh2::Error) -> Self {
+        Self(error.message().to_owned())
+    }
+}
+
+impl From<ssh2::Error> for ChannelRefused {
+    fn from(error: ssh2::Error) -> Self {
+        let reason = error.message().to_owned();
+        Self { reason }
+    }
+}
+
 /// libssh2's errors that concern the session and not the channel (`libssh2.h`).
-const FATAL_ERROR_CODES: [i32; 9] = [-1, -4, -7, -9, -12, -13, -14, -30, -43];
+const FATAL_ERROR_CODES: [i32; 9] = [
+    codes::SOCKET_NONE,
+    codes::INVALID_MAC,
+    codes::SOCKET_SEND,
+    codes::TIMEOUT,
+    codes::DECRYPT,
+    codes::SOCKET_DISCONNECT,
+    codes::PROTO,
+    codes::SOCKET_TIMEOUT,
+    codes::SOCKET_RECV,
+];
 
 /// Whether the I/O call would block or was interrupted, and must be repeated later.
-fn is_retryable_io_error(error: &io::Error) -> bool {
+pub(super) fn is_retryable_io_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
 /// Whether the libssh2 call would block, and must be repeated later.
 pub(super) fn would_block(error: &ssh2::Error) -> bool {
-    error.code() == ssh2::ErrorCode::Session(-37)
+    error.code() == ssh2::ErrorCode::Session(codes::EAGAIN)
 }
 
 /// Whether the error ends the session.
@@ -85,19 +113,19 @@ impl ChannelPump {
     pub(super) fn new(
         channel: ssh2::Channel,
         command_awaiting_start: Option<String>,
-        local: IoThreadEnd,
+        local_socket: IoThreadEnd,
         local_stderr: Option<IoThreadEnd>,
-        opened: oneshot::Sender<Result<(), String>>,
+        sender: oneshot::Sender<Result<(), ChannelRefused>>,
     ) -> Self {
         // Both directions share the socket: a copy of it would need a descriptor that may not be left.
-        let local = Arc::new(local);
-        let mut lane = Self {
+        let local_socket = Arc::new(local_socket);
+        let mut pump = Self {
             channel,
             command_awaiting_start,
-            open_result_sender: Some(opened),
-            stdout: IncomingBuffer::new(Arc::clone(&local)),
+            open_result_sender: Some(sender),
+            stdout: IncomingBuffer::new(Arc::clone(&local_socket)),
             buffer_to_server: OutgoingBuffer {
-                local_socket: local,
+                local_socket,
                 buffer: vec![0; BUFFER_BYTES].into(),
                 unsent_start: 0,
                 unsent_end: 0,
@@ -105,28 +133,28 @@ impl ChannelPump {
                 eof_was_sent: false,
                 caller_dropped_stream: false,
             },
-            stderr: local_stderr.map(|local| IncomingBuffer::new(Arc::new(local))),
+            stderr: local_stderr.map(|local_socket| IncomingBuffer::new(Arc::new(local_socket))),
             is_closing: false,
         };
-        if lane.command_awaiting_start.is_none() {
-            lane.report_open_result(Ok(()));
+        if pump.command_awaiting_start.is_none() {
+            pump.report_open_result(Ok(()));
         }
-        lane
+        pump
     }
 
-    fn report_open_result(&mut self, result: Result<(), String>) {
-        if let Some(opened) = self.open_result_sender.take() {
+    fn report_open_result(&mut self, result: Result<(), ChannelRefused>) {
+        if let Some(sender) = self.open_result_sender.take() {
             // The caller may have given up.
-            let _ = opened.send(result);
+            let _ = sender.send(result);
         }
     }
 
-    /// Copies a bounded number of bytes in both directions, without blocking. `room` returns whether the session's
-    /// socket has space for a whole packet.
+    /// Copies a bounded number of bytes in both directions, without blocking. `can_send_packet` returns whether the
+    /// session's socket has space for a whole packet.
     pub(super) fn copy_both_ways_once(
         &mut self,
         session: &ssh2::Session,
-        room: &mut dyn FnMut() -> bool,
+        can_send_packet: &mut dyn FnMut() -> bool,
     ) -> Result<PumpStepResult, FatalSessionError> {
         let mut progress = PumpStepResult::default();
         if self.is_closing {
@@ -148,17 +176,17 @@ impl ChannelPump {
                     // The request is already sent, so data can follow it now.
                 }
                 Err(error) if is_fatal_for_session(&error) => {
-                    return Err(FatalSessionError(error.message().to_owned()));
+                    return Err(error.into());
                 }
                 Err(error) => {
-                    self.report_open_result(Err(error.message().to_owned()));
+                    self.report_open_result(Err(error.into()));
                     self.is_closing = true;
                     progress.made_progress = true;
                     return Ok(progress);
                 }
             }
         }
-        self.send_to_server(session, room, &mut progress)?;
+        self.send_to_server(session, can_send_packet, &mut progress)?;
         self.receive_from_server(session, &mut progress)?;
         Ok(progress)
     }
@@ -166,14 +194,14 @@ impl ChannelPump {
     fn send_to_server(
         &mut self,
         session: &ssh2::Session,
-        room: &mut dyn FnMut() -> bool,
+        can_send_packet: &mut dyn FnMut() -> bool,
         progress: &mut PumpStepResult,
     ) -> Result<(), FatalSessionError> {
         let outgoing = &mut self.buffer_to_server;
         outgoing.fill_from_socket(progress);
         while outgoing.unsent_start < outgoing.unsent_end {
             // libssh2 must not be left with half a packet: anything but the same write again would then fail.
-            if !room() {
+            if !can_send_packet() {
                 progress.send_buffer_is_full = true;
                 return Ok(());
             }
@@ -222,10 +250,10 @@ impl ChannelPump {
             return self.handle_io_error(session, progress);
         }
         progress.send_buffer_is_full |= is_blocked_on_write(session);
-        let complete = self.stdout.is_delivered_up_to_eof()
+        let is_delivered = self.stdout.is_delivered_up_to_eof()
             && self.stderr.as_ref().is_none_or(IncomingBuffer::is_delivered_up_to_eof);
-        let command = self.stderr.is_some();
-        if complete && (command || self.buffer_to_server.eof_was_sent) {
+        let is_command = self.stderr.is_some();
+        if is_delivered && (is_command || self.buffer_to_server.eof_was_sent) {
             self.is_closing = true;
             progress.made_progress = true;
         }
@@ -241,7 +269,7 @@ impl ChannelPump {
     ) -> Result<(), FatalSessionError> {
         // As an I/O error it has lost its code, but the session remembers.
         if let Some(error) = ssh2::Error::last_session_error(session).filter(is_fatal_for_session) {
-            return Err(FatalSessionError(error.message().to_owned()));
+            return Err(error.into());
         }
         self.is_closing = true;
         progress.made_progress = true;
@@ -252,7 +280,7 @@ impl ChannelPump {
         self.buffer_to_server.shut_down_socket();
         match self.channel.close() {
             Err(error) if would_block(&error) => progress.send_buffer_is_full |= is_blocked_on_write(session),
-            Err(error) if is_fatal_for_session(&error) => return Err(FatalSessionError(error.message().to_owned())),
+            Err(error) if is_fatal_for_session(&error) => return Err(error.into()),
             Ok(()) | Err(_) => {
                 progress.channel_is_closed = true;
                 progress.made_progress = true;
@@ -276,8 +304,8 @@ impl ChannelPump {
             || self.buffer_to_server.unsent_start < self.buffer_to_server.unsent_end
     }
 
-    /// Adds the local sockets on which this channel is waiting to `polled`.
-    pub(super) fn add_poll_fds<'a>(&'a self, polled: &mut Vec<PollFd<'a>>) {
+    /// Adds the local sockets on which this channel is waiting to `poll_fds`.
+    pub(super) fn add_poll_fds<'a>(&'a self, poll_fds: &mut Vec<PollFd<'a>>) {
         if self.is_closing {
             return;
         }
@@ -290,14 +318,14 @@ impl ChannelPump {
             flags |= PollFlags::OUT;
         }
         if !flags.is_empty() {
-            polled.push(PollFd::new(&self.buffer_to_server.local_socket.socket, flags));
+            poll_fds.push(PollFd::new(&self.buffer_to_server.local_socket.socket, flags));
         }
         if let Some(stderr) = self
             .stderr
             .as_ref()
             .filter(|stderr| stderr.undelivered_start < stderr.undelivered_end)
         {
-            polled.push(PollFd::new(&stderr.local_socket.socket, PollFlags::OUT));
+            poll_fds.push(PollFd::new(&stderr.local_socket.socket, PollFlags::OUT));
         }
     }
 }
@@ -351,9 +379,9 @@ impl IncomingBuffer {
         self.reached_eof && self.undelivered_start == self.undelivered_end
     }
 
-    /// Copies up to eight buffers of data from the channel to the local socket, without blocking.
+    /// Copies a few buffers of data from the channel to the local socket, without blocking.
     fn copy_to_socket(&mut self, channel: &mut ssh2::Stream, progress: &mut PumpStepResult) -> io::Result<()> {
-        for _ in 0..8 {
+        for _ in 0..MAX_BUFFERS_PER_STEP {
             if self.undelivered_start == self.undelivered_end {
                 if self.reached_eof {
                     return Ok(());
@@ -392,7 +420,7 @@ impl IncomingBuffer {
     }
 }
 
-fn is_blocked_on_write(session: &ssh2::Session) -> bool {
+pub(super) fn is_blocked_on_write(session: &ssh2::Session) -> bool {
     matches!(
         session.block_directions(),
         ssh2::BlockDirections::Outbound | ssh2::BlockDirections::Both

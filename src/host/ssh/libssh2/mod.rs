@@ -1,6 +1,7 @@
 //! The SSH transport implemented with libssh2. No code outside this directory uses the crate `ssh2`.
 
 mod channel_pump;
+mod codes;
 mod fido_agent_keys;
 mod key_login_failure;
 mod session_loop;
@@ -20,12 +21,6 @@ use crate::input;
 use key_login_failure::KeyLoginFailure;
 use session_loop::SessionLoop;
 
-/// The libssh2 error code for a credential that the server refused (`libssh2.h`). The session is still usable.
-const ERROR_AUTHENTICATION_FAILED: i32 = -18;
-const ERROR_PUBLIC_KEY_UNVERIFIED: i32 = -19;
-/// The libssh2 error code for a handshake that found no common algorithm, or ended before the algorithms were compared.
-const ERROR_KEY_EXCHANGE_FAILURE: i32 = -5;
-
 /// The accepted algorithms of each kind, for libssh2. Host key algorithms are not included, since their order depends
 /// on the server.
 const ALGORITHM_PREFERENCES: [(MethodType, &[&str]); 5] = [
@@ -39,12 +34,12 @@ const ALGORITHM_PREFERENCES: [(MethodType, &[&str]); 5] = [
 pub(crate) struct Libssh2(Session);
 
 impl Transport for Libssh2 {
-    fn handshake(socket: Socket, time: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError> {
+    fn handshake(socket: Socket, timeout: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError> {
         let mut session = Session::new()?;
         session.set_tcp_stream(socket);
-        session.set_timeout(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-        for (kind, taken) in ALGORITHM_PREFERENCES {
-            session.method_pref(kind, &taken.join(","))?;
+        session.set_timeout(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
+        for (kind, algorithms) in ALGORITHM_PREFERENCES {
+            session.method_pref(kind, &algorithms.join(","))?;
         }
         session.method_pref(MethodType::HostKey, &host_key_algorithms.join(","))?;
         session.handshake()?;
@@ -65,7 +60,8 @@ impl Transport for Libssh2 {
                 &self.0,
                 user,
                 socket.as_deref(),
-                (preferred_keys, allowed_keys.as_deref()),
+                preferred_keys,
+                allowed_keys.as_deref(),
                 refused_keys,
             ),
             Credential::PrivateKey {
@@ -73,7 +69,7 @@ impl Transport for Libssh2 {
                 passphrase,
                 certificates,
             } => try_certificates_and_key(&self.0, user, key, passphrase.as_ref(), certificates),
-            Credential::UnreadableFile(why) => vec![AuthOutcome::UnusableCredential(why.clone())],
+            Credential::UnreadableFile(reason) => vec![AuthOutcome::UnusableCredential(reason.clone())],
             Credential::Password(password) => try_password(&self.0, user, password),
         }
     }
@@ -86,16 +82,16 @@ impl Transport for Libssh2 {
         }
     }
 
-    fn serve_channels(self, channels: IoThreadContext) {
-        SessionLoop::new(self.0, channels).run();
+    fn serve_channels(self, context: IoThreadContext) {
+        SessionLoop::new(self.0, context).run();
     }
 }
 
 impl From<ssh2::Error> for TransportError {
     fn from(error: ssh2::Error) -> Self {
         match error.code() {
-            ErrorCode::Session(-9 | -30) => Self::TimedOut,
-            ErrorCode::Session(ERROR_KEY_EXCHANGE_FAILURE) => Self::KeyExchangeFailed(error.message().to_owned()),
+            ErrorCode::Session(codes::TIMEOUT | codes::SOCKET_TIMEOUT) => Self::TimedOut,
+            ErrorCode::Session(codes::KEX_FAILURE) => Self::KeyExchangeFailed(error.message().to_owned()),
             _ => Self::ConnectionBroken(error.message().to_owned()),
         }
     }
@@ -105,7 +101,7 @@ fn classify_auth_result(method: &str, result: Result<(), ssh2::Error>) -> AuthOu
     match result {
         Ok(()) => AuthOutcome::LoggedIn,
         Err(error) => match error.code() {
-            ErrorCode::Session(ERROR_PUBLIC_KEY_UNVERIFIED) => {
+            ErrorCode::Session(codes::PUBLICKEY_UNVERIFIED) => {
                 match key_login_failure::classify_key_failure(error.message()) {
                     KeyLoginFailure::RejectedAfterSignature => {
                         AuthOutcome::KeyAcceptedButLoginIncomplete(method.to_owned())
@@ -116,10 +112,16 @@ fn classify_auth_result(method: &str, result: Result<(), ssh2::Error>) -> AuthOu
                     KeyLoginFailure::NoResponse => AuthOutcome::DisconnectedWhileOfferingKey(method.to_owned()),
                 }
             }
-            ErrorCode::Session(ERROR_AUTHENTICATION_FAILED) => {
+            ErrorCode::Session(codes::AUTHENTICATION_FAILED) => {
                 AuthOutcome::Refused(format!("{method}: refused by the server"))
             }
-            ErrorCode::Session(-7 | -9 | -13 | -30 | -43) => AuthOutcome::TransportFailed(error.into()),
+            ErrorCode::Session(
+                codes::SOCKET_SEND
+                | codes::TIMEOUT
+                | codes::SOCKET_DISCONNECT
+                | codes::SOCKET_TIMEOUT
+                | codes::SOCKET_RECV,
+            ) => AuthOutcome::TransportFailed(error.into()),
             _ => AuthOutcome::Refused(format!("{method}: {}", error.message())),
         },
     }
@@ -176,7 +178,12 @@ fn try_private_key(
     let result = session.userauth_pubkey_memory(user, certificate, key.expose(), passphrase.map(Secret::expose));
     match result {
         // libssh2 says "unable to extract public key" for a wrong passphrase and for what isn't a key.
-        Err(error) if matches!(error.code(), ErrorCode::Session(-16 | -48)) => {
+        Err(error)
+            if matches!(
+                error.code(),
+                ErrorCode::Session(codes::FILE | codes::KEYFILE_AUTH_FAILED)
+            ) =>
+        {
             let hint = match passphrase {
                 Some(_) => "is it a private key, and is the passphrase right?",
                 None => "is the private key complete?",
@@ -188,29 +195,20 @@ fn try_private_key(
     }
 }
 
-/// Tries to authenticate with the agent's keys in turn, beginning with those in `first`. If `only` is given, no other
-/// keys are tried.
+/// Tries to authenticate with the agent's keys in turn, beginning with those in `preferred_keys`. If `allowed_keys` is
+/// given, no other keys are tried.
 fn try_agent_keys(
     session: &Session,
     user: &str,
     socket: Option<&std::path::Path>,
-    (first, only): (&[LoginIdentity], Option<&[LoginIdentity]>),
+    preferred_keys: &[LoginIdentity],
+    allowed_keys: Option<&[LoginIdentity]>,
     refused_keys: &[LoginIdentity],
 ) -> Vec<AuthOutcome> {
-    let identities = || {
-        let mut agent = session.agent()?;
-        if let Some(path) = socket {
-            agent.set_identity_path(path)?;
-        }
-        agent.connect()?;
-        agent.list_identities()?;
-        let identities = agent.identities()?;
-        Ok::<_, ssh2::Error>((agent, identities))
-    };
-    let (agent, identities) = match identities() {
-        Ok(found) => found,
+    let (agent, identities) = match connect_to_agent(session, socket) {
+        Ok(agent_and_keys) => agent_and_keys,
         Err(error) => {
-            let hint = only.map_or(
+            let hint = allowed_keys.map_or(
                 "",
                 |_| ". If `private_key_file` is a public key (.pub), give the private key, or start an agent",
             );
@@ -220,66 +218,98 @@ fn try_agent_keys(
             ))];
         }
     };
-    let is_meant = |blob: &[u8]| only.is_none_or(|only| only.iter().any(|one| one.matches_key_or_certificate(blob)));
-    let mut offered: Vec<_> = identities.iter().filter(|identity| is_meant(identity.blob())).collect();
-    if offered.is_empty() {
-        let why = match only {
+
+    let is_allowed = |blob: &[u8]| {
+        allowed_keys.is_none_or(|allowed_keys| allowed_keys.iter().any(|key| key.matches_key_or_certificate(blob)))
+    };
+    let mut candidates: Vec<_> = identities
+        .iter()
+        .filter(|identity| is_allowed(identity.blob()))
+        .collect();
+    if candidates.is_empty() {
+        let reason = match allowed_keys {
             None => "agent: it has no keys".to_owned(),
-            Some(only) => {
-                let named: Vec<String> = only.iter().map(LoginIdentity::fingerprint).collect();
-                format!("agent: it does not have the named key ({})", named.join(", "))
+            Some(allowed_keys) => {
+                let fingerprints: Vec<String> = allowed_keys.iter().map(LoginIdentity::fingerprint).collect();
+                format!("agent: it does not have the named key ({})", fingerprints.join(", "))
             }
         };
-        return vec![AuthOutcome::UnusableCredential(why)];
+        return vec![AuthOutcome::UnusableCredential(reason)];
     }
-    let place = |blob: &[u8]| first.iter().position(|one| one.matches_key_or_certificate(blob));
-    offered.sort_by_key(|identity| place(identity.blob()).unwrap_or(usize::MAX));
-    offered.retain(|identity| {
+    let rank = |blob: &[u8]| {
+        preferred_keys
+            .iter()
+            .position(|key| key.matches_key_or_certificate(blob))
+    };
+    candidates.sort_by_key(|identity| rank(identity.blob()).unwrap_or(usize::MAX));
+    candidates.retain(|identity| {
         !refused_keys
             .iter()
-            .any(|one| one.equals_wire_format_key(identity.blob()))
+            .any(|key| key.equals_wire_format_key(identity.blob()))
     });
-    let is_at_hand = |one: &&LoginIdentity| {
-        refused_keys.contains(one) || identities.iter().any(|other| one.equals_wire_format_key(other.blob()))
-    };
-    let apart = first.iter().filter(|one| one.is_certificate() && !is_at_hand(one));
-    let mut attempts: Vec<AuthOutcome> = apart
-        .map(|_| {
-            AuthOutcome::UnusableCredential(
-                "certificate: libssh2 can't sign for a certificate in a file with a key in an agent. Save the certificate beside the key as \
-                 KEY-cert.pub, and run `ssh-add KEY` again"
-                    .to_owned(),
-            )
-        })
-        .take(1)
-        .collect();
-    for identity in offered {
-        let result = classify_auth_result(
-            &format!("agent's key \"{}\"", identity.comment()),
-            match HostKey::from_wire_format(identity.blob()).is_some_and(|key| key.is_fido_key()) {
-                true => fido_agent_keys::log_in(session, user, socket, identity),
-                false => agent.userauth(user, identity),
-            },
-        );
-        let last = matches!(
-            result,
+
+    let mut attempts = Vec::from_iter(check_certificates_are_in_agent(
+        preferred_keys,
+        &identities,
+        refused_keys,
+    ));
+    for identity in candidates {
+        let is_fido_key = HostKey::from_wire_format(identity.blob()).is_some_and(|key| key.is_fido_key());
+        let login = if is_fido_key {
+            fido_agent_keys::log_in(session, user, socket, identity)
+        } else {
+            agent.userauth(user, identity)
+        };
+        let outcome = classify_auth_result(&format!("agent's key \"{}\"", identity.comment()), login);
+        let is_final = matches!(
+            outcome,
             AuthOutcome::LoggedIn | AuthOutcome::DisconnectedWhileOfferingKey(_) | AuthOutcome::TransportFailed(_)
         );
-        attempts.push(result);
-        if last {
+        attempts.push(outcome);
+        if is_final {
             break;
         }
     }
     attempts
 }
 
+/// Connects to the agent, and lists its keys.
+fn connect_to_agent(
+    session: &Session,
+    socket: Option<&std::path::Path>,
+) -> Result<(ssh2::Agent, Vec<ssh2::PublicKey>), ssh2::Error> {
+    let mut agent = session.agent()?;
+    if let Some(path) = socket {
+        agent.set_identity_path(path)?;
+    }
+    agent.connect()?;
+    agent.list_identities()?;
+    let identities = agent.identities()?;
+    Ok((agent, identities))
+}
+
+/// Reports a named certificate that can't be offered: the agent lacks it, and it was not tried with a key file.
+fn check_certificates_are_in_agent(
+    named_keys: &[LoginIdentity],
+    agent_keys: &[ssh2::PublicKey],
+    refused_keys: &[LoginIdentity],
+) -> Option<AuthOutcome> {
+    let is_in_agent = |key: &LoginIdentity| agent_keys.iter().any(|other| key.equals_wire_format_key(other.blob()));
+    let lacks_certificate = named_keys
+        .iter()
+        .any(|key| key.is_certificate() && !refused_keys.contains(key) && !is_in_agent(key));
+    let reason = "certificate: libssh2 can't sign for a certificate in a file with a key in an agent. Save the \
+                  certificate beside the key as KEY-cert.pub, and run `ssh-add KEY` again";
+    lacks_certificate.then(|| AuthOutcome::UnusableCredential(reason.to_owned()))
+}
+
 /// Tries the `password` method, and then `keyboard-interactive` if the server refused it.
 fn try_password(session: &Session, user: &str, password: &Secret) -> Vec<AuthOutcome> {
-    let first = classify_auth_result("password", session.userauth_password(user, password.expose()));
-    if matches!(first, AuthOutcome::Refused(_)) {
-        vec![first, try_keyboard_interactive(session, user, password)]
+    let outcome = classify_auth_result("password", session.userauth_password(user, password.expose()));
+    if matches!(outcome, AuthOutcome::Refused(_)) {
+        vec![outcome, try_keyboard_interactive(session, user, password)]
     } else {
-        vec![first]
+        vec![outcome]
     }
 }
 
