@@ -134,6 +134,7 @@ impl Provider for EtcdProvider {
             // The SSH settings are known only after apply. A block that needs a server earlier reports that itself.
             return Diagnostics::new();
         };
+
         let cas = config.get(PROVIDER.certificate_authorities());
         let cas = if cas.is_null() {
             Ok(Some(BTreeMap::new()))
@@ -144,10 +145,11 @@ impl Provider for EtcdProvider {
         };
         match (ssh, cas) {
             (Ok(ssh), Ok(cas)) => {
-                let faults = ssh.unreadable_key_file_error();
-                let allowed = allows_unreachable(config);
-                self.connections.configure(ssh, cas, allowed, context.stop.clone());
-                faults.map_or_else(Diagnostics::new, |error| ssh_config_diagnostic(&error).into())
+                let key_file_error = ssh.unreadable_key_file_error();
+                let unreachable_is_allowed = allows_unreachable(config);
+                self.connections
+                    .configure(ssh, cas, unreachable_is_allowed, context.stop.clone());
+                key_file_error.map_or_else(Diagnostics::new, |error| ssh_config_diagnostic(&error).into())
             }
             (Err(diagnostic), _) => diagnostic.into(),
             (_, Err(error)) => Diagnostic::error("Invalid certificate_authorities", error.to_string())
@@ -170,15 +172,18 @@ impl Provider for EtcdProvider {
 
     /// Drops accepted warnings, and during a destroy the diagnostics that don't concern it. A destroy begins with a
     /// plan of the configuration that is never applied, and a refusal of that plan would only stop the destroy.
-    fn filter_plan_diagnostics(&self, findings: Diagnostics, prior: &Value, planned: &Value) -> Diagnostics {
-        let accepted = self.accepted_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        let concerns_destroy = |one: &Diagnostic| {
-            one.code.is_some_and(refusal_applies_to_destroy) || (planned.is_null() && one.severity == Severity::Warning)
+    fn filter_plan_diagnostics(&self, diagnostics: Diagnostics, prior: &Value, planned: &Value) -> Diagnostics {
+        let accepted_warnings = self.accepted_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let concerns_destroy = |diagnostic: &Diagnostic| {
+            diagnostic.code.is_some_and(refusal_applies_to_destroy)
+                || (planned.is_null() && diagnostic.severity == Severity::Warning)
         };
-        let kept = findings
+        let relevant = diagnostics
             .into_iter()
-            .filter(|one| !terraform_command::is_destroy() || concerns_destroy(one));
-        kept.filter_map(|one| accepted.filter(one, prior, planned)).collect()
+            .filter(|diagnostic| !terraform_command::is_destroy() || concerns_destroy(diagnostic));
+        relevant
+            .filter_map(|diagnostic| accepted_warnings.filter(diagnostic, prior, planned))
+            .collect()
     }
 
     fn resources(&self) -> &[Box<dyn Resource>] {
@@ -208,13 +213,15 @@ impl Provider for EtcdProvider {
 
 /// Reads `allow_unreachable`, or else its environment variable.
 fn allows_unreachable(config: &Value) -> bool {
-    let variable = || std::env::var("ETCD_ALLOW_UNREACHABLE").is_ok_and(|text| text == "true");
-    config.known(PROVIDER.allow_unreachable()).unwrap_or_else(variable)
+    let from_environment = || std::env::var("ETCD_ALLOW_UNREACHABLE").is_ok_and(|text| text == "true");
+    config
+        .known(PROVIDER.allow_unreachable())
+        .unwrap_or_else(from_environment)
 }
 
 fn ssh_config_diagnostic(error: &SshConfigError) -> Diagnostic {
     let ssh = PROVIDER.ssh().to_path();
-    let at = match error {
+    let path = match error {
         SshConfigError::DamagedPrivateKey(_) => ssh.join(SSH.private_key()),
         SshConfigError::InvalidDuration { attribute, .. }
         | SshConfigError::FileContentsInsteadOfPath { attribute, .. } => ssh.join(**attribute),
@@ -222,7 +229,7 @@ fn ssh_config_diagnostic(error: &SshConfigError) -> Diagnostic {
         SshConfigError::OpenSshConfigFailed { .. } => ssh.join(SSH.config_file()),
         SshConfigError::InvalidValue { .. } => ssh,
     };
-    Diagnostic::error("Invalid SSH configuration", error.to_string()).at(at)
+    Diagnostic::error("Invalid SSH configuration", error.to_string()).at(path)
 }
 
 /// Decodes the provider's `ssh` settings, and completes them from environment variables. `None` while a part of them is
@@ -232,14 +239,14 @@ fn decode_ssh_config(config: &Value) -> Option<Result<SshConfig, Diagnostic>> {
     if !ssh.is_wholly_known() {
         return None;
     }
-    let parsed = if ssh.is_null() {
+    let settings = if ssh.is_null() {
         Ok(SshConfig::default())
     } else {
         from_value::<SshConfig>(ssh)
     };
-    let unreadable = |detail: String| Diagnostic::error("Invalid SSH configuration", detail).at(PROVIDER.ssh());
-    let parsed = parsed.map_err(|error| unreadable(error.to_string()));
-    Some(parsed.and_then(|ssh| {
+    let invalid_config = |detail: String| Diagnostic::error("Invalid SSH configuration", detail).at(PROVIDER.ssh());
+    let settings = settings.map_err(|error| invalid_config(error.to_string()));
+    Some(settings.and_then(|ssh| {
         ssh.complete_from_env_and_validate(|name| std::env::var(name).ok())
             .map_err(|error| ssh_config_diagnostic(&error))
     }))

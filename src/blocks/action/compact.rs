@@ -9,7 +9,6 @@ use crate::config::declare::attributes;
 use crate::config::field::Field;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
-use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -41,18 +40,12 @@ impl CompactAction {
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
-        let history = parse_history_to_keep(config)?;
+        let history_to_keep = parse_history_to_keep(config)?;
         let physical = config.known(COMPACT.physical()) == Some(true);
         let backend = invocation.connect_maintenance_backend(progress).await?;
-        let turn = lock_cluster_and_survey_members(
-            &backend,
-            &backend.cluster_session,
-            None,
-            &backend.deadline_and_cancellation,
-        )
-        .await;
-        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
-        let outcome = compact_history(&backend, &observed, history, physical).await;
+
+        let (turn, survey) = backend.take_turn().await?;
+        let outcome = compact_history(&backend, &survey, history_to_keep, physical).await;
         turn.release().await;
         Ok(outcome?)
     }
@@ -60,33 +53,34 @@ impl CompactAction {
 
 async fn compact_history(
     backend: &MaintenanceBackend<'_>,
-    observed: &Survey,
-    history: HistoryToKeep,
+    survey: &Survey,
+    history_to_keep: HistoryToKeep,
     physical: bool,
 ) -> Result<(), Diagnostic> {
     let invocation = backend.invocation;
     let progress = backend.progress;
-    let current = observed.responding_voter_api.revision(QUERY_TIMEOUT).await;
-    let current =
-        current.map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))?;
-    let refused = |why: String| {
-        Diagnostic::error("Nothing was compacted", format!("{why}."))
-            .at(attribute_for_history_to_keep(history))
+    let current_revision = survey.responding_voter_api.revision(QUERY_TIMEOUT).await;
+    let current_revision = current_revision
+        .map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))?;
+    let refusal = |reason: String| {
+        Diagnostic::error("Nothing was compacted", format!("{reason}."))
+            .at(attribute_for_history_to_keep(history_to_keep))
             .with_default_code(Some(RefusalCode::ActionRevisionInFuture.into()))
     };
-    let Some(revision) = compaction_revision(current, history).map_err(refused)? else {
+    let Some(revision) = compaction_revision(current_revision, history_to_keep).map_err(refusal)? else {
         progress.report(format!(
-            "the cluster is at revision {current}: there is nothing to compact"
+            "the cluster is at revision {current_revision}: there is nothing to compact"
         ));
         return Ok(());
     };
-    match observed
+
+    match survey
         .responding_voter_api
         .compact(revision, physical, invocation.remaining_time())
         .await
     {
         Ok(()) => progress.report(format!(
-            "compacted the history before revision {revision}. The cluster is at revision {current}"
+            "compacted the history before revision {revision}. The cluster is at revision {current_revision}"
         )),
         // An earlier compaction, perhaps by this action, has reached this revision already.
         Err(error) if error.is_revision_compacted() => {
@@ -97,9 +91,9 @@ async fn compact_history(
     Ok(())
 }
 
-/// The attribute that `history` was parsed from: `revision` or `keep`.
-fn attribute_for_history_to_keep(history: HistoryToKeep) -> Field<i64> {
-    match history {
+/// The attribute that `history_to_keep` was parsed from: `revision` or `keep`.
+fn attribute_for_history_to_keep(history_to_keep: HistoryToKeep) -> Field<i64> {
+    match history_to_keep {
         HistoryToKeep::FromRevision(_) => COMPACT.revision(),
         HistoryToKeep::LastRevisions(_) => COMPACT.keep(),
     }

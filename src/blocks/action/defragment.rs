@@ -12,7 +12,7 @@ use super::invocation::{
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::membership::maintenance::{SurveyedMember, free_bytes_to_defragment};
 use crate::core::reconcile::maintenance::defragment::{Backend, defragment};
-use crate::etcd::api::Status;
+use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::free_disk_space;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -20,6 +20,8 @@ use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct DefragmentAction {
     connections: Arc<Connections>,
@@ -33,16 +35,20 @@ impl DefragmentAction {
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let backend = invocation.connect_maintenance_backend(progress).await?;
-        let freed = defragment(
+        let freed_by_member = defragment(
             &backend,
             &backend.cluster_session,
             &invocation.selected_servers(config),
             &backend.deadline_and_cancellation,
         )
-        .await;
-        let freed = freed.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
-        let bytes = freed.iter().copied().fold(0, u64::saturating_add);
-        progress.report(format!("{} freed on {} members", format_bytes(bytes), freed.len()));
+        .await
+        .map_err(|loop_error| invocation.maintenance_error(loop_error))?;
+        let total_bytes = freed_by_member.iter().copied().fold(0, u64::saturating_add);
+        progress.report(format!(
+            "{} freed on {} members",
+            format_bytes(total_bytes),
+            freed_by_member.len()
+        ));
         Ok(())
     }
 }
@@ -69,53 +75,57 @@ impl Backend for MaintenanceBackend<'_> {
     async fn server_name_db_usage_and_free_bytes(&self, survey: &Survey, id: u64) -> Option<(String, u64, u64)> {
         let name = server_name_or_id(survey, id);
         let host = self.etcd_client.connect_to_server(&name, QUERY_TIMEOUT).await.ok()?;
-        let free =
+        let free_bytes =
             free_disk_space::free_bytes_on_data_disk(&host, &survey.voter_servers_for_fallback_lock.cluster_name)
                 .await?;
-        let mut in_use = survey.healthy_statuses_by_member_id.get(&id)?.db_size_in_use?;
-        if free < free_bytes_to_defragment(in_use) {
-            in_use = force_commits_and_read_db_size_in_use(self, &name)
+        let mut used_bytes = survey.healthy_statuses_by_member_id.get(&id)?.db_size_in_use?;
+        if free_bytes < free_bytes_to_defragment(used_bytes) {
+            used_bytes = force_commits_and_read_db_size_in_use(self, &name)
                 .await
-                .unwrap_or(in_use);
+                .unwrap_or(used_bytes);
         }
-        Some((name, in_use, free))
+        Some((name, used_bytes, free_bytes))
     }
 
-    async fn defragment(&self, observed: &Survey, id: u64) -> Result<u64, Diagnostic> {
+    async fn defragment(&self, survey: &Survey, id: u64) -> Result<u64, Diagnostic> {
         let invocation = self.invocation;
         let etcd_client = &self.etcd_client;
         let progress = self.progress;
-        let name = server_name_or_id(observed, id);
-        let failed = |why: String| match invocation.remaining_time().is_zero() {
-            true => invocation.timeout_error(&format!("The member on {name} was being defragmented: {why}")),
-            false => {
-                invocation.error_at_cluster_attribute("was not defragmented", format!("The member on {name}: {why}."))
+        let name = server_name_or_id(survey, id);
+        let member_error = |reason: String| {
+            if invocation.remaining_time().is_zero() {
+                invocation.timeout_error(&format!("The member on {name} was being defragmented: {reason}"))
+            } else {
+                invocation
+                    .error_at_cluster_attribute("was not defragmented", format!("The member on {name}: {reason}."))
             }
         };
         let api = etcd_client
             .member_api(&name, QUERY_TIMEOUT)
             .await
-            .map_err(|error| failed(error.to_string()))?;
-        let before = api
+            .map_err(|error| member_error(error.to_string()))?;
+
+        let status_before = api
             .status(QUERY_TIMEOUT)
             .await
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| member_error(error.to_string()))?;
         progress.report(format!(
             "{name}: the database has {}, of which {} are in use",
-            format_bytes(before.db_size.unwrap_or(0)),
-            format_bytes(before.db_size_in_use.unwrap_or(0))
+            format_bytes(status_before.db_size.unwrap_or(0)),
+            format_bytes(status_before.db_size_in_use.unwrap_or(0))
         ));
         api.defragment(invocation.remaining_time())
             .await
-            .map_err(|error| failed(error.to_string()))?;
-        let after = wait_until_serving_again(invocation, &api, &before)
+            .map_err(|error| member_error(error.to_string()))?;
+
+        let status_after = wait_until_serving_again(invocation, &api, &status_before)
             .await
-            .map_err(failed)?;
-        let now = after.db_size.unwrap_or(0);
-        let freed_bytes = before.db_size.unwrap_or(0).saturating_sub(now);
+            .map_err(|error| member_error(error.to_string()))?;
+        let new_size = status_after.db_size.unwrap_or(0);
+        let freed_bytes = status_before.db_size.unwrap_or(0).saturating_sub(new_size);
         progress.report(format!(
             "{name}: {} now, {} freed",
-            format_bytes(now),
+            format_bytes(new_size),
             format_bytes(freed_bytes)
         ));
         Ok(freed_bytes)
@@ -125,10 +135,10 @@ impl Backend for MaintenanceBackend<'_> {
 /// Forces two backend commits on the member `name`, and returns how many bytes of its database are in use afterward.
 /// etcd counts the pages that a compaction has freed only two commits later, and a full database takes no writes that
 /// would cause them.
-async fn force_commits_and_read_db_size_in_use(members: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
-    let api = members.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
+async fn force_commits_and_read_db_size_in_use(backend: &MaintenanceBackend<'_>, name: &str) -> Option<u64> {
+    let api = backend.etcd_client.member_api(name, QUERY_TIMEOUT).await.ok()?;
     for _ in 0..2 {
-        api.force_backend_commit(members.invocation.remaining_time())
+        api.force_backend_commit(backend.invocation.remaining_time())
             .await
             .ok()?;
     }
@@ -136,32 +146,28 @@ async fn force_commits_and_read_db_size_in_use(members: &MaintenanceBackend<'_>,
 }
 
 /// Waits until a defragmented member is part of the quorum again, and has applied all entries that were committed in
-/// the status `before`. Returns its new status.
+/// `status_before`. Returns its new status.
 async fn wait_until_serving_again(
     invocation: &ActionInvocation<'_>,
-    api: &crate::etcd::api::MemberApi,
-    before: &Status,
-) -> Result<Status, String> {
+    api: &MemberApi,
+    status_before: &Status,
+) -> anyhow::Result<Status> {
     loop {
         let (status, quorum) = tokio::join!(api.status(QUERY_TIMEOUT), async {
-            match before.is_learner {
+            match status_before.is_learner {
                 true => Ok(()),
                 false => api.confirm_quorum(QUERY_TIMEOUT).await,
             }
         });
-        let last = match (status, quorum) {
-            (Ok(status), Ok(())) if status.raft_applied_index >= before.raft_index => return Ok(status),
+        let last_problem = match (status, quorum) {
+            (Ok(status), Ok(())) if status.raft_applied_index >= status_before.raft_index => return Ok(status),
             (Ok(_), Ok(())) => "it has not caught up".to_owned(),
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         };
         if invocation.remaining_time().is_zero() {
-            return Err(format!("it was defragmented, but does not serve requests yet: {last}"));
+            anyhow::bail!("it was defragmented, but does not serve requests yet: {last_problem}");
         }
-        let waited = invocation
-            .connections
-            .sleep_unless_stopped(Duration::from_millis(100))
-            .await;
-        waited.map_err(|error| error.to_string())?;
+        invocation.connections.sleep_unless_stopped(POLL_INTERVAL).await?;
     }
 }
 

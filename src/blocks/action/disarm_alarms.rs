@@ -9,7 +9,6 @@ use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend, serv
 use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{CORRUPT_ALARM_UNKNOWN_MEMBER_ID, check_db_is_below_quota};
-use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -39,26 +38,20 @@ impl DisarmAlarmsAction {
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
-        let corrupt = config.known(DISARM.corrupt()) == Some(true);
+        let disarms_corrupt = config.known(DISARM.corrupt()) == Some(true);
         let backend = invocation.connect_maintenance_backend(progress).await?;
-        let observed = invocation.survey(&backend.etcd_client).await?;
-        let alarms = query_raised_alarms(&invocation, &observed).await?;
+        let survey = invocation.survey(&backend.etcd_client).await?;
+        let alarms = query_raised_alarms(&invocation, &survey).await?;
         // Under CORRUPT, etcd refuses the lock and ends no lease, so the lock of a dead run would keep the alarm
         // forever.
         if alarms.is_empty() || alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
-            return disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await;
+            return disarm_resolved_alarms(&backend, &survey, &alarms, disarms_corrupt).await;
         }
-        let turn = lock_cluster_and_survey_members(
-            &backend,
-            &backend.cluster_session,
-            None,
-            &backend.deadline_and_cancellation,
-        )
-        .await;
-        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
+
+        let (turn, survey) = backend.take_turn().await?;
         // Another run may have disarmed the alarms while this run waited for its turn.
-        let outcome = match query_raised_alarms(&invocation, &observed).await {
-            Ok(alarms) => disarm_resolved_alarms(&backend, &observed, &alarms, corrupt).await,
+        let outcome = match query_raised_alarms(&invocation, &survey).await {
+            Ok(alarms) => disarm_resolved_alarms(&backend, &survey, &alarms, disarms_corrupt).await,
             Err(error) => Err(error.into()),
         };
         turn.release().await;
@@ -68,75 +61,88 @@ impl DisarmAlarmsAction {
 
 async fn query_raised_alarms(
     invocation: &ActionInvocation<'_>,
-    observed: &Survey,
+    survey: &Survey,
 ) -> Result<BTreeSet<(u64, Alarm)>, Diagnostic> {
-    let alarms = observed.responding_voter_api.alarms(QUERY_TIMEOUT).await;
-    alarms.map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))
+    survey
+        .responding_voter_api
+        .alarms(QUERY_TIMEOUT)
+        .await
+        .map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))
 }
 
 async fn disarm_resolved_alarms(
     backend: &MaintenanceBackend<'_>,
-    observed: &Survey,
+    survey: &Survey,
     alarms: &BTreeSet<(u64, Alarm)>,
-    corrupt: bool,
+    disarms_corrupt: bool,
 ) -> Result<(), Diagnostics> {
     let invocation = backend.invocation;
     let progress = backend.progress;
     if alarms.is_empty() {
         progress.report("no alarm is raised");
     }
-    let mut refused = Diagnostics::new();
+    let mut refusals = Diagnostics::new();
     for (id, alarm) in alarms {
-        let listed = observed.members.iter().any(|one| one.id == *id);
-        let name = if listed {
-            server_name_or_id(observed, *id)
-        } else {
-            unlisted_member_label(*id)
-        };
-        let fit = match alarm {
-                // The member has left the cluster, and its full database with it.
-                Alarm::NoSpace if !listed => Ok(()),
-                Alarm::NoSpace => check_member_is_below_quota(&backend.etcd_client, &name).await,
-                Alarm::Corrupt if corrupt => Ok(()),
-                Alarm::Corrupt if *id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID => Err(
-                    "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
-                     hashkv, on each server). Disarm the alarm with `corrupt = true`. Then replace the other members one at a time"
-                        .to_owned(),
-                ),
-                Alarm::Corrupt => Err(format!(
-                    "the data of the member on {name} differs from that of the other members. Destroy that member and create it again, so that it \
-                     gets its data from the other members. Then run this action with `corrupt = true`"
-                )),
-            };
-        match fit {
-            Err(why) => {
-                let at = if *alarm == Alarm::Corrupt {
-                    DISARM.corrupt().untyped()
-                } else {
-                    COMMON.cluster().untyped()
-                };
-                let summary = format!("The alarm of {name} was not disarmed");
-                let error = Diagnostic::error(summary, format!("{why}.")).at(at);
-                refused.push(error.with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into())));
-            }
-            Ok(()) => {
-                let disarmed = observed
-                    .responding_voter_api
-                    .disarm_alarm(*id, *alarm, QUERY_TIMEOUT)
-                    .await;
-                disarmed.map_err(|error| {
-                    invocation.error_at_cluster_attribute("still has the alarm", format!("{error}."))
-                })?;
-                progress.report(format!("{name}: {alarm} is disarmed"));
-            }
+        let name = member_label(survey, *id);
+        if let Err(reason) = check_cause_is_resolved(&backend.etcd_client, survey, *id, *alarm, disarms_corrupt).await {
+            refusals.push(still_raised_error(&name, *alarm, &reason));
+            continue;
         }
+        survey
+            .responding_voter_api
+            .disarm_alarm(*id, *alarm, QUERY_TIMEOUT)
+            .await
+            .map_err(|error| invocation.error_at_cluster_attribute("still has the alarm", format!("{error}.")))?;
+        progress.report(format!("{name}: {alarm} is disarmed"));
     }
-    if refused.has_errors() { Err(refused) } else { Ok(()) }
+    if refusals.has_errors() { Err(refusals) } else { Ok(()) }
 }
 
-/// How messages refer to the member `id` of an alarm, if the member list does not have that ID.
-fn unlisted_member_label(id: u64) -> String {
-    if id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID {
+/// Checks that the alarm of the member `id` may be disarmed. The error is the explanation for the user.
+async fn check_cause_is_resolved(
+    etcd_client: &EtcdClient<'_>,
+    survey: &Survey,
+    id: u64,
+    alarm: Alarm,
+    disarms_corrupt: bool,
+) -> Result<(), String> {
+    let name = member_label(survey, id);
+    match alarm {
+        // The member has left the cluster, and its full database with it.
+        Alarm::NoSpace if !is_listed(survey, id) => Ok(()),
+        Alarm::NoSpace => check_member_is_below_quota(etcd_client, &name).await,
+        Alarm::Corrupt if disarms_corrupt => Ok(()),
+        Alarm::Corrupt if id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID => Err(
+            "the members hold different data, and no majority agrees. Find out which member has the right data (etcdctl-<cluster> endpoint \
+             hashkv, on each server). Disarm the alarm with `corrupt = true`. Then replace the other members one at a time"
+                .to_owned(),
+        ),
+        Alarm::Corrupt => Err(format!(
+            "the data of the member on {name} differs from that of the other members. Destroy that member and create it again, so that it \
+             gets its data from the other members. Then run this action with `corrupt = true`"
+        )),
+    }
+}
+
+fn still_raised_error(member: &str, alarm: Alarm, reason: &str) -> Diagnostic {
+    let attribute = match alarm {
+        Alarm::Corrupt => DISARM.corrupt().untyped(),
+        Alarm::NoSpace => COMMON.cluster().untyped(),
+    };
+    Diagnostic::error(format!("The alarm of {member} was not disarmed"), format!("{reason}."))
+        .at(attribute)
+        .with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into()))
+}
+
+fn is_listed(survey: &Survey, id: u64) -> bool {
+    survey.members.iter().any(|member| member.id == id)
+}
+
+/// How messages refer to the member `id` of an alarm.
+fn member_label(survey: &Survey, id: u64) -> String {
+    if is_listed(survey, id) {
+        server_name_or_id(survey, id)
+    } else if id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID {
         "the whole cluster".to_owned()
     } else {
         format!("a member that has left ({id:x})")

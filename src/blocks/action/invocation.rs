@@ -23,10 +23,11 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
 pub(super) use byte_size::format_bytes;
-pub(super) use common_attributes::{COMMON, validate, with_common_attributes};
+pub(super) use common_attributes::{COMMON, check_server_exists, validate, with_common_attributes};
 pub(super) use maintenance_backend::{MaintenanceBackend, maintenance_members_from_survey, server_name_or_id};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const CONNECT_TIMEOUT: Duration = QUERY_TIMEOUT.saturating_mul(3);
 
 /// One run of an action on a cluster.
 pub(super) struct ActionInvocation<'a> {
@@ -45,17 +46,19 @@ impl<'a> ActionInvocation<'a> {
     pub(super) fn from_config(connections: &'a Connections, config: &Value) -> Result<Self, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology_of_cluster_argument(config, COMMON.cluster(), &mut diagnostics);
-        let unread = |text: String| Diagnostic::error("The cluster can't be read", text).at(COMMON.cluster());
-        let cluster =
-            from_value::<ClusterModel>(config.get(COMMON.cluster())).map_err(|error| unread(error.to_string()))?;
+        let unreadable_error =
+            |detail: String| Diagnostic::error("The cluster can't be read", detail).at(COMMON.cluster());
+        let cluster = from_value::<ClusterModel>(config.get(COMMON.cluster()))
+            .map_err(|error| unreadable_error(error.to_string()))?;
         let Some(topology) = topology else {
             if !diagnostics.has_errors() {
-                diagnostics.push(unread(
+                diagnostics.push(unreadable_error(
                     "Some values of the cluster are not known yet. Apply the cluster first.".to_owned(),
                 ));
             }
             return Err(diagnostics);
         };
+
         let deadline = Instant::now() + timeouts::parse_timeout_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?;
         Ok(Self {
             connections,
@@ -71,13 +74,12 @@ impl<'a> ActionInvocation<'a> {
     ///
     /// If no server was reached.
     pub(super) async fn connect_etcd_client(&self) -> Result<EtcdClient<'_>, Diagnostic> {
-        let timeout = QUERY_TIMEOUT * 3;
-        client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, timeout)
+        client_with_borrowed_certificate(self.connections, &self.cluster, &self.topology, CONNECT_TIMEOUT)
             .await
-            .map_err(|why| {
+            .map_err(|reason| {
                 self.error_at_cluster_attribute(
                     "can't be queried",
-                    format!("The action could not connect to etcd through any server of the cluster: {why}."),
+                    format!("The action could not connect to etcd through any server of the cluster: {reason}."),
                 )
             })
             .map_err(|error| error.with_default_code(Some(RefusalCode::ActionClusterUnreachable.into())))
@@ -141,7 +143,7 @@ impl<'a> ActionInvocation<'a> {
                 );
                 self.error_at_cluster_attribute("was not restarted completely", detail)
             }
-            MaintenanceError::DefragmentRefused(why) => self.error_at_cluster_attribute("was not defragmented completely", format!("{why}.")),
+            MaintenanceError::DefragmentRefused(reason) => self.error_at_cluster_attribute("was not defragmented completely", format!("{reason}.")),
             MaintenanceError::NotEnoughFreeSpace { server, free_bytes, needed_bytes } => {
                 let detail = format!(
                     "The member on {server} was not defragmented: its disk has {} free, but needs {}, for a new copy of the database and a \
@@ -165,7 +167,7 @@ impl<'a> ActionInvocation<'a> {
     /// The servers that the action's `servers` argument names, or all servers of the cluster if it is not set.
     pub(super) fn selected_servers(&self, config: &Value) -> BTreeSet<String> {
         match config.known(COMMON.servers()) {
-            Some(named) => named.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Some(names) => names.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             None => self.cluster.servers.keys().cloned().collect(),
         }
     }
@@ -174,15 +176,15 @@ impl<'a> ActionInvocation<'a> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// An error at the attribute `cluster`, with the summary "Cluster `<name>` `<what>`".
-    pub(super) fn error_at_cluster_attribute(&self, what: &str, detail: impl Into<String>) -> Diagnostic {
-        Diagnostic::error(format!("Cluster {} {what}", self.cluster.name), detail).at(COMMON.cluster())
+    /// An error at the attribute `cluster`, with the summary "Cluster `<name>` `<predicate>`".
+    pub(super) fn error_at_cluster_attribute(&self, predicate: &str, detail: impl Into<String>) -> Diagnostic {
+        Diagnostic::error(format!("Cluster {} {predicate}", self.cluster.name), detail).at(COMMON.cluster())
     }
 
     /// The error for an action whose `timeout` has expired. The given sentence describes how far the action got.
-    pub(super) fn timeout_error(&self, observed: &str) -> Diagnostic {
+    pub(super) fn timeout_error(&self, progress: &str) -> Diagnostic {
         let detail = format!(
-            "The action's `timeout` expired. {observed}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
+            "The action's `timeout` expired. {progress}. Completed steps are not undone. If `terraform plan` reports a member that is down, repair that \
              member. Otherwise raise `timeout`. Then invoke the action again."
         );
         self.error_at_cluster_attribute("has an unfinished action", detail)

@@ -10,7 +10,6 @@ use super::invocation::{
 use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
-use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
 use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -40,15 +39,9 @@ impl MoveLeaderAction {
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let backend = invocation.connect_maintenance_backend(progress).await?;
-        let turn = lock_cluster_and_survey_members(
-            &backend,
-            &backend.cluster_session,
-            None,
-            &backend.deadline_and_cancellation,
-        )
-        .await;
-        let (turn, observed) = turn.map_err(|loop_error| invocation.maintenance_error(loop_error))?;
-        let outcome = choose_and_move_leader(&backend, &observed, config.known(MOVE.server())).await;
+
+        let (turn, survey) = backend.take_turn().await?;
+        let outcome = choose_and_move_leader(&backend, &survey, config.known(MOVE.server())).await;
         turn.release().await;
         Ok(outcome?)
     }
@@ -56,52 +49,60 @@ impl MoveLeaderAction {
 
 async fn choose_and_move_leader(
     backend: &MaintenanceBackend<'_>,
-    observed: &Survey,
-    desired: Option<&str>,
+    survey: &Survey,
+    requested_server: Option<&str>,
 ) -> Result<(), Diagnostic> {
     let progress = backend.progress;
-    let refused = |why: String| {
-        let at = if desired.is_some() {
+    let refusal = |reason: String| {
+        let attribute = if requested_server.is_some() {
             MOVE.server().untyped()
         } else {
             COMMON.cluster().untyped()
         };
-        Diagnostic::error("The leader was not moved", format!("This step changed nothing: {why}."))
-            .at(at)
-            .with_default_code(Some(RefusalCode::MoveLeaderHasNoCandidate.into()))
+        Diagnostic::error(
+            "The leader was not moved",
+            format!("This step changed nothing: {reason}."),
+        )
+        .at(attribute)
+        .with_default_code(Some(RefusalCode::MoveLeaderHasNoCandidate.into()))
     };
     let preference = backend.etcd_client.leader_preference();
-    let mut members = maintenance_members_from_survey(observed);
-    if desired.is_none() {
-        let connected = observed.member_list.best_connected_followers();
-        members.retain(|member| connected.contains(&member.id));
+    let mut members = maintenance_members_from_survey(survey);
+    if requested_server.is_none() {
+        let connected_ids = survey.member_list.best_connected_followers();
+        members.retain(|member| connected_ids.contains(&member.id));
         // A follower can keep up through the leader's connections, while others can't connect to it.
-        let names: Vec<String> = observed.member_list.healthy_servers().into_iter().collect();
-        let metrics = backend.etcd_client.metrics_by_server(&names, QUERY_TIMEOUT).await;
+        let healthy_servers: Vec<String> = survey.member_list.healthy_servers().into_iter().collect();
+        let metrics = backend
+            .etcd_client
+            .metrics_by_server(&healthy_servers, QUERY_TIMEOUT)
+            .await;
         exclude_disconnected_followers(
             &mut members,
-            observed.leader_id,
+            survey.leader_id,
             &disconnected_peers_by_member(&metrics).into_values().flatten().collect(),
         );
     }
-    let chosen = choose_next_leader(&members, observed.leader_id, desired, &preference).map_err(refused)?;
-    let from = server_name_or_id(observed, observed.leader_id);
-    let leader = server_name_or_id(observed, chosen.unwrap_or(observed.leader_id));
-    match chosen {
+
+    let successor_id =
+        choose_next_leader(&members, survey.leader_id, requested_server, &preference).map_err(refusal)?;
+    let old_leader = server_name_or_id(survey, survey.leader_id);
+    let new_leader = server_name_or_id(survey, successor_id.unwrap_or(survey.leader_id));
+    match successor_id {
         Some(id) => {
-            if let Some(stranded) = observed.member_list.stranded_under(&leader).first() {
-                return Err(refused(format!(
-                    "{leader} does not reach {stranded}, which would then accept no writes. Repair the route between them, and run this action again"
+            if let Some(stranded_server) = survey.member_list.stranded_under(&new_leader).first() {
+                return Err(refusal(format!(
+                    "{new_leader} does not reach {stranded_server}, which would then accept no writes. Repair the route between them, and run this action again"
                 )));
             }
-            backend.transfer_leadership(observed, id).await?;
-            progress.report(format!("the leadership moved from {from} to {leader}"));
+            backend.transfer_leadership(survey, id).await?;
+            progress.report(format!("the leadership moved from {old_leader} to {new_leader}"));
         }
-        None => progress.report(format!("{from} is already the leader")),
+        None => progress.report(format!("{old_leader} is already the leader")),
     }
-    if !preference.preferred_servers.is_empty() && !preference.preferred_servers.contains(&leader) {
+    if !preference.preferred_servers.is_empty() && !preference.preferred_servers.contains(&new_leader) {
         progress.report(format!(
-            "{leader} is outside leader_networks, so the timer will move the leadership back once all members reach each other. To keep it there, add that server's network to leader_networks"
+            "{new_leader} is outside leader_networks, so the timer will move the leadership back once all members reach each other. To keep it there, add that server's network to leader_networks"
         ));
     }
     Ok(())
@@ -123,13 +124,8 @@ impl Action for MoveLeaderAction {
 
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
-        let servers = config.get(COMMON.cluster().servers());
-        if let (Some(known), Some(name)) = (servers.as_map(), config.known(MOVE.server()))
-            && !known.contains_key(name)
-        {
-            let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
-            let detail = format!("The cluster has no server {name:?}. Its servers are: {known}.");
-            diagnostics.push(Diagnostic::error("No such server", detail).at(MOVE.server()));
+        if let Some(name) = config.known(MOVE.server()) {
+            diagnostics.extend(invocation::check_server_exists(config, name, MOVE.server().untyped()));
         }
         diagnostics
     }

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::bail;
 use async_trait::async_trait;
 
 use self::reboot::MachineRebooter;
@@ -66,53 +67,55 @@ impl RestartAction {
         if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
             invocation.deadline = tokio::time::Instant::now() + DEFAULT_TIMEOUT_WITH_REBOOTS;
         }
-        let reboots = is_set(RESTART.reboot()).then(|| MachineRebooter {
+
+        let rebooter = is_set(RESTART.reboot()).then(|| MachineRebooter {
             invocation: &invocation,
             allows_machines_with_other_clusters: is_set(RESTART.allow_shared_machines()),
         });
-        if let Some(reboots) = &reboots {
-            reboots
+        if let Some(rebooter) = &rebooter {
+            rebooter
                 .check_all_may_reboot(&invocation.selected_servers(config))
                 .await?;
         }
-        let members = invocation.connect_maintenance_backend(progress).await?;
+
+        let maintenance = invocation.connect_maintenance_backend(progress).await?;
         let backend = RestartBackend {
-            maintenance_backend: &members,
-            machine_rebooter: reboots,
+            maintenance_backend: &maintenance,
+            machine_rebooter: rebooter,
         };
-        let restarted = rolling_restart(
+        rolling_restart(
             &backend,
-            &members.cluster_session,
+            &maintenance.cluster_session,
             invocation.selected_servers(config),
-            &members.deadline_and_cancellation,
+            &maintenance.deadline_and_cancellation,
         )
-        .await;
-        Ok(restarted.map_err(|loop_error| invocation.maintenance_error(loop_error))?)
+        .await
+        .map_err(|loop_error| invocation.maintenance_error(loop_error).into())
     }
 }
 
-fn restart_failed_error(invocation: &ActionInvocation<'_>, name: &str, why: &dyn Display) -> Diagnostic {
+fn restart_failed_error(invocation: &ActionInvocation<'_>, name: &str, reason: &dyn Display) -> Diagnostic {
     invocation.error_at_cluster_attribute("has a member that did not come back after its restart",
         format!(
-            "Server {name}: {why}. No further member was restarted. Run `terraform plan` to see the member's state, repair the member, and invoke \
+            "Server {name}: {reason}. No further member was restarted. Run `terraform plan` to see the member's state, repair the member, and invoke \
              this action again with the remaining `servers`."
         ),
     )
 }
 
-/// The backend of the rolling restart. It restarts each member's service, or reboots its machine if `rebooter` is set.
+/// The backend of the rolling restart. It restarts each member's service, or reboots its machine if it has a rebooter.
 struct RestartBackend<'a> {
     maintenance_backend: &'a MaintenanceBackend<'a>,
     machine_rebooter: Option<MachineRebooter<'a>>,
 }
 
 impl RestartBackend<'_> {
-    /// The closed peer ports between the member `name` and the members that were healthy in the survey `before`.
-    async fn closed_peer_ports(&self, name: &str, before: &Survey) -> Vec<ClosedPeerPort> {
+    /// The closed peer ports between the member `name` and the members that were healthy in `survey_before`.
+    async fn closed_peer_ports(&self, name: &str, survey_before: &Survey) -> Vec<ClosedPeerPort> {
         closed_peer_ports::find_closed_ports_of_member(
             &self.maintenance_backend.etcd_client,
             name,
-            &before.member_list.healthy_servers(),
+            &survey_before.member_list.healthy_servers(),
         )
         .await
     }
@@ -124,8 +127,8 @@ impl EtcdAdmin for RestartBackend<'_> {
     type Lock = Lock;
     type Error = Diagnostic;
 
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
-        self.maintenance_backend.survey_members(own).await
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+        self.maintenance_backend.survey_members(own_server).await
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
@@ -169,7 +172,7 @@ impl ClusterServerScripts for RestartBackend<'_> {
 
 #[async_trait]
 impl Backend for RestartBackend<'_> {
-    type NotReadyReason = String;
+    type NotReadyReason = anyhow::Error;
 
     fn server_count(&self) -> usize {
         self.maintenance_backend.invocation.topology.servers().len()
@@ -183,18 +186,18 @@ impl Backend for RestartBackend<'_> {
             .map_err(|error| restart_failed_error(invocation, name, &error))?;
         let host = invocation
             .connections
-            .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
-            .await;
-        let host = host.map_err(|error| restart_failed_error(invocation, name, &error))?;
-        let observed = observe_service::observe_member_service(
+            .connect(server, invocation::CONNECT_TIMEOUT, ConnectMode::FailFast)
+            .await
+            .map_err(|error| restart_failed_error(invocation, name, &error))?;
+
+        let observation = observe_service::observe_member_service(
             &host,
             &invocation.cluster,
             &unit_name(invocation.topology.cluster_name()),
         )
-        .await;
-        let observation = observed
-            .map_err(|error| restart_failed_error(invocation, name, &error))?
-            .member_observation;
+        .await
+        .map_err(|error| restart_failed_error(invocation, name, &error))?
+        .member_observation;
         if observation.is_running && !observation.has_data {
             return Err(invocation.maintenance_error(MaintenanceError::RestartRefused {
                 server: name.to_owned(),
@@ -202,78 +205,77 @@ impl Backend for RestartBackend<'_> {
                 unhealthy_servers: Vec::new(),
             }));
         }
-        if let Some(reboots) = &self.machine_rebooter {
+        if let Some(rebooter) = &self.machine_rebooter {
             self.maintenance_backend
                 .progress
                 .report(format!("{name} is being rebooted"));
-            return reboots
+            return rebooter
                 .reboot_and_wait_for_new_boot_id(name, &survey.member_list.healthy_servers())
                 .await;
         }
         self.maintenance_backend
             .progress
             .report(format!("{name} is being restarted"));
-        let ran = restart::restart(&host, &invocation.cluster, invocation.remaining_time()).await;
-        ran.map_err(|error| match error {
-            RunError::TimedOut { .. } => {
-                invocation.timeout_error(&format!("The restart of the member on {name} had not finished"))
-            }
-            error => restart_failed_error(invocation, name, &error),
-        })
+        restart::restart(&host, &invocation.cluster, invocation.remaining_time())
+            .await
+            .map_err(|error| match error {
+                RunError::TimedOut { .. } => {
+                    invocation.timeout_error(&format!("The restart of the member on {name} had not finished"))
+                }
+                error => restart_failed_error(invocation, name, &error),
+            })
     }
 
-    async fn check_ready_after_restart(&self, name: &str, before: &Survey) -> Result<(), String> {
+    async fn check_ready_after_restart(&self, name: &str, survey_before: &Survey) -> anyhow::Result<()> {
         let etcd_client = &self.maintenance_backend.etcd_client;
-        let (api, status) = etcd_client
-            .query_status(name, QUERY_TIMEOUT)
-            .await
-            .map_err(|error| error.to_string())?;
-        let committed = before
+        let (api, status) = etcd_client.query_status(name, QUERY_TIMEOUT).await?;
+        let committed_index = survey_before
             .healthy_statuses_by_member_id
             .values()
             .map(|status| status.raft_index)
             .max();
-        if !status.has_leader() || status.raft_applied_index < committed.unwrap_or_default() {
-            return Err("the member has not caught up with the raft log".to_owned());
+        if !status.has_leader() || status.raft_applied_index < committed_index.unwrap_or_default() {
+            bail!("the member has not caught up with the raft log");
         }
         if !status.is_learner {
-            api.confirm_quorum(QUERY_TIMEOUT)
-                .await
-                .map_err(|error| error.to_string())?;
+            api.confirm_quorum(QUERY_TIMEOUT).await?;
         }
-        let members = api.members(QUERY_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let names = etcd_client.servers_by_member_id(&members);
-        let others = before
+
+        let members = api.members(QUERY_TIMEOUT).await?;
+        let names_by_id = etcd_client.servers_by_member_id(&members);
+        let others = survey_before
             .member_list
             .healthy_servers()
             .into_iter()
             .filter(|other| other != name);
-        let all: Vec<String> = others.chain([name.to_owned()]).collect();
-        let reached = peer_connectivity::connected_peers_by_name(
-            &active_peers_by_member(&etcd_client.metrics_by_server(&all, QUERY_TIMEOUT).await),
-            &names,
+        let servers: Vec<String> = others.chain([name.to_owned()]).collect();
+        let connected_peers = peer_connectivity::connected_peers_by_name(
+            &active_peers_by_member(&etcd_client.metrics_by_server(&servers, QUERY_TIMEOUT).await),
+            &names_by_id,
         );
-        if let Some((from, to)) = peer_connectivity::disconnected_pairs(&all, &reached).first() {
-            return Err(format!("{from} is not connected to {to}"));
+        if let Some((from, to)) = peer_connectivity::disconnected_pairs(&servers, &connected_peers).first() {
+            bail!("{from} is not connected to {to}");
         }
-        let closed = self.closed_peer_ports(name, before).await;
-        closed.first().map_or(Ok(()), |one| Err(one.to_string()))
+        if let Some(closed_port) = self.closed_peer_ports(name, survey_before).await.first() {
+            bail!("{closed_port}");
+        }
+        Ok(())
     }
 
-    async fn check_peer_ports(&self, name: &str, before: &Survey) -> Result<(), Diagnostic> {
-        let (mut closed, response) = tokio::join!(
-            self.closed_peer_ports(name, before),
+    async fn check_peer_ports(&self, name: &str, survey_before: &Survey) -> Result<(), Diagnostic> {
+        let (mut closed_ports, response) = tokio::join!(
+            self.closed_peer_ports(name, survey_before),
             self.maintenance_backend.etcd_client.query_status(name, QUERY_TIMEOUT)
         );
         // A member that is still starting may not listen yet.
-        closed.retain(|one| response.is_ok() || one.dial_result != DialResult::Refused);
-        if closed.is_empty() {
+        closed_ports.retain(|port| response.is_ok() || port.dial_result != DialResult::Refused);
+        if closed_ports.is_empty() {
             return Ok(());
         }
         let detail = format!(
             "The member on {name} was restarted, and is not connected with all other members. No further member was restarted.{} Then invoke this \
              action again with the remaining `servers`.",
-            closed_peer_ports::describe_closed_ports_with_advice(&closed)
+            closed_peer_ports::describe_closed_ports_with_advice(&closed_ports)
         );
         Err(self
             .maintenance_backend
@@ -281,15 +283,15 @@ impl Backend for RestartBackend<'_> {
             .error_at_cluster_attribute("has a closed peer port", detail))
     }
 
-    fn report_restarted(&self, name: &str, after: Duration) {
+    fn report_restarted(&self, name: &str, elapsed: Duration) {
         self.maintenance_backend
             .progress
-            .report(format!("{name} is back after {:.1} s", after.as_secs_f64()));
+            .report(format!("{name} is back after {:.1} s", elapsed.as_secs_f64()));
     }
 
-    fn restart_timeout_error(&self, name: &str, last: String) -> Diagnostic {
+    fn restart_timeout_error(&self, name: &str, last_problem: anyhow::Error) -> Diagnostic {
         self.maintenance_backend.invocation.timeout_error(&format!(
-            "The member on {name} was restarted, and did not become healthy: {last}. No further member was restarted"
+            "The member on {name} was restarted, and did not become healthy: {last_problem}. No further member was restarted"
         ))
     }
 }

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 
 use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
+use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
 use crate::blocks::snapshot::schema::{self, SnapshotModel};
 use crate::blocks::snapshot::take::{SnapshotJob, SnapshotProgress as Step};
 use crate::config::schema::snapshot::SNAPSHOT;
@@ -35,60 +36,67 @@ impl SnapshotAction {
         progress: &ProgressReporter,
     ) -> Result<Diagnostics, Diagnostics> {
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
-        let unread = |text: String| Diagnostic::error("The snapshot's configuration can't be read", text);
-        let desired = from_value::<SnapshotModel>(config).map_err(|error| unread(error.to_string()))?;
-        let place = desired
+        let unreadable_error = |detail: String| Diagnostic::error("The snapshot's configuration can't be read", detail);
+        let model = from_value::<SnapshotModel>(config).map_err(|error| unreadable_error(error.to_string()))?;
+        let destination = model
             .destination()
-            .ok_or_else(|| unread("neither path nor directory is set".to_owned()))?;
-        let reported = AtomicU64::new(0);
-        let taking = SnapshotJob {
+            .ok_or_else(|| unreadable_error("neither path nor directory is set".to_owned()))?;
+        let messages_sent = AtomicU64::new(0);
+        let job = SnapshotJob {
             connections: &self.connections,
             cluster: &invocation.cluster,
             topology: &invocation.topology,
             requested_source_server: config.known(SNAPSHOT.member()),
-            destination: &place,
-            age_recipients: desired.age_recipients.clone(),
+            destination: &destination,
+            age_recipients: model.age_recipients.clone(),
             stop_token: &context.stop,
-            on_progress: &|step| match step {
-                Step::SourceMemberChosen(member) => {
-                    progress.report(format!("taking the snapshot from the member on {member}"))
-                }
-                Step::BytesWrittenOfTotal(written, total) => {
-                    let lines = written / BYTES_PER_PROGRESS_MESSAGE;
-                    if reported.swap(lines, Ordering::Relaxed) < lines {
-                        progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
-                    }
-                }
-            },
+            on_progress: &|step| report_step(progress, &messages_sent, step),
         };
-        let taken = tokio::time::timeout(invocation.remaining_time(), taking.run()).await;
-        let taken = taken.map_err(|_| {
-            invocation.error_at_cluster_attribute(
-                "was not backed up in time",
-                "The snapshot did not finish in time. Raise the action's `timeout`.",
-            )
-        })?;
-        let taken = taken.map_err(|error| snapshot_failed_error(&error, &invocation.cluster.name, &place))?;
+        let snapshot = tokio::time::timeout(invocation.remaining_time(), job.run())
+            .await
+            .map_err(|_| {
+                invocation.error_at_cluster_attribute(
+                    "was not backed up in time",
+                    "The snapshot did not finish in time. Raise the action's `timeout`.",
+                )
+            })?;
+
+        let snapshot =
+            snapshot.map_err(|error| snapshot_failed_error(&error, &invocation.cluster.name, &destination))?;
         progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
-            taken.file,
-            format_bytes(taken.snapshot_info.size),
-            taken.snapshot_info.revision,
-            taken.snapshot_info.sha256
+            snapshot.file,
+            format_bytes(snapshot.snapshot_info.size),
+            snapshot.snapshot_info.revision,
+            snapshot.snapshot_info.sha256
         ));
-        let store = self.connections.snapshot_stores().store_for_path(&taken.file);
-        let pruned = store
+
+        let store = self.connections.snapshot_stores().store_for_path(&snapshot.file);
+        let prune_result = store
             .prune(
-                &place,
+                &destination,
                 invocation.cluster.name_and_empty_bootstrap_time(),
-                desired.retention(),
-                &taken.file,
+                model.retention(),
+                &snapshot.file,
             )
             .await;
-        for file in pruned.iter().flat_map(|pruned| &pruned.deleted_paths) {
+        for file in prune_result.iter().flat_map(|prune_result| &prune_result.deleted_paths) {
             progress.report(format!("deleted the old snapshot {file}"));
         }
-        Ok(stored_snapshot_warnings(&taken, &pruned))
+        Ok(stored_snapshot_warnings(&snapshot, &prune_result))
+    }
+}
+
+/// Reports the chosen member, and the received bytes once for each [`BYTES_PER_PROGRESS_MESSAGE`].
+fn report_step(progress: &ProgressReporter, messages_sent: &AtomicU64, step: Step<'_>) {
+    match step {
+        Step::SourceMemberChosen(member) => progress.report(format!("taking the snapshot from the member on {member}")),
+        Step::BytesWrittenOfTotal(written, total) => {
+            let messages_due = written / BYTES_PER_PROGRESS_MESSAGE;
+            if messages_sent.swap(messages_due, Ordering::Relaxed) < messages_due {
+                progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
+            }
+        }
     }
 }
 
@@ -118,15 +126,14 @@ impl Action for SnapshotAction {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
         schema::validate_destination(config, &mut diagnostics);
-        diagnostics
-            .extend(crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning(&Value::Null, config));
+        diagnostics.extend(snapshot_encryption_warning(&Value::Null, config));
         if let (Some(servers), Some(member)) = (
             config.known(COMMON.cluster().servers()),
             config.known(SNAPSHOT.member()),
         ) && !servers.contains_key(member)
         {
-            let text = format!("The cluster has no server {member:?}.");
-            diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));
+            let detail = format!("The cluster has no server {member:?}.");
+            diagnostics.push(Diagnostic::error("No such server in the cluster", detail).at(SNAPSHOT.member()));
         }
         diagnostics
     }
@@ -134,6 +141,6 @@ impl Action for SnapshotAction {
     async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {
         self.perform(context, &config, progress)
             .await
-            .unwrap_or_else(|refused| refused)
+            .unwrap_or_else(|errors| errors)
     }
 }

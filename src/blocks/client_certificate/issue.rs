@@ -41,29 +41,31 @@ impl IssuedCertificate {
 /// If the cluster has no client CA, or the CA's private key is not available.
 pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertificate, Diagnostic> {
     let text = |field: Field<String>| config.known(field).map(str::to_owned);
-    let client = CERTIFICATE.cluster().certificate_authorities().client();
-    let name = text(CERTIFICATE.cluster().name()).unwrap_or_default();
-    let at = |what: String| {
+    let client_ca = CERTIFICATE.cluster().certificate_authorities().client();
+    let cluster_name = text(CERTIFICATE.cluster().name()).unwrap_or_default();
+    let issue_error = |detail: String| {
         Diagnostic::error(
-            format!("A client certificate for the cluster {name} can't be issued"),
-            what,
+            format!("A client certificate for the cluster {cluster_name} can't be issued"),
+            detail,
         )
         .at(CERTIFICATE.cluster())
     };
-    let Some(certificate) = text(client.certificate()) else {
-        return Err(at(
+    let Some(ca_certificate) = text(client_ca.certificate()) else {
+        return Err(issue_error(
             "The cluster has no client CA, so it accepts clients without certificates. Remove this etcd_client_certificate.".to_owned(),
         ));
     };
-    let given = text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));
-    let key = given
-        .or_else(|| text(client.private_key()))
-        .or_else(|| connections.ca_keys(&name).client_private_key);
+
+    let configured_key =
+        text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));
+    let key = configured_key
+        .or_else(|| text(client_ca.private_key()))
+        .or_else(|| connections.ca_keys(&cluster_name).client_private_key);
     // Without the old CA's key, the new CA of a rotation issues certificates from the first step on, in which the
     // members start to trust it.
-    let (issuer, key) = match (key, text(client.next_certificate())) {
-        (None, Some(next)) => (next, text(client.next_private_key())),
-        (key, _) => (certificate.clone(), key),
+    let (issuer, key) = match (key, text(client_ca.next_certificate())) {
+        (None, Some(next_certificate)) => (next_certificate, text(client_ca.next_private_key())),
+        (key, _) => (ca_certificate.clone(), key),
     };
     let keys = CaKeys {
         peer: None,
@@ -74,14 +76,15 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
     let leaf = keys
         .issue_from_client_ca(&issuer, &request)
         .map_err(|error| match error {
-            CaKeyError::MissingKey(..) => at(format!("{error}.\n\n{}", Remedy::RotateCas)),
-            CaKeyError::InvalidCa(_) => at(format!("{error}.")),
+            CaKeyError::MissingKey(..) => issue_error(format!("{error}.\n\n{}", Remedy::RotateCas)),
+            CaKeyError::InvalidCa(_) => issue_error(format!("{error}.")),
         })?;
-    let info = parse(&leaf.cert_pem).map_err(|error| at(format!("{error}.")))?;
+
+    let info = parse(&leaf.cert_pem).map_err(|error| issue_error(format!("{error}.")))?;
     Ok(IssuedCertificate {
         certificate: leaf.cert_pem,
         private_key: leaf.key_pem,
-        trusted_ca_pem: text(client.trusted()).unwrap_or(certificate),
+        trusted_ca_pem: text(client_ca.trusted()).unwrap_or(ca_certificate),
         expires_at: info.not_after,
     })
 }

@@ -17,55 +17,59 @@ const DEFAULT_EPHEMERAL_LIFETIME: Duration = Duration::hours(24);
 /// `renew_before`.
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = |name: Field, summary: &str, detail: &str| Diagnostic::error(summary, detail).at(name);
+    let error_at = |field: Field, summary: &str, detail: &str| Diagnostic::error(summary, detail).at(field);
 
     if config.known(CERTIFICATE.cluster().tls().enabled()) == Some(false) {
-        diagnostics.push(at(
+        diagnostics.push(error_at(
             CERTIFICATE.cluster().untyped(),
             "The cluster has no TLS",
             "`tls.enabled` is false, so clients of this cluster need no certificates. Remove this etcd_client_certificate.",
         ));
     }
 
-    let is_bare = |text: &&str| {
+    let is_in_minutes = |text: &&str| {
         text.strip_suffix('m')
             .is_some_and(|number| number.trim().parse::<u32>().is_ok())
     };
-    if let Some(lifetime) = config.known(CERTIFICATE.lifetime()).filter(is_bare) {
+    if let Some(lifetime) = config.known(CERTIFICATE.lifetime()).filter(is_in_minutes) {
         diagnostics.push(
             Diagnostic::from(SharedWarning::CertificateLifetimeIsInMinutes { lifetime }).at(CERTIFICATE.lifetime()),
         );
     }
-    if let (Ok(Some(before)), Ok(lifetime)) = (
+    if let (Ok(Some(renew_before)), Ok(lifetime)) = (
         parse_duration_attribute(config, CERTIFICATE.renew_before()),
         lifetime(config),
-    ) && before >= lifetime
+    ) && renew_before >= lifetime
         && !config.get(CERTIFICATE.lifetime()).is_unknown()
     {
         let text = "`renew_before` is as long as `lifetime` or longer, so every apply would issue a new certificate. Make `renew_before` shorter than \
              `lifetime`, or leave it out to renew when a third of the lifetime is left.";
-        diagnostics.push(at(CERTIFICATE.renew_before().untyped(), "Invalid renew_before", text));
+        diagnostics.push(error_at(
+            CERTIFICATE.renew_before().untyped(),
+            "Invalid renew_before",
+            text,
+        ));
     }
     diagnostics
 }
 
-/// Parses the attribute `name`, which is `lifetime` or `renew_before`. `None` if it is unset or unknown.
+/// Parses the attribute `field`, which is `lifetime` or `renew_before`. `None` if it is unset or unknown.
 ///
 /// # Errors
 ///
 /// If the value is not a duration, or is out of range.
-pub fn parse_duration_attribute(config: &Value, name: Field<String>) -> Result<Option<Duration>, Diagnostic> {
-    let Some(text) = config.known(name) else {
+pub fn parse_duration_attribute(config: &Value, field: Field<String>) -> Result<Option<Duration>, Diagnostic> {
+    let Some(text) = config.known(field) else {
         return Ok(None);
     };
-    let range = if name == CERTIFICATE.lifetime() {
+    let range = if field == CERTIFICATE.lifetime() {
         CLIENT_CERT_LIFETIME_RANGE
     } else {
         CLIENT_RENEW_BEFORE_RANGE
     };
-    let read = range.parse_attribute(text, &format!("Invalid {name}"), name.to_path())?;
+    let duration = range.parse_attribute(text, &format!("Invalid {field}"), field.to_path())?;
     // Both ranges are far below the largest calendar duration, so the conversion does not fail.
-    Ok(Some(Duration::try_from(read).unwrap_or(DEFAULT_LEAF_LIFETIME)))
+    Ok(Some(Duration::try_from(duration).unwrap_or(DEFAULT_LEAF_LIFETIME)))
 }
 
 /// How long a new certificate is valid: `lifetime`, or the default. The ephemeral resource has a shorter default, and
@@ -75,10 +79,10 @@ pub fn parse_duration_attribute(config: &Value, name: Field<String>) -> Result<O
 ///
 /// If `lifetime` is not a duration.
 pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
-    let stored = config
+    let is_stored = config
         .as_map()
-        .is_some_and(|all| all.contains_key(CERTIFICATE.renew_before().attribute_name()));
-    let default = if stored {
+        .is_some_and(|attributes| attributes.contains_key(CERTIFICATE.renew_before().attribute_name()));
+    let default = if is_stored {
         DEFAULT_LEAF_LIFETIME
     } else {
         DEFAULT_EPHEMERAL_LIFETIME

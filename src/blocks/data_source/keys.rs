@@ -57,22 +57,24 @@ impl KeysDataSource {
             .await?;
         let KeyListing::Complete { keys, revision } = api.list_keys(range.key(), range.end(), REFRESH_TIMEOUT).await?
         else {
-            let asked = config
+            let key_or_prefix = config
                 .known(KEYS.key())
                 .or(config.known(KEYS.prefix()))
                 .unwrap_or_default();
-            return Err(AccessRefusal::KeysTooLargeForState(format!("the listing of {asked:?}")).into());
+            return Err(AccessRefusal::KeysTooLargeForState(format!("the listing of {key_or_prefix:?}")).into());
         };
+
         let mut values = BTreeMap::new();
-        let mut encoded = BTreeMap::new();
-        for stored in &keys {
-            let name = key_as_text(&stored.key, config)?;
-            values.insert(name.to_owned(), Value::from(as_safe_text(&stored.value).ok()));
-            encoded.insert(name.to_owned(), Value::from(STANDARD.encode(&stored.value)));
+        let mut values_base64 = BTreeMap::new();
+        for entry in &keys {
+            let name = key_as_text(&entry.key, config)?;
+            values.insert(name.to_owned(), Value::from(as_safe_text(&entry.value).ok()));
+            values_base64.insert(name.to_owned(), Value::from(STANDARD.encode(&entry.value)));
         }
-        let withheld: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
-        let count = withheld.len();
-        let warning = withheld.first().map(|first_affected_key| {
+
+        let withheld_keys: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
+        let count = withheld_keys.len();
+        let warning = withheld_keys.first().map(|first_affected_key| {
             AccessWarning::ValuesOnlyInBase64 {
                 count,
                 first_affected_key,
@@ -81,7 +83,7 @@ impl KeysDataSource {
         });
         let mut state = config.clone();
         state.set(KEYS.values(), values);
-        state.set(KEYS.values_base64(), encoded);
+        state.set(KEYS.values_base64(), values_base64);
         state.set(KEYS.revision(), revision);
         Ok((state, warning.into_iter().collect()))
     }
@@ -90,9 +92,9 @@ impl KeysDataSource {
 /// Converts the key's bytes to its name in `values`, and refuses a key that is not safe text. A key that equals the
 /// configured `key` or `prefix` is accepted with any characters.
 fn key_as_text<'a>(key: &'a [u8], config: &'a Value) -> Result<&'a str, AccessRefusal> {
-    let asked = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
-    match asked.filter(|asked| asked.as_bytes() == key) {
-        Some(asked) => Ok(asked),
+    let key_or_prefix = config.known(KEYS.key()).or(config.known(KEYS.prefix()));
+    match key_or_prefix.filter(|key_or_prefix| key_or_prefix.as_bytes() == key) {
+        Some(key_or_prefix) => Ok(key_or_prefix),
         None => as_safe_text(key)
             .map_err(|flaw| unrepresentable_name_refusal(key, flaw, "Choose a prefix that leaves this key out")),
     }
@@ -121,23 +123,22 @@ impl DataSource for KeysDataSource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let is_known = [KEYS.key(), KEYS.prefix()]
             .iter()
-            .all(|part| !config.get(*part).is_unknown());
-        configured_key_range(config)
-            .err()
-            .filter(|_| is_known)
-            .into_iter()
-            .collect()
+            .all(|field| !config.get(*field).is_unknown());
+        match configured_key_range(config) {
+            Err(error) if is_known => error.into(),
+            _ => Diagnostics::new(),
+        }
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
-        let read = match configured_key_range(&config) {
+        let result = match configured_key_range(&config) {
             Ok(range) => self
                 .read_key_range(&config, &range)
                 .await
                 .map_err(|error| data_source_error("The keys", &error)),
             Err(error) => Err(error),
         };
-        let (state, diagnostics) = read.unwrap_or_else(|error| (config, error.into()));
+        let (state, diagnostics) = result.unwrap_or_else(|error| (config, error.into()));
         DataSourceResponse { state, diagnostics }
     }
 }

@@ -63,13 +63,13 @@ impl SnapshotsDataSource {
     }
 }
 
-fn snapshot_value(listed: &ListedSnapshot) -> Value {
+fn snapshot_value(snapshot: &ListedSnapshot) -> Value {
     object!(STORED {
-        file: listed.path.as_str(),
-        taken_at: listed.name.taken_at_rfc3339(),
-        revision: listed.name.revision,
-        size: i64::try_from(listed.size).ok(),
-        encrypted: listed.name.is_encrypted
+        file: snapshot.path.as_str(),
+        taken_at: snapshot.name.taken_at_rfc3339(),
+        revision: snapshot.name.revision,
+        size: i64::try_from(snapshot.size).ok(),
+        encrypted: snapshot.name.is_encrypted
     })
 }
 
@@ -77,19 +77,25 @@ fn snapshot_value(listed: &ListedSnapshot) -> Value {
 /// history.
 fn revision_decreased_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
     let latest = oldest_first.last()?;
-    let dir = |one: &'_ ListedSnapshot| one.path.rsplit_once('/').map(|(dir, _)| dir.to_owned());
-    let is_before = |one: &&ListedSnapshot| {
-        latest.name.revision == EMPTY_CLUSTER_REVISION
-            || dir(one) == dir(latest)
-            || one.name.taken_at + REVISION_ORDER_TIME_TOLERANCE < latest.name.taken_at
+    let directory = |snapshot: &'_ ListedSnapshot| {
+        snapshot
+            .path
+            .rsplit_once('/')
+            .map(|(directory, _)| directory.to_owned())
     };
-    let before = oldest_first
+    let is_certainly_older = |snapshot: &&ListedSnapshot| {
+        latest.name.revision == EMPTY_CLUSTER_REVISION
+            || directory(snapshot) == directory(latest)
+            || snapshot.name.taken_at + REVISION_ORDER_TIME_TOLERANCE < latest.name.taken_at
+    };
+    let older_snapshot = oldest_first
         .iter()
-        .filter(is_before)
-        .rfind(|one| one.name.revision > latest.name.revision)?;
+        .filter(is_certainly_older)
+        .rfind(|snapshot| snapshot.name.revision > latest.name.revision)?;
+
     let warning = SharedWarning::NewestSnapshotHasLowerRevision {
         newest_snapshot: &latest.path,
-        older_snapshot: &before.path,
+        older_snapshot: &older_snapshot.path,
         newest_is_still_selected: latest.name.revision > EMPTY_CLUSTER_REVISION,
     };
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
@@ -110,22 +116,22 @@ impl DataSource for SnapshotsDataSource {
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
-        let [dir, cluster] =
-            [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|name| config.known(name).unwrap_or_default());
-        let store = self.connections.snapshot_stores().store_for_path(dir);
+        let [directory, cluster] =
+            [SNAPSHOTS.directory(), SNAPSHOTS.cluster_name()].map(|field| config.known(field).unwrap_or_default());
+        let store = self.connections.snapshot_stores().store_for_path(directory);
         let mut state = config.clone();
         let mut diagnostics = Diagnostics::new();
-        match store.list_snapshots(dir, cluster, clock::now()).await {
-            Ok(listed) => {
-                let newest = listed
+        match store.list_snapshots(directory, cluster, clock::now()).await {
+            Ok(snapshots) => {
+                let newest = snapshots
                     .iter()
-                    .rfind(|one| one.name.revision > EMPTY_CLUSTER_REVISION)
-                    .or(listed.last());
+                    .rfind(|snapshot| snapshot.name.revision > EMPTY_CLUSTER_REVISION)
+                    .or(snapshots.last());
                 state.set(SNAPSHOTS.newest(), newest.map(snapshot_value));
-                diagnostics.extend(revision_decreased_warning(&listed));
+                diagnostics.extend(revision_decreased_warning(&snapshots));
                 state.set(
                     SNAPSHOTS.snapshots(),
-                    listed
+                    snapshots
                         .iter()
                         .rev()
                         .take(MAX_LISTED_SNAPSHOTS)
@@ -134,8 +140,9 @@ impl DataSource for SnapshotsDataSource {
                 );
             }
             Err(error) => {
-                let detail =
-                    format!("{dir} can't be read: {error}. Check `directory`, and that the provider may read it.");
+                let detail = format!(
+                    "{directory} can't be read: {error}. Check `directory`, and that the provider may read it."
+                );
                 diagnostics.push(Diagnostic::error("The snapshots can't be listed", detail).at(SNAPSHOTS.directory()));
             }
         }

@@ -1,6 +1,7 @@
 //! `etcd_k3s_kubeconfig`: credentials of a k3s cluster for `kubectl` and other providers, read from a server and stored
 //! nowhere.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,37 +50,39 @@ impl EphemeralK3sKubeconfig {
     async fn read_kubeconfig_and_url(&self, config: &Value) -> Result<(String, String), Diagnostic> {
         let cluster: K3sClusterModel = from_value(config.get(KUBECONFIG.cluster()))
             .map_err(|error| Diagnostic::error("The cluster can't be read", error.to_string()))?;
-        let given = config.known(KUBECONFIG.server()).unwrap_or_default();
-        let name = given.rsplit('/').next().unwrap_or(given);
-        let failed = |detail: String| {
+        let id_or_name = config.known(KUBECONFIG.server()).unwrap_or_default();
+        let name = id_or_name.rsplit('/').next().unwrap_or(id_or_name);
+        let read_error = |detail: String| {
             Diagnostic::error(format!("The kubeconfig can't be read from server {name}"), detail)
                 .at(KUBECONFIG.server())
         };
         let Some(server) = cluster.servers.get(name) else {
-            return Err(failed("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
+            return Err(read_error("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
+
         let host = self
             .connections
             .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
             .await
             .map_err(|error| {
-                failed(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
+                read_error(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
             })?;
-        let text = read_kubeconfig(&host)
+        let kubeconfig = read_kubeconfig(&host)
             .await
-            .map_err(|error| failed(error.to_string()))?;
-        let Some(text) = text else {
+            .map_err(|error| read_error(error.to_string()))?;
+
+        let Some(kubeconfig) = kubeconfig else {
             let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
                 wait for it: server = etcd_k3s_server.<name>.id.";
-            return Err(failed(detail.to_owned()).with_default_code(Some(RefusalCode::KubeconfigMissing.into())));
+            return Err(read_error(detail.to_owned()).with_default_code(Some(RefusalCode::KubeconfigMissing.into())));
         };
         let address = server.default_ssh_address();
         let url = match address.parse() {
-            Ok(address) => format!("https://{}", std::net::SocketAddr::new(address, KUBERNETES_API_PORT)),
+            Ok(address) => format!("https://{}", SocketAddr::new(address, KUBERNETES_API_PORT)),
             Err(_) => format!("https://{address}:{KUBERNETES_API_PORT}"),
         };
         Ok((
-            text.replace(&format!("https://127.0.0.1:{KUBERNETES_API_PORT}"), &url),
+            kubeconfig.replace(&format!("https://127.0.0.1:{KUBERNETES_API_PORT}"), &url),
             url,
         ))
     }

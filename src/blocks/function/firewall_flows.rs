@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{argument_error, parse_topology, servers_parameter};
+use super::{SERVERS_ARGUMENT, argument_error, parse_topology, servers_parameter};
 use crate::config::model::firewall_flows::{
     FlowEndpoints, PEER_SERVICE, SERVICES_USED_FROM_OUTSIDE, SSH_LINK_SERVICE, flow_map_terraform_type,
     flows_between_k3s_nodes, flows_between_servers, is_outbound_only,
@@ -15,6 +15,10 @@ use crate::config::schema::server::SERVER;
 use crate::plugin::block::{Function, FunctionError, Parameter};
 use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
+
+// The positions of arguments, for errors.
+const SOURCES_ARGUMENT: i64 = 1;
+const OPTIONS_ARGUMENT: i64 = 1;
 
 pub struct PeerFlowsFunction;
 
@@ -128,28 +132,30 @@ impl Function for AccessFlowsFunction {
     fn call(&self, arguments: &[Value]) -> Result<Value, FunctionError> {
         let [servers, sources] = arguments else {
             return Err(argument_error(
-                0,
+                SERVERS_ARGUMENT,
                 "two arguments are needed: servers and sources".into(),
             ));
         };
+
         let Some(servers) = validated_servers(servers)? else {
             return Ok(Value::Unknown);
         };
         let Some(sources) = sources.as_map() else {
             return Ok(Value::Unknown);
         };
+
         let mut flows = BTreeMap::new();
         for (purpose, ranges) in sources {
             let Some(service) = SERVICES_USED_FROM_OUTSIDE
                 .iter()
                 .find(|service| service.purpose_label == purpose)
             else {
-                let known: Vec<&str> = SERVICES_USED_FROM_OUTSIDE
+                let purposes: Vec<&str> = SERVICES_USED_FROM_OUTSIDE
                     .iter()
                     .map(|service| service.purpose_label)
                     .collect();
-                let message = format!("{purpose:?} is not a known purpose: use one of {}", known.join(", "));
-                return Err(argument_error(1, message));
+                let message = format!("{purpose:?} is not a known purpose: use one of {}", purposes.join(", "));
+                return Err(argument_error(SOURCES_ARGUMENT, message));
             };
             let Some(ranges) = ranges.as_map() else {
                 return Ok(Value::Unknown);
@@ -158,7 +164,7 @@ impl Function for AccessFlowsFunction {
                 for (source, range) in ranges {
                     let destination_address = match server.get(SERVER.public_address()) {
                         Value::Null => server.get(SERVER.private_address()),
-                        public => public,
+                        public_address => public_address,
                     };
                     let flow = FlowEndpoints {
                         source_name_and_server: (source, &Value::Null),
@@ -176,13 +182,18 @@ impl Function for AccessFlowsFunction {
 
 /// The value of `remote_agents` in the `options` argument of `k3s_flows`. Any other option is an error.
 fn remote_agents_option(options: &Value) -> Result<&Value, FunctionError> {
-    let known = K3S_CLUSTER.remote_agents().attribute_name();
-    match options.as_map().into_iter().flatten().find(|(name, _)| *name != known) {
+    let option_name = K3S_CLUSTER.remote_agents().attribute_name();
+    match options
+        .as_map()
+        .into_iter()
+        .flatten()
+        .find(|(name, _)| *name != option_name)
+    {
         Some((name, _)) => Err(argument_error(
-            1,
-            format!("{name:?} is not an option: the only one is {known}"),
+            OPTIONS_ARGUMENT,
+            format!("{name:?} is not an option: the only one is {option_name}"),
         )),
-        None => Ok(options.entry(known)),
+        None => Ok(options.entry(option_name)),
     }
 }
 
@@ -196,13 +207,16 @@ fn servers_parameter_allowing_unknowns() -> Parameter {
 
 fn call_with_validated_servers(
     arguments: &[Value],
-    flows: impl Fn(&BTreeMap<String, Value>) -> Result<Value, String>,
+    compute_flows: impl Fn(&BTreeMap<String, Value>) -> Result<Value, String>,
 ) -> Result<Value, FunctionError> {
     let [servers] = arguments else {
-        return Err(argument_error(0, "one argument is needed: servers".into()));
+        return Err(argument_error(
+            SERVERS_ARGUMENT,
+            "one argument is needed: servers".into(),
+        ));
     };
     match validated_servers(servers)? {
-        Some(servers) => flows(servers).map_err(|problem| argument_error(0, problem)),
+        Some(servers) => compute_flows(servers).map_err(|problem| argument_error(SERVERS_ARGUMENT, problem)),
         None => Ok(Value::Unknown),
     }
 }
@@ -218,23 +232,26 @@ fn validated_servers(servers: &Value) -> Result<Option<&BTreeMap<String, Value>>
         return Ok(None);
     }
     parse_topology(servers)?;
+
     let Some(entries) = servers.as_map() else {
         return Ok(None);
     };
     if entries.values().any(|server| server.get(SERVER.network()).is_unknown()) {
         return Ok(None);
     }
+
     for (name, server) in entries {
-        let elsewhere = entries
+        let remote_server = entries
             .iter()
             .find(|(_, other)| other.get(SERVER.network()) != server.get(SERVER.network()));
-        if let (Some((viewer, _)), Value::Null, false) =
-            (elsewhere, server.get(SERVER.public_address()), is_outbound_only(server))
+        if let Some((viewer, _)) = remote_server
+            && server.get(SERVER.public_address()).is_null()
+            && !is_outbound_only(server)
         {
             let message = format!(
                 "the server {name:?} has no public_address, but {viewer} is in a different network and has to connect to it"
             );
-            return Err(argument_error(0, message));
+            return Err(argument_error(SERVERS_ARGUMENT, message));
         }
     }
     Ok(Some(entries))

@@ -18,6 +18,10 @@ use crate::plugin::value::Value;
 
 pub use firewall_flows::{AccessFlowsFunction, K3sFlowsFunction, PeerFlowsFunction};
 
+// The positions of arguments, for errors.
+const SERVERS_ARGUMENT: i64 = 0;
+const VIEWER_ARGUMENT: i64 = 1;
+
 pub struct InitialClusterFunction;
 
 pub struct PeerAddressesFunction;
@@ -167,21 +171,21 @@ fn peer_addresses_from_arguments(arguments: &[Value]) -> Result<Option<PeerAddre
             argument_index: None,
         });
     };
-    let viewer =
-        ServerName::parse(viewer.as_str().unwrap_or_default()).map_err(|error| argument_error(1, error.to_string()))?;
+    let viewer = ServerName::parse(viewer.as_str().unwrap_or_default())
+        .map_err(|error| argument_error(VIEWER_ARGUMENT, error.to_string()))?;
     let Some(topology) = parse_topology(servers)? else {
         return Ok(None);
     };
     topology
         .peer_addresses_used_by(&viewer)
         .map(Some)
-        .map_err(|error| argument_error(1, error.to_string()))
+        .map_err(|error| argument_error(VIEWER_ARGUMENT, error.to_string()))
 }
 
-fn argument_error(argument: i64, message: String) -> FunctionError {
+fn argument_error(index: i64, message: String) -> FunctionError {
     FunctionError {
         message,
-        argument_index: Some(argument),
+        argument_index: Some(index),
     }
 }
 
@@ -189,11 +193,12 @@ fn argument_error(argument: i64, message: String) -> FunctionError {
 fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
     let Some(entries) = servers.as_map() else {
         return Err(argument_error(
-            0,
+            SERVERS_ARGUMENT,
             "a map of servers by name is needed, such as etcd_server.this with for_each".into(),
         ));
     };
-    let mut parsed = Vec::new();
+
+    let mut topology_servers = Vec::new();
     let mut diagnostics = Diagnostics::new();
     for (key, entry) in entries {
         let mut entry = mocked_ports::server_without_mocked_ports(entry);
@@ -201,34 +206,38 @@ fn parse_topology(servers: &Value) -> Result<Option<Topology>, FunctionError> {
             Value::Null => entry.set(SERVER.name(), key.as_str()),
             Value::String(name) if name != key => {
                 return Err(argument_error(
-                    0,
+                    SERVERS_ARGUMENT,
                     format!("the server under the key {key:?} is named {name:?}: use the name as the key"),
                 ));
             }
             _ => {}
         }
-        for needed in [SERVER.network(), SERVER.private_address()] {
-            if entry.get(needed).is_null() {
-                return Err(argument_error(0, format!("the server {key:?} has no {needed}")));
+        for field in [SERVER.network(), SERVER.private_address()] {
+            if entry.get(field).is_null() {
+                return Err(argument_error(
+                    SERVERS_ARGUMENT,
+                    format!("the server {key:?} has no {field}"),
+                ));
             }
         }
         match model::to_topology_server(&entry, &Path::root().key(key), &mut diagnostics) {
-            Some(server) => parsed.push(server),
+            Some(server) => topology_servers.push(server),
             None if diagnostics.has_errors() => break,
             None => return Ok(None),
         }
     }
     if let Some(problem) = diagnostics.iter().next() {
-        let at = problem.path.as_ref().map(ToString::to_string).unwrap_or_default();
-        return Err(argument_error(0, format!("{at}: {}", problem.detail)));
+        let path = problem.path.as_ref().map(ToString::to_string).unwrap_or_default();
+        return Err(argument_error(SERVERS_ARGUMENT, format!("{path}: {}", problem.detail)));
     }
+
     // No function's result depends on the cluster's name or domain.
-    let cluster = ClusterName::parse("etcd").map_err(|error| argument_error(0, error.to_string()))?;
+    let cluster = ClusterName::parse("etcd").map_err(|error| argument_error(SERVERS_ARGUMENT, error.to_string()))?;
     let domain = Domain::default_for_cluster(&cluster);
-    let checked = Topology::new(cluster, domain, Scheme::Https, parsed);
-    checked.map(Some).map_err(|errors| {
+    let topology = Topology::new(cluster, domain, Scheme::Https, topology_servers);
+    topology.map(Some).map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        argument_error(0, errors.join("; "))
+        argument_error(SERVERS_ARGUMENT, errors.join("; "))
     })
 }
 

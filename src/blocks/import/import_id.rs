@@ -51,165 +51,178 @@ pub(crate) fn member_identity_from_state(state: &Value) -> Value {
 /// If the ID is invalid.
 pub(crate) fn parse_server_import(request: &ImportRequest) -> Result<Value, Diagnostics> {
     let example = r#"jsonencode({ name = "a1", network = "office", private_address = "10.0.0.11", public_address = "203.0.113.11" })"#;
-    let what = "etcd_server";
-    let mut given = match &request.id {
+    let resource_type = "etcd_server";
+    let mut arguments = match &request.id {
         Some(id) => decode_json(
             id,
             &object_type_of_attributes(&configurable_attributes()),
-            what,
+            resource_type,
             example,
         )?,
         None => request.identity.clone(),
     };
-    for name in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
-        if given.known(name).is_none_or(str::is_empty) {
+    for field in [SERVER.name(), SERVER.network(), SERVER.private_address()] {
+        if arguments.known(field).is_none_or(str::is_empty) {
             return Err(import_error(
-                what,
-                &format!("The import ID has no {name}. It has the form {example}."),
+                resource_type,
+                &format!("The import ID has no {field}. It has the form {example}."),
             ));
         }
     }
-    fill_default_ports(&mut given);
-    Ok(given)
+    fill_default_ports(&mut arguments);
+    Ok(arguments)
 }
 
-/// Parses the import of a cluster: `what` is `etcd_cluster` or `etcd_k3s_cluster`.
+/// Parses the import of a cluster: `resource_type` is `etcd_cluster` or `etcd_k3s_cluster`.
 ///
 /// # Errors
 /// If the ID or identity is invalid.
-pub(crate) fn parse_cluster_import(request: &ImportRequest, what: &str) -> Result<ImportTarget, Diagnostics> {
+pub(crate) fn parse_cluster_import(request: &ImportRequest, resource_type: &str) -> Result<ImportTarget, Diagnostics> {
     let example = r#"jsonencode({ name = "main", servers = local.servers })"#;
-    let given = decode_id_or_identity(request, &[IDENTITY.name()], what, example)?;
+    let arguments = decode_id_or_identity(request, &[IDENTITY.name()], resource_type, example)?;
     Ok(ImportTarget {
-        cluster_name: required_string(&given, IDENTITY.name(), what, example)?,
+        cluster_name: required_string(&arguments, IDENTITY.name(), resource_type, example)?,
         member_server_name: String::new(),
-        servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
+        servers: servers_with_defaults(arguments.get(IDENTITY.servers()), resource_type, example)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&arguments, resource_type)?,
     })
 }
 
-/// Parses the import of one server of a cluster: `what` is `etcd_member` or `etcd_k3s_server`.
+/// Parses the import of one server of a cluster: `resource_type` is `etcd_member` or `etcd_k3s_server`.
 ///
 /// # Errors
 /// If the ID or identity is invalid, or the server is not among the servers.
-pub(crate) fn parse_member_import(request: &ImportRequest, what: &str) -> Result<ImportTarget, Diagnostics> {
+pub(crate) fn parse_member_import(request: &ImportRequest, resource_type: &str) -> Result<ImportTarget, Diagnostics> {
     let example = r#"jsonencode({ cluster = "main", server = "a1", servers = local.servers })"#;
-    let given = decode_id_or_identity(request, &[IDENTITY.cluster(), IDENTITY.server()], what, example)?;
-    let given = ImportTarget {
-        cluster_name: required_string(&given, IDENTITY.cluster(), what, example)?,
-        member_server_name: required_string(&given, IDENTITY.server(), what, example)?,
-        servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
+    let arguments = decode_id_or_identity(
+        request,
+        &[IDENTITY.cluster(), IDENTITY.server()],
+        resource_type,
+        example,
+    )?;
+    let target = ImportTarget {
+        cluster_name: required_string(&arguments, IDENTITY.cluster(), resource_type, example)?,
+        member_server_name: required_string(&arguments, IDENTITY.server(), resource_type, example)?,
+        servers: servers_with_defaults(arguments.get(IDENTITY.servers()), resource_type, example)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&arguments, resource_type)?,
     };
-    if given.servers.entry(&given.member_server_name).is_null() {
+    if target.servers.entry(&target.member_server_name).is_null() {
         let problem = format!(
             "The `servers` of the import have no server {:?}. Correct `server` of the import, or add that server to \
             `servers`.",
-            given.member_server_name
+            target.member_server_name
         );
-        return Err(import_error(what, &problem));
+        return Err(import_error(resource_type, &problem));
     }
-    Ok(given)
+    Ok(target)
 }
 
-/// Parses the import of a key, user, role or access control. With `named`, it also returns the entity's name.
+/// Parses the import of a key, user, role or access control. With `has_name`, it also returns the entity's name.
 ///
 /// # Errors
 ///
 /// If the ID or identity is invalid.
 pub(crate) fn parse_key_or_auth_import(
     request: &ImportRequest,
-    what: &'static str,
-    named: bool,
+    resource_type: &'static str,
+    has_name: bool,
 ) -> Result<(ImportTarget, Option<String>), Diagnostics> {
-    let (example, texts): (_, &[_]) = if named {
+    let (example, string_fields): (_, &[_]) = if has_name {
         let example = r#"jsonencode({ cluster = "main", name = "app", servers = local.servers })"#;
         (example, &[IDENTITY.cluster(), IDENTITY.name()])
     } else {
         let example = r#"jsonencode({ cluster = "main", servers = local.servers })"#;
         (example, &[IDENTITY.cluster()])
     };
-    let given = decode_id_or_identity(request, texts, what, example)?;
-    let name = named
-        .then(|| required_string(&given, IDENTITY.name(), what, example))
+    let arguments = decode_id_or_identity(request, string_fields, resource_type, example)?;
+    let name = has_name
+        .then(|| required_string(&arguments, IDENTITY.name(), resource_type, example))
         .transpose()?;
-    let given = ImportTarget {
-        cluster_name: required_string(&given, IDENTITY.cluster(), what, example)?,
+    let target = ImportTarget {
+        cluster_name: required_string(&arguments, IDENTITY.cluster(), resource_type, example)?,
         member_server_name: String::new(),
-        servers: servers_with_defaults(given.get(IDENTITY.servers()), what, example)?,
-        pre_adoption_service: parse_adopted_from_as_unit_name(&given, what)?,
+        servers: servers_with_defaults(arguments.get(IDENTITY.servers()), resource_type, example)?,
+        pre_adoption_service: parse_adopted_from_as_unit_name(&arguments, resource_type)?,
     };
-    Ok((given, name))
+    Ok((target, name))
 }
 
 /// Returns the fields of the import: its JSON ID decoded, or else its identity with `servers` decoded.
 fn decode_id_or_identity(
     request: &ImportRequest,
-    texts: &[Field<String>],
-    what: &str,
+    string_fields: &[Field<String>],
+    resource_type: &str,
     example: &str,
 ) -> Result<Value, Diagnostics> {
-    let of_servers = Type::Map(Box::new(object_type_of_attributes(&SERVER.attributes())));
+    let servers_type = Type::Map(Box::new(object_type_of_attributes(&SERVER.attributes())));
     let Some(id) = &request.id else {
-        let mut given = request.identity.clone();
-        let json = required_string(&given, IDENTITY.servers(), what, example)?;
-        given.set(IDENTITY.servers(), decode_json(&json, &of_servers, what, example)?);
-        return Ok(given);
+        let mut arguments = request.identity.clone();
+        let json = required_string(&arguments, IDENTITY.servers(), resource_type, example)?;
+        arguments.set(
+            IDENTITY.servers(),
+            decode_json(&json, &servers_type, resource_type, example)?,
+        );
+        return Ok(arguments);
     };
-    let mut attributes: Vec<Attribute> = texts.iter().map(|field| field.attribute()).collect();
-    attributes.push(IDENTITY.servers().attribute().with_type(of_servers));
+    let mut attributes: Vec<Attribute> = string_fields.iter().map(|field| field.attribute()).collect();
+    attributes.push(IDENTITY.servers().attribute().with_type(servers_type));
     attributes.push(IDENTITY.adopted_from().attribute());
-    decode_json(id, &object_type_of_attributes(&attributes), what, example)
+    decode_json(id, &object_type_of_attributes(&attributes), resource_type, example)
 }
 
-fn decode_json(json: &str, of: &Type, what: &str, example: &str) -> Result<Value, Diagnostics> {
+fn decode_json(json: &str, expected_type: &Type, resource_type: &str, example: &str) -> Result<Value, Diagnostics> {
     let parsed = serde_json::from_str(json).map_err(|error| {
         let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Import and adoption\".");
-        import_error(what, &problem)
+        import_error(resource_type, &problem)
     })?;
-    decode_json_strictly(&parsed, of).map_err(|error| {
+    decode_json_strictly(&parsed, expected_type).map_err(|error| {
         let problem =
             format!("{error}. The import ID has the form {example}, and each server has the arguments of etcd_server.");
-        import_error(what, &problem)
+        import_error(resource_type, &problem)
     })
 }
 
-fn required_string(given: &Value, name: Field<String>, what: &str, example: &str) -> Result<String, Diagnostics> {
-    let text = given.known(name).filter(|text| !text.is_empty());
+fn required_string(
+    arguments: &Value,
+    field: Field<String>,
+    resource_type: &str,
+    example: &str,
+) -> Result<String, Diagnostics> {
+    let text = arguments.known(field).filter(|text| !text.is_empty());
     text.map(str::to_owned).ok_or_else(|| {
         import_error(
-            what,
-            &format!("{name} is missing. The import ID has the form {example}."),
+            resource_type,
+            &format!("{field} is missing. The import ID has the form {example}."),
         )
     })
 }
 
 /// Whether `name` is a valid service name that `systemctl` would not take for an option.
 pub(crate) fn is_valid_service_name(name: &str) -> bool {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
-    !name.is_empty() && !name.starts_with('-') && name.bytes().all(plain)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
+    !name.is_empty() && !name.starts_with('-') && name.bytes().all(is_allowed)
 }
 
 /// Returns the import's `adopted_from` as a unit name that ends in `.service`, or `None` if it is not set.
-fn parse_adopted_from_as_unit_name(given: &Value, what: &str) -> Result<Option<String>, Diagnostics> {
-    let Some(name) = given.known(IDENTITY.adopted_from()) else {
+fn parse_adopted_from_as_unit_name(arguments: &Value, resource_type: &str) -> Result<Option<String>, Diagnostics> {
+    let Some(name) = arguments.known(IDENTITY.adopted_from()) else {
         return Ok(None);
     };
     if !is_valid_service_name(name) {
         let problem =
             format!("adopted_from is {name:?}, which is not the name of a service, such as \"etcd.service\".");
-        return Err(import_error(what, &problem));
+        return Err(import_error(resource_type, &problem));
     }
-    let ending = if name.ends_with(".service") { "" } else { ".service" };
-    Ok(Some(format!("{name}{ending}")))
+    let suffix = if name.ends_with(".service") { "" } else { ".service" };
+    Ok(Some(format!("{name}{suffix}")))
 }
 
 /// Returns the import's `servers` with the default ports filled in. A server's name defaults to its key.
-fn servers_with_defaults(given: &Value, what: &str, example: &str) -> Result<Value, Diagnostics> {
-    let mut servers = given.as_map().cloned().unwrap_or_default();
+fn servers_with_defaults(argument: &Value, resource_type: &str, example: &str) -> Result<Value, Diagnostics> {
+    let mut servers = argument.as_map().cloned().unwrap_or_default();
     if servers.is_empty() {
         return Err(import_error(
-            what,
+            resource_type,
             &format!("servers is missing. The import ID has the form {example}."),
         ));
     }
@@ -223,12 +236,12 @@ fn servers_with_defaults(given: &Value, what: &str, example: &str) -> Result<Val
 }
 
 fn fill_default_ports(server: &mut Value) {
-    for (name, port) in [
+    for (field, port) in [
         (SERVER.peer_port(), DEFAULT_PEER_PORT),
         (SERVER.client_port(), DEFAULT_CLIENT_PORT),
     ] {
-        if server.get(name).is_null() {
-            server.set(name, port);
+        if server.get(field).is_null() {
+            server.set(field, port);
         }
     }
 }

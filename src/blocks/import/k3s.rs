@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use super::server_list;
 use crate::backend::k3s::server::config_files::AGENT_TOKEN_FILE_PREFIX;
 use crate::backend::k3s::{REPORT_K3S_FACTS_FUNCTIONS, service_units};
 use crate::blocks::import::import_id::ImportTarget;
@@ -64,6 +65,13 @@ impl ImportedK3sServer {
         let option = self.k3s_option("node-ip").and_then(|address| address.parse().ok());
         option.or(self.recorded_virtual_member_address)
     }
+
+    fn agent_token_and_id(&self) -> Option<(String, String)> {
+        let token = self.agent_token.as_ref()?.expose();
+        let file = self.k3s_option("agent-token-file")?;
+        let id = file.strip_prefix(AGENT_TOKEN_FILE_PREFIX)?;
+        Some((token.to_owned(), id.to_owned()))
+    }
 }
 
 /// Reads a k3s cluster that this provider created from all of its servers. Changes nothing.
@@ -73,16 +81,17 @@ impl ImportedK3sServer {
 /// If it can't be imported.
 pub(crate) async fn read_cluster(
     connections: &Connections,
-    given: &ImportTarget,
+    target: &ImportTarget,
 ) -> Result<ImportedK3sCluster, Diagnostics> {
-    let name = &given.cluster_name;
-    if given.pre_adoption_service.is_some() {
+    let name = &target.cluster_name;
+    if target.pre_adoption_service.is_some() {
         let problem = "The import has adopted_from, but the provider can't adopt a k3s that was installed by other means. This step changed nothing on any \
             server. Leave adopted_from out if this provider installed k3s: the import then only reads the servers. If a different tool installed k3s, \
             remove the import and its resources from the configuration, and keep managing k3s with that tool.";
         return Err(import_error(name, problem));
     }
-    let servers = query_all_servers(connections, name, &given.servers, |host| async move {
+
+    let servers = query_all_servers(connections, name, &target.servers, |host| async move {
         let script = Script::new("reading back what the server knows of the k3s cluster")
             .set("cluster", name)
             .include(READ_INSTALLED_K3S_SCRIPT);
@@ -104,7 +113,8 @@ pub(crate) async fn read_cluster(
         })
     })
     .await?;
-    let cluster_attributes = merge_into_cluster_attributes(name, &given.servers, &servers)
+
+    let cluster_attributes = merge_into_cluster_attributes(name, &target.servers, &servers)
         .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
     Ok(ImportedK3sCluster {
         cluster_attributes,
@@ -115,92 +125,50 @@ pub(crate) async fn read_cluster(
 /// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
 fn merge_into_cluster_attributes(
     name: &str,
-    given: &Value,
+    configured_servers: &Value,
     servers: &BTreeMap<String, ImportedK3sServer>,
 ) -> Result<Value, String> {
-    let ids: BTreeSet<&String> = servers
-        .values()
-        .filter_map(|server| server.cluster_id.as_ref())
-        .collect();
-    let names = || servers.keys().cloned().collect::<Vec<_>>().join(", ");
-    let id = match ids.into_iter().collect::<Vec<_>>()[..] {
-        [id] => id.clone(),
-        [] => {
-            return Err(format!(
-                "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider created no k3s cluster {name:?} there. To create a new \
-                 cluster, run `terraform apply` without an import. The provider can't adopt a k3s that was installed by other means.",
-                names()
-            ));
-        }
-        _ => {
-            let list = servers
-                .iter()
-                .filter_map(|(server, found)| Some(format!("{server} has {}", found.cluster_id.as_ref()?)));
-            return Err(format!(
-                "The servers belong to different k3s clusters of this name: {}. List only the servers of one cluster in `servers` of the import.",
-                list.collect::<Vec<_>>().join(", ")
-            ));
-        }
-    };
+    let id = shared_cluster_id(name, servers)?;
     let Some(token) = servers.values().find_map(|server| server.server_token.as_ref()) else {
         return Err(format!(
             "None of the servers {} has the k3s installation or the token of this cluster. If k3s never ran there, no data is lost: run this command \
              on each server, and then `terraform apply` without an import.\n\n  {}",
-            names(),
+            server_list(servers),
             service_units::manual_cleanup_command(name)
         ));
     };
-    let option = |name: &str| Value::from(servers.values().find_map(|server| server.k3s_option(name)));
-    let endpoint = option("datastore-endpoint");
-    let datastore = match &endpoint {
-        Value::Null => Value::Null,
-        _ => object!(DATASTORE {
-            endpoint: endpoint.clone(),
-            ca_file: option("datastore-cafile"),
-            cert_file: option("datastore-certfile"),
-            key_file: option("datastore-keyfile")
-        }),
-    };
+
+    let datastore = datastore_attribute(servers);
     let mut addresses = BTreeMap::new();
-    for (server, found) in servers {
-        if let (Some(address), true) = (found.member_address(), datastore.is_null()) {
+    for (server, installation) in servers {
+        if datastore.is_null()
+            && let Some(address) = installation.member_address()
+        {
             addresses.insert(server.clone(), address);
         }
     }
     let service = servers
         .values()
         .find_map(|server| server.service_using_address_translation.clone());
-    let agent_token = |server: &ImportedK3sServer| {
-        let id = server
-            .k3s_option("agent-token-file")?
-            .strip_prefix(AGENT_TOKEN_FILE_PREFIX)?
-            .to_owned();
-        Some((server.agent_token.as_ref()?.expose().to_owned(), id))
-    };
-    let (agent_token, agent_token_id) = servers.values().find_map(agent_token).unzip();
-    // In one network, these two options are what `remote_agents` leaves.
-    let networks: BTreeSet<Option<&str>> = servers
-        .keys()
-        .map(|server| given.entry(server).known(SERVER.network()))
-        .collect();
-    let remote_agents = networks.len() == 1
-        && option("flannel-external-ip").as_str() == Some("true")
-        && option("flannel-backend").as_str() == Some("wireguard-native");
+    let (agent_token, agent_token_id) = servers.values().find_map(ImportedK3sServer::agent_token_and_id).unzip();
+
     Ok(object!(K3S_CLUSTER {
         agent_token,
         agent_token_id,
-        remote_agents: remote_agents.then_some(true),
+        remote_agents: has_remote_agents(configured_servers, servers).then_some(true),
         private_flannel: servers
             .values()
             .any(|server| server.flannel_uses_private_network)
             .then_some(true),
         name,
         servers: with_pinned_host_keys(
-            given,
-            servers.iter().map(|(server, found)| (server, &found.ssh_host_keys))
+            configured_servers,
+            servers
+                .iter()
+                .map(|(server, installation)| (server, &installation.ssh_host_keys))
         ),
         datastore,
-        pool: infer_member_address_pool(given, &addresses),
+        pool: infer_member_address_pool(configured_servers, &addresses),
         token: token.expose(),
         id,
         service: service.unwrap_or_else(|| "k3s.service".to_owned()),
@@ -213,16 +181,74 @@ fn merge_into_cluster_attributes(
     }))
 }
 
+/// The one cluster ID that the servers have. The error is the explanation for the user.
+fn shared_cluster_id(name: &str, servers: &BTreeMap<String, ImportedK3sServer>) -> Result<String, String> {
+    let ids: BTreeSet<&String> = servers
+        .values()
+        .filter_map(|server| server.cluster_id.as_ref())
+        .collect();
+    match ids.into_iter().collect::<Vec<_>>()[..] {
+        [id] => Ok(id.clone()),
+        [] => Err(format!(
+            "None of the servers {} has /etc/etcd-k3s/{name}/id, so this provider created no k3s cluster {name:?} there. To create a new \
+             cluster, run `terraform apply` without an import. The provider can't adopt a k3s that was installed by other means.",
+            server_list(servers)
+        )),
+        _ => {
+            let descriptions = servers.iter().filter_map(|(server, installation)| {
+                Some(format!("{server} has {}", installation.cluster_id.as_ref()?))
+            });
+            Err(format!(
+                "The servers belong to different k3s clusters of this name: {}. List only the servers of one cluster in `servers` of the import.",
+                descriptions.collect::<Vec<_>>().join(", ")
+            ))
+        }
+    }
+}
+
+/// The value of a k3s option on the first server that has it.
+fn find_option(servers: &BTreeMap<String, ImportedK3sServer>, name: &str) -> Option<String> {
+    servers.values().find_map(|server| server.k3s_option(name))
+}
+
+fn datastore_attribute(servers: &BTreeMap<String, ImportedK3sServer>) -> Value {
+    let Some(endpoint) = find_option(servers, "datastore-endpoint") else {
+        return Value::Null;
+    };
+    object!(DATASTORE {
+        endpoint,
+        ca_file: find_option(servers, "datastore-cafile"),
+        cert_file: find_option(servers, "datastore-certfile"),
+        key_file: find_option(servers, "datastore-keyfile")
+    })
+}
+
+fn has_remote_agents(configured_servers: &Value, servers: &BTreeMap<String, ImportedK3sServer>) -> bool {
+    // In one network, these two options are what `remote_agents` leaves.
+    let networks: BTreeSet<Option<&str>> = servers
+        .keys()
+        .map(|server| configured_servers.entry(server).known(SERVER.network()))
+        .collect();
+    networks.len() == 1
+        && find_option(servers, "flannel-external-ip").as_deref() == Some("true")
+        && find_option(servers, "flannel-backend").as_deref() == Some("wireguard-native")
+}
+
 /// Infers the attribute `pool` from the member addresses that are not the servers' private addresses. No server records
 /// the prefix length, so it is assumed to be 24.
-fn infer_member_address_pool(given: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
-    let own = |server: &str| given.entry(server).known(SERVER.private_address()).map(str::to_owned);
-    let default = VirtualAddressPool::parse(DEFAULT_VIRTUAL_ADDRESS_POOL).ok();
-    let of_pool = addresses
+fn infer_member_address_pool(configured_servers: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
+    let private_address = |server: &str| {
+        configured_servers
+            .entry(server)
+            .known(SERVER.private_address())
+            .map(str::to_owned)
+    };
+    let default_pool = VirtualAddressPool::parse(DEFAULT_VIRTUAL_ADDRESS_POOL).ok();
+    let virtual_address = addresses
         .iter()
-        .find(|(server, address)| own(server) != Some(address.to_string()));
-    match of_pool {
-        Some((_, address)) if !default.is_some_and(|pool| pool.contains(*address)) => {
+        .find(|(server, address)| private_address(server) != Some(address.to_string()));
+    match virtual_address {
+        Some((_, address)) if !default_pool.is_some_and(|pool| pool.contains(*address)) => {
             let [a, b, c, _] = address.octets();
             format!("{a}.{b}.{c}.0/24")
         }

@@ -13,6 +13,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use crate::config::declare::object;
+use crate::config::model::cluster::parse_rfc3339;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
@@ -55,8 +56,9 @@ impl ImportedCluster {
             .filter_map(|(server, member)| Some((server.as_str(), member.comma_separated_client_urls.as_deref()?)));
         let topology =
             crate::config::model::cluster::topology(&cluster_attributes, &Path::root(), &mut Diagnostics::new());
-        let found = topology.and_then(|topology| AdvertisedClientUrlKind::infer_from_urls(&topology, &urls.collect()));
-        let kind = found.unwrap_or(AdvertisedClientUrlKind::PrivateAddresses);
+        let inferred_kind =
+            topology.and_then(|topology| AdvertisedClientUrlKind::infer_from_urls(&topology, &urls.collect()));
+        let kind = inferred_kind.unwrap_or(AdvertisedClientUrlKind::PrivateAddresses);
         // A cluster of the provider's own has no value for the default.
         let is_default =
             kind == AdvertisedClientUrlKind::Names && cluster_attributes.get(CLUSTER.adopted_from()).is_null();
@@ -64,7 +66,7 @@ impl ImportedCluster {
         Self {
             cluster_attributes,
             members,
-            has_unsupported_client_urls: found.is_none(),
+            has_unsupported_client_urls: inferred_kind.is_none(),
         }
     }
 }
@@ -113,51 +115,49 @@ pub(crate) struct ImportedMember {
 /// If it can't be imported.
 pub(crate) async fn read_cluster(
     connections: &Connections,
-    given: &import_id::ImportTarget,
+    target: &import_id::ImportTarget,
 ) -> Result<ImportedCluster, Diagnostics> {
-    match &given.pre_adoption_service {
-        Some(service) => foreign_cluster::read_foreign_cluster(connections, given, service).await,
-        None => read_provider_made_cluster(connections, &given.cluster_name, &given.servers).await,
+    match &target.pre_adoption_service {
+        Some(service) => foreign_cluster::read_foreign_cluster(connections, target, service).await,
+        None => read_provider_made_cluster(connections, &target.cluster_name, &target.servers).await,
     }
 }
 
-/// Runs `ask` on each of the import's servers, and returns the results by server name.
+/// Runs `query` on each of the import's servers, and returns the results by server name.
 ///
 /// # Errors
 ///
 /// If a server does not respond.
 pub(crate) async fn query_all_servers<T, F>(
     connections: &Connections,
-    name: &str,
+    cluster_name: &str,
     servers: &Value,
-    ask: impl Fn(Host) -> F,
+    query: impl Fn(Host) -> F,
 ) -> Result<BTreeMap<String, T>, Diagnostics>
 where
     F: Future<Output = Result<T, RunError>>,
 {
-    let mut models = BTreeMap::new();
-    for (key, server) in servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
-        models.insert(key.clone(), model);
-    }
-    let asked = run_on_each_server(
+    let models = decode_servers(cluster_name, servers)?;
+    let results = run_on_each_server(
         connections,
         &models,
         CONNECT_TIMEOUT,
         ConnectMode::FailFast,
-        |_, host| ask(host),
+        |_, host| query(host),
     )
     .await;
-    let mut found = BTreeMap::new();
+    let mut answers = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
-    for (server, outcome) in asked {
+    for (server, outcome) in results {
         match outcome {
-            Ok(answer) => drop(found.insert(server, answer)),
+            Ok(answer) => {
+                answers.insert(server, answer);
+            }
             Err(error) => {
                 let problem = format!("Server {server} could not be queried: {error}");
                 diagnostics.append(import_error_with_code(
                     RefusalCode::ImportServerUnreachable,
-                    name,
+                    cluster_name,
                     &problem,
                 ));
             }
@@ -166,7 +166,16 @@ where
     if diagnostics.has_errors() {
         return Err(diagnostics);
     }
-    Ok(found)
+    Ok(answers)
+}
+
+fn decode_servers(cluster_name: &str, servers: &Value) -> Result<BTreeMap<String, ServerModel>, Diagnostics> {
+    let mut models = BTreeMap::new();
+    for (key, server) in servers.as_map().into_iter().flatten() {
+        let model: ServerModel = from_value(server).map_err(|error| import_error(cluster_name, &error.to_string()))?;
+        models.insert(key.clone(), model);
+    }
+    Ok(models)
 }
 
 /// Returns `servers` with the host keys that they presented, as `etcd_server` pins them.
@@ -174,26 +183,30 @@ pub(crate) fn with_pinned_host_keys<'k>(
     servers: &Value,
     keys: impl Iterator<Item = (&'k String, &'k PresentedHostKeys)>,
 ) -> Value {
-    let mut pinned = servers.clone();
+    let mut pinned_servers = servers.clone();
     for (server, keys) in keys {
-        let mut with_key = servers.entry(server).clone();
-        keys.pin_in_state(&mut with_key);
-        pinned.set_entry(server, with_key);
+        let mut entry = servers.entry(server).clone();
+        keys.pin_in_state(&mut entry);
+        pinned_servers.set_entry(server, entry);
     }
-    pinned
+    pinned_servers
 }
 
 /// Builds the import response for a member or a k3s server. Its private state records the Terraform object that owns
 /// it.
-pub(crate) fn member_import_response(found: Result<(Value, Option<TerraformObjectId>), Diagnostics>) -> ImportResponse {
-    let object = found.as_ref().ok().map(|(_, object)| {
-        PrivateState::with_only_object_id(object.clone())
-            .with_flag(PrivateFlag::UnchangedSinceImport)
-            .encode()
-    });
-    ImportResponse {
-        private: object.unwrap_or_default(),
-        ..found.map(|(state, _)| (state, Diagnostics::new())).into()
+pub(crate) fn member_import_response(
+    result: Result<(Value, Option<TerraformObjectId>), Diagnostics>,
+) -> ImportResponse {
+    match result {
+        Ok((state, owner)) => {
+            let private = PrivateState::with_only_object_id(owner).with_flag(PrivateFlag::UnchangedSinceImport);
+            ImportResponse {
+                state,
+                private: private.encode(),
+                diagnostics: Diagnostics::new(),
+            }
+        }
+        Err(errors) => Err(errors).into(),
     }
 }
 
@@ -225,18 +238,17 @@ async fn read_provider_made_cluster(
             .include(READ_INSTALLED_MEMBER_SCRIPT);
         let output = host.run_checked(&script).await?;
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
-        let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
-        let ca = |kind: &'static str| Some((kind, decoded(kind)?));
+        let file_contents = |key: &str| output.multiline_value(key).map(str::to_owned);
+        let ca = |kind: &'static str| Some((kind, file_contents(kind)?));
         Ok(ImportedMember {
             ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
             cluster_token: text("token"),
             owning_terraform_object: output.value("object").and_then(object_id_for_import),
-            config_file_contents: decoded("config"),
-            comma_separated_client_urls: decoded("config")
+            config_file_contents: file_contents("config"),
+            comma_separated_client_urls: file_contents("config")
                 .and_then(|text| Some(parse_options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
-            bootstrap_config_file_contents: decoded("founding"),
-            empty_bootstrap_time: text("founded-empty")
-                .filter(|time| crate::config::model::cluster::parse_rfc3339(time).is_some()),
+            bootstrap_config_file_contents: file_contents("founding"),
+            empty_bootstrap_time: text("founded-empty").filter(|time| parse_rfc3339(time).is_some()),
             ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(ca).collect(),
             preferred_leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable_path: text("binary"),
@@ -256,14 +268,14 @@ async fn read_provider_made_cluster(
     Ok(ImportedCluster::new(cluster, members))
 }
 
-/// Builds the error that `what` can't be imported, with `problem` as its detail.
-pub(crate) fn import_error(what: &str, problem: &str) -> Diagnostics {
-    Diagnostic::error(format!("{what} can't be imported"), problem).into()
+/// Builds the error that `subject` can't be imported, with `problem` as its detail.
+pub(crate) fn import_error(subject: &str, problem: &str) -> Diagnostics {
+    Diagnostic::error(format!("{subject} can't be imported"), problem).into()
 }
 
 /// Builds an import error with a code, for a problem with the servers rather than with the user's import ID.
-pub(crate) fn import_error_with_code(code: RefusalCode, what: &str, problem: &str) -> Diagnostics {
-    import_error(what, problem).with_default_code(code.into())
+pub(crate) fn import_error_with_code(code: RefusalCode, subject: &str, problem: &str) -> Diagnostics {
+    import_error(subject, problem).with_default_code(code.into())
 }
 
 /// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.
@@ -272,82 +284,26 @@ fn merge_into_cluster_attributes(
     servers: &Value,
     members: &BTreeMap<String, ImportedMember>,
 ) -> Result<Value, String> {
-    let tokens: BTreeSet<&String> = members
-        .values()
-        .filter_map(|member| member.cluster_token.as_ref())
-        .collect();
-    let names = || members.keys().cloned().collect::<Vec<_>>().join(", ");
-    let token = match tokens.into_iter().collect::<Vec<_>>()[..] {
-        [token] => token.clone(),
-        [] => {
-            return Err(format!(
-                "None of the servers {} has /etc/etcd/{name}/token, so this provider created no cluster {name:?} there. To create a new cluster, run \
-                 `terraform apply` without an import. To import a cluster that was created by other means, set adopted_from to the service that runs \
-                 its members.",
-                names()
-            ));
-        }
-        _ => {
-            let list = members
-                .iter()
-                .filter_map(|(server, member)| Some(format!("{server} has {}", member.cluster_token.as_ref()?)));
-            return Err(format!(
-                "The servers belong to different clusters of this name: {}. List only the servers that share one token in `servers` of the import.",
-                list.collect::<Vec<_>>().join(", ")
-            ));
-        }
-    };
-    let configured = members
+    let token = shared_token(name, members)?;
+    let first_config = members
         .iter()
         .find_map(|(server, member)| Some((server, parse_options(member.config_file_contents.as_ref()?))));
-    let Some((server, options)) = configured else {
+    let Some((server, options)) = first_config else {
         return Err(format!(
             "None of the servers {} has a member of the cluster {name:?}. The servers have the cluster's token, but no member's configuration. Check \
              that `servers` of the import lists the servers that run the members.",
-            names()
+            server_list(members)
         ));
     };
-    let text = |key: &str| options.get(key).and_then(serde_json::Value::as_str);
-    let url = text("initial-advertise-peer-urls").unwrap_or_default();
-    let (scheme, place) = url.split_once("://").unwrap_or_default();
-    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
-    let Some(domain) = host.strip_prefix(&format!("{server}.")) else {
-        return Err(format!(
-            "The member on server {server} has the peer URL {url:?}, but this provider puts the member's name into each peer URL. Check that the key \
-             of each server in `servers` is the server's name."
-        ));
-    };
-    let ca = |kind: &'static str| {
-        let certificate = members.values().find_map(|member| member.ca_pems.get(kind));
-        let certificate = certificate.map(String::as_str);
-        object!(CA {
-            certificate,
-            trusted: certificate,
-            private_key: Value::Null
-        })
-    };
-    let secured = scheme == "https";
-    let several = |text: &String| certificates::count_certificates(text) > 1;
-    if members.values().flat_map(|member| member.ca_pems.values()).any(several) {
-        return Err(
-            "The members trust more than one CA, because a CA rotation was in progress when the state was lost. No file records which step the \
-             rotation had reached, so the cluster can't be imported. Restore a backup of the state."
-                .to_owned(),
-        );
-    }
-    let cas = if secured {
-        object!(CLUSTER_CAS {
-            peer: ca("peer-ca"),
-            client: ca("client-ca")
-        })
+
+    let (scheme, domain) = peer_scheme_and_domain(server, &options)?;
+    let cas = cas_attribute(members)?;
+    let (tls, cas) = if scheme == "https" {
+        (Value::Null, cas)
     } else {
-        Value::Null
+        (object!(TLS { enabled: false }), Value::Null)
     };
-    let tls = if secured {
-        Value::Null
-    } else {
-        object!(TLS { enabled: false })
-    };
+
     let number = |key: &str, default: u32| {
         let number = options.get(key).and_then(serde_json::Value::as_i64);
         Value::from(number.unwrap_or_else(|| i64::from(default)))
@@ -387,19 +343,95 @@ fn merge_into_cluster_attributes(
     }))
 }
 
+/// The one cluster token that the servers have. The error is the explanation for the user.
+fn shared_token(name: &str, members: &BTreeMap<String, ImportedMember>) -> Result<String, String> {
+    let tokens: BTreeSet<&String> = members
+        .values()
+        .filter_map(|member| member.cluster_token.as_ref())
+        .collect();
+    match tokens.into_iter().collect::<Vec<_>>()[..] {
+        [token] => Ok(token.clone()),
+        [] => Err(format!(
+            "None of the servers {} has /etc/etcd/{name}/token, so this provider created no cluster {name:?} there. To create a new cluster, run \
+             `terraform apply` without an import. To import a cluster that was created by other means, set adopted_from to the service that runs \
+             its members.",
+            server_list(members)
+        )),
+        _ => {
+            let descriptions = members
+                .iter()
+                .filter_map(|(server, member)| Some(format!("{server} has {}", member.cluster_token.as_ref()?)));
+            Err(format!(
+                "The servers belong to different clusters of this name: {}. List only the servers that share one token in `servers` of the import.",
+                descriptions.collect::<Vec<_>>().join(", ")
+            ))
+        }
+    }
+}
+
+fn server_list<T>(servers: &BTreeMap<String, T>) -> String {
+    servers.keys().cloned().collect::<Vec<_>>().join(", ")
+}
+
+/// Takes apart a member's peer URL, `<scheme>://<server>.<domain>:<port>`. The error is the explanation for the user.
+fn peer_scheme_and_domain<'a>(server: &str, options: &'a yaml::Options) -> Result<(&'a str, &'a str), String> {
+    let text = |key: &str| options.get(key).and_then(serde_json::Value::as_str);
+    let url = text("initial-advertise-peer-urls").unwrap_or_default();
+    let (scheme, authority) = url.split_once("://").unwrap_or_default();
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let Some(domain) = host.strip_prefix(&format!("{server}.")) else {
+        return Err(format!(
+            "The member on server {server} has the peer URL {url:?}, but this provider puts the member's name into each peer URL. Check that the key \
+             of each server in `servers` is the server's name."
+        ));
+    };
+    Ok((scheme, domain))
+}
+
+/// The attribute `certificate_authorities`, without keys. The error is the explanation for the user.
+fn cas_attribute(members: &BTreeMap<String, ImportedMember>) -> Result<Value, String> {
+    let ca = |kind: &'static str| {
+        let certificate = members.values().find_map(|member| member.ca_pems.get(kind));
+        let certificate = certificate.map(String::as_str);
+        object!(CA {
+            certificate,
+            trusted: certificate,
+            private_key: Value::Null
+        })
+    };
+
+    let has_several_cas = |text: &String| certificates::count_certificates(text) > 1;
+    if members
+        .values()
+        .flat_map(|member| member.ca_pems.values())
+        .any(has_several_cas)
+    {
+        return Err(
+            "The members trust more than one CA, because a CA rotation was in progress when the state was lost. No file records which step the \
+             rotation had reached, so the cluster can't be imported. Restore a backup of the state."
+                .to_owned(),
+        );
+    }
+    Ok(object!(CLUSTER_CAS {
+        peer: ca("peer-ca"),
+        client: ca("client-ca")
+    }))
+}
+
 /// Returns the initial members according to the bootstrap configuration, or else all members.
 fn initial_members(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {
-    let founding = members
+    let bootstrap_config = members
         .values()
         .find_map(|member| member.bootstrap_config_file_contents.as_ref())
         .map(|text| parse_options(text));
-    let founding = founding
+    let initial_cluster = bootstrap_config
         .as_ref()
         .and_then(|options| options.get("initial-cluster")?.as_str());
-    let mut names: Vec<String> = match founding {
+    let mut names: Vec<String> = match initial_cluster {
         Some(text) => text
             .split(',')
-            .filter_map(|one| Some(one.split_once('=')?.0.to_owned()))
+            .filter_map(|entry| entry.split_once('='))
+            .map(|(name, _url)| name.to_owned())
             .collect(),
         None => members.keys().cloned().collect(),
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
-use super::{AccessError, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
+use super::{AccessError, CONNECT_TIMEOUT, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
 use crate::etcd::api::MemberApi;
 use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
 use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
@@ -23,14 +23,16 @@ impl From<ClusterOutage> for AccessError {
     fn from(outage: ClusterOutage) -> Self {
         match outage {
             ClusterOutage::RootUserCertificatesExpired => Self::RootCertificateExpired,
-            ClusterOutage::NoQuorum(why) => Self::NoQuorum(why),
+            ClusterOutage::NoQuorum(reason) => Self::NoQuorum(reason),
         }
     }
 }
 
 fn fail_if_recent_outage(outage: Option<&(Instant, ClusterOutage)>) -> Result<(), ClusterOutage> {
-    let recent = outage.filter(|(at, _)| at.elapsed() < OUTAGE_CACHE_TTL);
-    recent.map_or(Ok(()), |(_, outage)| Err(outage.clone()))
+    match outage {
+        Some((found_at, outage)) if found_at.elapsed() < OUTAGE_CACHE_TTL => Err(outage.clone()),
+        _ => Ok(()),
+    }
 }
 
 impl TargetCluster<'_> {
@@ -41,21 +43,23 @@ impl TargetCluster<'_> {
     /// [`AccessError::NoQuorum`].
     pub async fn connect_with_retries(&self, deadline: Instant) -> Result<MemberApi, AccessError> {
         // A change waits: the same apply may be renewing the certificates.
-        let mut may_have_expired = deadline <= Instant::now() + REFRESH_TIMEOUT;
+        let mut checks_expiry_early = deadline <= Instant::now() + REFRESH_TIMEOUT;
         loop {
-            let why = match self.try_connect_until(deadline).await {
+            let reason = match self.try_connect_until(deadline).await {
                 Ok(api) => return Ok(api),
-                Err(why) => why,
+                Err(reason) => reason,
             };
             if self.connections.is_stop_requested() {
                 return Err(AccessError::Interrupted);
             }
-            let is_over = Instant::now() + RETRY_INTERVAL >= deadline;
-            if (std::mem::take(&mut may_have_expired) || is_over) && self.root_user_certs_have_expired().await {
+            let is_last_attempt = Instant::now() + RETRY_INTERVAL >= deadline;
+            if (std::mem::take(&mut checks_expiry_early) || is_last_attempt)
+                && self.root_user_certs_have_expired().await
+            {
                 return Err(AccessError::RootCertificateExpired);
             }
-            if is_over {
-                return Err(AccessError::NoQuorum(why));
+            if is_last_attempt {
+                return Err(AccessError::NoQuorum(reason));
             }
             self.connections
                 .sleep_unless_stopped(RETRY_INTERVAL)
@@ -75,13 +79,13 @@ impl TargetCluster<'_> {
         if other_servers.no_member_of_this_cluster_is_left {
             return Err(AccessError::ServersOfOtherCluster(other_servers.servers));
         }
-        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
-        fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
-        let entered = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
-        if let Err(AccessError::NoQuorum(why)) = &entered {
-            *shared.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(why.clone())));
+        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
+        let result = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
+        if let Err(AccessError::NoQuorum(reason)) = &result {
+            *connection.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(reason.clone())));
         }
-        entered
+        result
     }
 
     /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only
@@ -101,114 +105,119 @@ impl TargetCluster<'_> {
                 "the refresh of the members showed that the cluster has no quorum".to_owned(),
             ));
         }
-        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
-        let began = Instant::now();
-        fail_if_recent_outage(shared.last_outage.lock().await.as_ref())?;
-        let why = match self.try_connect_until(began + REFRESH_TIMEOUT).await {
+
+        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let started_at = Instant::now();
+        fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
+        let reason = match self.try_connect_until(started_at + REFRESH_TIMEOUT).await {
             Ok(api) => return Ok(api),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        let mut outage = shared.last_outage.lock().await;
+        let mut outage = connection.last_outage.lock().await;
         fail_if_recent_outage(outage.as_ref())?;
-        let found = match self.retry_connect_during_election(began, why).await? {
+
+        let new_outage = match self.retry_connect_during_election(started_at, reason).await? {
             Ok(api) => return Ok(api),
-            Err(found) => found,
+            Err(new_outage) => new_outage,
         };
-        *outage = Some((Instant::now(), found.clone()));
-        Err(found.into())
+        *outage = Some((Instant::now(), new_outage.clone()));
+        Err(new_outage.into())
     }
 
     /// Retries the connection for as long as a leader election takes. Returns the API, or the outage if no attempt
     /// succeeds.
     async fn retry_connect_during_election(
         &self,
-        began: Instant,
-        mut why: String,
+        started_at: Instant,
+        mut reason: String,
     ) -> Result<Result<MemberApi, ClusterOutage>, AccessError> {
-        let shared = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
         // The block that waited before this one may have connected.
-        if let Some((at, Ok(api))) = shared.last_connection_attempt.lock().await.clone()
-            && at >= began
+        if let Some((attempted_at, Ok(api))) = connection.last_connection_attempt.lock().await.clone()
+            && attempted_at >= started_at
         {
             return Ok(Ok(api));
         }
         if self.root_user_certs_have_expired().await {
             return Ok(Err(ClusterOutage::RootUserCertificatesExpired));
         }
-        while began.elapsed() < LEADER_ELECTION_RETRY_PERIOD {
+        while started_at.elapsed() < LEADER_ELECTION_RETRY_PERIOD {
             self.connections
                 .sleep_unless_stopped(RETRY_INTERVAL)
                 .await
                 .map_err(|_| AccessError::Interrupted)?;
-            match self.try_connect_until(began + REFRESH_TIMEOUT).await {
+            match self.try_connect_until(started_at + REFRESH_TIMEOUT).await {
                 Ok(api) => return Ok(Ok(api)),
-                Err(last) => why = last,
+                Err(last_reason) => reason = last_reason,
             }
         }
-        Ok(Err(ClusterOutage::NoQuorum(why)))
+        Ok(Err(ClusterOutage::NoQuorum(reason)))
     }
 
     /// Whether the root certificate has expired on every reachable server. Such a server returns its member's own
     /// certificate instead.
     async fn root_user_certs_have_expired(&self) -> bool {
-        let reached = self
+        let reachable_servers = self
             .model
             .servers
             .iter()
             .filter(|(_, server)| !self.connections.was_recently_unreachable(server));
-        let asked = reached.map(|(name, _)| async move {
-            let borrowed = parse(
+        let queries = reachable_servers.map(|(name, _)| async move {
+            let certificate = parse(
                 &borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT)
                     .await
                     .ok()?
                     .certificate,
             )
             .ok()?;
-            Some(borrowed.common_name != ETCD_ROOT_USER || borrowed.not_after <= crate::ambient::clock::now())
+            Some(certificate.common_name != ETCD_ROOT_USER || certificate.not_after <= crate::ambient::clock::now())
         });
-        let responses: Vec<bool> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let responses: Vec<bool> = futures::future::join_all(queries).await.into_iter().flatten().collect();
         !responses.is_empty() && responses.into_iter().all(|expired| expired)
     }
 
     fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, String> {
         let cas = self.model.certificate_authorities.as_ref();
-        let trusted = cas.map(|cas| cas.client.trusted_certificates_pem().to_owned());
-        let shared = self.connections.shared_etcd_connection(self.model.token(), trusted);
-        shared.map_err(|error| error.to_string())
+        let trusted_pem = cas.map(|cas| cas.client.trusted_certificates_pem().to_owned());
+        let connection = self.connections.shared_etcd_connection(self.model.token(), trusted_pem);
+        connection.map_err(|error| error.to_string())
     }
 
     async fn try_connect_until(&self, deadline: Instant) -> Result<MemberApi, String> {
-        let tried = timeout_at(deadline, self.reuse_shared_connection_or_connect()).await;
-        tried.unwrap_or_else(|_| Err("no response in time".to_owned()))
+        let result = timeout_at(deadline, self.reuse_shared_connection_or_connect()).await;
+        result.unwrap_or_else(|_| Err("no response in time".to_owned()))
     }
 
     /// Returns the connection that another block has made if its member still responds, or else connects once. An
     /// attempt of another block that ends in the meantime counts for this block too.
     async fn reuse_shared_connection_or_connect(&self) -> Result<MemberApi, String> {
-        let shared = self.shared_etcd_connection()?;
-        let asked = Instant::now();
+        let connection = self.shared_etcd_connection()?;
+        let requested_at = Instant::now();
         // Without the lock, so that the blocks don't wait for each other's round trips.
-        let last = shared.last_connection_attempt.lock().await.clone();
-        if let Some((at, Ok(api))) = last
-            && (at >= asked || api.confirm_quorum(QUERY_TIMEOUT).await.is_ok())
+        let last_attempt = connection.last_connection_attempt.lock().await.clone();
+        if let Some((attempted_at, Ok(api))) = last_attempt
+            && (attempted_at >= requested_at || api.confirm_quorum(QUERY_TIMEOUT).await.is_ok())
         {
             return Ok(api);
         }
-        let mut attempt = shared.last_connection_attempt.lock().await;
-        if let Some((_, outcome)) = attempt.as_ref().filter(|(at, _)| *at >= asked) {
+        let mut attempt = connection.last_connection_attempt.lock().await;
+        if let Some((_, outcome)) = attempt
+            .as_ref()
+            .filter(|(attempted_at, _)| *attempted_at >= requested_at)
+        {
             return outcome.clone();
         }
-        let connected = self.connect_to_any_voter().await;
-        *attempt = Some((Instant::now(), connected.clone()));
-        connected
+        let result = self.connect_to_any_voter().await;
+        *attempt = Some((Instant::now(), result.clone()));
+        result
     }
 
     async fn connect_to_any_voter(&self) -> Result<MemberApi, String> {
-        let mut why = "the cluster has no server".to_owned();
+        let mut reason = "the cluster has no server".to_owned();
         let etcd_client =
-            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await?;
+            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, CONNECT_TIMEOUT).await?;
         let etcd_client = &etcd_client;
-        let asked = self.model.servers.keys().map(|name| async move {
+        let queries = self.model.servers.keys().map(|name| async move {
             let api = etcd_client
                 .member_api(name, QUERY_TIMEOUT)
                 .await
@@ -217,13 +226,13 @@ impl TargetCluster<'_> {
             let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
             quorum.map(|()| api).map_err(|error| error.to_string())
         });
-        let mut asked: FuturesUnordered<_> = asked.collect();
-        while let Some(outcome) = asked.next().await {
+        let mut queries: FuturesUnordered<_> = queries.collect();
+        while let Some(outcome) = queries.next().await {
             match outcome {
                 Ok(api) => return Ok(api),
-                Err(error) => why = error,
+                Err(error) => reason = error,
             }
         }
-        Err(why)
+        Err(reason)
     }
 }

@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
-use super::terraform_responses::apply_response;
+use super::terraform_responses::apply_error;
 use super::{APPLY_TIMEOUT, AccessError, TargetCluster, state_from_plan};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::is_companion_of_cluster_argument;
@@ -11,6 +11,7 @@ use crate::config::schema::access::{AUTH, KEY};
 use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
 
@@ -33,14 +34,15 @@ impl ApplyReason {
     /// Returns the strongest reason for the change from `prior` to `planned`. In a plan, an unknown value counts as a
     /// change.
     pub fn from_plan(prior: &Value, planned: &Value, private: &[u8]) -> Self {
-        let others = [
+        let ignored_attributes = [
             AUTH.cluster().attribute_name(),
             AUTH.id().attribute_name(),
             KEY.revision().attribute_name(),
         ];
         let attributes = planned.as_map().into_iter().flatten();
-        let mut arguments =
-            attributes.filter(|(name, _)| !others.contains(&name.as_str()) && !is_companion_of_cluster_argument(name));
+        let mut arguments = attributes.filter(|(name, _)| {
+            !ignored_attributes.contains(&name.as_str()) && !is_companion_of_cluster_argument(name)
+        });
         if prior.is_null() {
             Self::Create
         } else if arguments.any(|(name, value)| !are_equal_ignoring_list_order(prior.entry(name), value)) {
@@ -56,11 +58,11 @@ impl ApplyReason {
 }
 
 /// Compares two values, ignoring the order in lists, since the collections of these blocks are sets.
-fn are_equal_ignoring_list_order(one: &Value, other: &Value) -> bool {
-    let within = |part: &[Value], whole: &[Value]| part.iter().all(|item| whole.contains(item));
-    match (one, other) {
-        (Value::List(one), Value::List(other)) => within(one, other) && within(other, one),
-        _ => one == other,
+fn are_equal_ignoring_list_order(left: &Value, right: &Value) -> bool {
+    let is_subset = |part: &[Value], whole: &[Value]| part.iter().all(|item| whole.contains(item));
+    match (left, right) {
+        (Value::List(left), Value::List(right)) => is_subset(left, right) && is_subset(right, left),
+        _ => left == right,
     }
 }
 
@@ -68,38 +70,43 @@ fn are_equal_ignoring_list_order(one: &Value, other: &Value) -> bool {
 pub fn cluster_data_was_replaced(prior: &Value, planned: &Value) -> bool {
     let cluster = AUTH.cluster();
     let origin = |block: &Value| {
-        let both = [cluster.founded_empty_at(), cluster.restored().sha256()];
-        both.into_iter()
+        let origin_fields = [cluster.founded_empty_at(), cluster.restored().sha256()];
+        origin_fields
+            .into_iter()
             .map(|part| block.get(part))
             .find(|part| !part.is_null())
             .cloned()
     };
-    let is_another = origin(prior)
+    let origin_differs = origin(prior)
         .zip(origin(planned))
-        .is_some_and(|(before, now)| before != now);
-    is_another || prior.get(cluster.token()) != planned.get(cluster.token())
+        .is_some_and(|(before, after)| before != after);
+    origin_differs || prior.get(cluster.token()) != planned.get(cluster.token())
 }
 
-/// Creates or updates an entity by running `work`, unless nothing changes in etcd. `what` names the entity in errors,
-/// which are attached to the attribute at `path`.
+/// Creates or updates an entity by running `work`, unless nothing changes in etcd. `description` names the entity in
+/// errors, which are attached to the attribute at `path`.
 pub async fn create_or_update<'a>(
     connections: &'a Connections,
-    (kind, what, path): (&str, &str, Path),
+    kind: &str,
+    description: &str,
+    path: Path,
     request: &ApplyRequest,
     work: impl AsyncFnOnce(&TargetCluster<'a>, &MemberApi, &mut EntityOwnershipClaim<'a>) -> Result<(), AccessError>,
 ) -> ApplyResponse {
     let state = state_from_plan(&request.planned);
-    let cause = ApplyReason::from_plan(&request.prior, &state, &request.private);
-    if cause == ApplyReason::OnlyClusterAttributeChanged {
+    let reason = ApplyReason::from_plan(&request.prior, &state, &request.private);
+    if reason == ApplyReason::OnlyClusterAttributeChanged {
         let private = PrivateState::with_only_object_id(PrivateState::decode(&request.private).terraform_object_id);
-        return apply_response((what, cause == ApplyReason::Create), state, private.encode(), Ok(()));
+        return ApplyResponse {
+            state,
+            private: private.encode(),
+            diagnostics: Diagnostics::new(),
+        };
     }
-    let claim = match EntityOwnershipClaim::new(
-        connections,
-        KeyOrAuthEntity::from_block(kind, &state),
-        cause == ApplyReason::Create,
-        &request.private,
-    ) {
+
+    let is_create = reason == ApplyReason::Create;
+    let entity = KeyOrAuthEntity::from_block(kind, &state);
+    let claim = match EntityOwnershipClaim::new(connections, entity, is_create, &request.private) {
         Ok(claim) => claim,
         Err(error) => return ApplyResponse::unchanged(request.prior.clone(), request.private.clone(), error.into()),
     };
@@ -107,14 +114,18 @@ pub async fn create_or_update<'a>(
     let (private, outcome) = claim
         .connect_and_run_with_claim(cluster, Instant::now() + APPLY_TIMEOUT, work)
         .await;
-    // After a failure the next apply completes a partial change.
-    let state = if outcome.is_ok() { state } else { request.prior.clone() };
-    apply_response(
-        (what, cause == ApplyReason::Create),
-        state,
-        private,
-        outcome.map_err(|error| (path, error)),
-    )
+    match outcome {
+        Ok(()) => ApplyResponse {
+            state,
+            private,
+            diagnostics: Diagnostics::new(),
+        },
+        // After a failure the next apply completes a partial change.
+        Err(error) => {
+            let diagnostic = apply_error(description, path, is_create, &error);
+            ApplyResponse::unchanged(request.prior.clone(), private, diagnostic.into())
+        }
+    }
 }
 
 #[cfg(test)]

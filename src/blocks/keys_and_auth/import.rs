@@ -16,10 +16,10 @@ use crate::plugin::verbatim_user_data::{UnsafeTextError, as_safe_text};
 
 /// Returns the attributes of a resource identity. They include a name, with this description, if a cluster can have
 /// several such resources.
-pub fn identity_attributes(name: Option<&'static str>) -> Vec<Attribute> {
+pub fn identity_attributes(name_description: Option<&'static str>) -> Vec<Attribute> {
     let cluster = IDENTITY.cluster().attribute();
-    let name = name.map(|description| IDENTITY.name().attribute().describe(description));
-    [Some(cluster), name, Some(IDENTITY.servers().attribute())]
+    let name_description = name_description.map(|description| IDENTITY.name().attribute().describe(description));
+    [Some(cluster), name_description, Some(IDENTITY.servers().attribute())]
         .into_iter()
         .flatten()
         .collect()
@@ -27,38 +27,43 @@ pub fn identity_attributes(name: Option<&'static str>) -> Vec<Attribute> {
 
 /// Returns the resource identity for a state. Its `servers` are null: they are only for the import, and change over
 /// time.
-pub fn identity_from_state(state: &Value, named: bool) -> Value {
-    let mut identity = object!(IDENTITY {
+pub fn cluster_identity(state: &Value) -> Value {
+    object!(IDENTITY {
         cluster: state.get(AUTH.cluster().name()).clone(),
         servers: Value::Null
-    });
-    if named {
-        identity.set(IDENTITY.name(), entity_name(state).clone());
-    }
+    })
+}
+
+/// Like [`cluster_identity`], with the name of the key, prefix, user or role.
+pub fn named_identity(state: &Value) -> Value {
+    let mut identity = cluster_identity(state);
+    identity.set(IDENTITY.name(), entity_name(state).clone());
     identity
 }
 
-/// Imports a key, user, role or access control. Returns a partial state, which the following read completes. `named` is
-/// the attribute that gets the name.
+/// Imports a key, user, role or access control. Returns a partial state, which the following read completes.
+/// `name_field` is the attribute that gets the name.
 pub async fn import_resource(
     connections: &Connections,
-    what: &'static str,
+    resource_type: &'static str,
     request: &ImportRequest,
-    named: Option<Field<String>>,
+    name_field: Option<Field<String>>,
 ) -> ImportResponse {
     ImportResponse {
         private: PrivateState::default().with_flag(PrivateFlag::JustImported).encode(),
-        ..imported_state(connections, what, request, named).await.into()
+        ..imported_state(connections, resource_type, request, name_field)
+            .await
+            .into()
     }
 }
 
 async fn imported_state(
     connections: &Connections,
-    what: &'static str,
+    resource_type: &'static str,
     request: &ImportRequest,
-    named: Option<Field<String>>,
+    name_field: Option<Field<String>>,
 ) -> Result<(Value, Diagnostics), Diagnostics> {
-    let (given, name) = import_id::parse_key_or_auth_import(request, what, named.is_some())?;
+    let (target, name) = import_id::parse_key_or_auth_import(request, resource_type, name_field.is_some())?;
     // Terraform would normalize the name, and then manage another key, user or role.
     if let Some(name) = name
         .as_ref()
@@ -69,15 +74,16 @@ async fn imported_state(
             UnsafeTextError::NotUnicodeNfc,
             "Manage it with etcdctl",
         );
-        return Err(error_diagnostic(&format!("{what} can't be imported"), &refusal.into()).into());
+        return Err(error_diagnostic(&format!("{resource_type} can't be imported"), &refusal.into()).into());
     }
-    let found = read_cluster(connections, &given).await?;
+
+    let cluster = read_cluster(connections, &target).await?;
     let mut state = object!(AUTH {
-        cluster: restrict_to_schema(&AUTH.cluster().attribute(), &found.cluster_attributes),
-        id: given.cluster_name.as_str()
+        cluster: restrict_to_schema(&AUTH.cluster().attribute(), &cluster.cluster_attributes),
+        id: target.cluster_name.as_str()
     });
-    if let Some((name, field)) = name.zip(named) {
-        state.set(AUTH.id(), format!("{}/{name}", given.cluster_name));
+    if let Some((name, field)) = name.zip(name_field) {
+        state.set(AUTH.id(), format!("{}/{name}", target.cluster_name));
         state.set(field, name);
     }
     Ok((state, Diagnostics::new()))
@@ -87,9 +93,12 @@ async fn imported_state(
 fn restrict_to_schema(attribute: &Attribute, value: &Value) -> Value {
     match (&attribute.kind, value) {
         (AttributeKind::SingleNested(nested), Value::Map(_)) => {
-            let entries = nested
-                .iter()
-                .map(|one| (one.name.to_owned(), restrict_to_schema(one, value.entry(one.name))));
+            let entries = nested.iter().map(|child| {
+                (
+                    child.name.to_owned(),
+                    restrict_to_schema(child, value.entry(child.name)),
+                )
+            });
             Value::Map(entries.collect())
         }
         _ => value.clone(),

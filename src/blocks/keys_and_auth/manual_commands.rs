@@ -26,9 +26,10 @@ pub fn removal_command(cluster: &str, kind: &str, name: &str) -> String {
 /// Quotes a name as a shell argument, in base64 if it has characters that are removed from messages: a command with a
 /// sanitized name would remove something else.
 fn quote_name_losslessly(name: &str) -> String {
-    match terminal_text_sanitizing::sanitize_line(name) == name {
-        true => quote(name),
-        false => format!("\"$(echo {} | base64 -d)\"", STANDARD.encode(name)),
+    if terminal_text_sanitizing::sanitize_line(name) == name {
+        quote(name)
+    } else {
+        format!("\"$(echo {} | base64 -d)\"", STANDARD.encode(name))
     }
 }
 

@@ -37,6 +37,11 @@ pub const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a create or update waits for a cluster that is still being bootstrapped.
 pub const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = QUERY_TIMEOUT.saturating_mul(3);
+/// How much of an unusable name its refusal shows.
+const MAX_QUOTED_NAME_CHARS: usize = 200;
+/// The revision that a transaction compares a key with, to require that it does not exist.
+pub const ABSENT_REVISION: i64 = 0;
 
 /// Why the provider could not connect to a cluster as root, or a call to it failed.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +83,12 @@ impl AccessError {
 /// Builds the refusal for a name in etcd that Terraform can't represent as text.
 pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: &'static str) -> AccessRefusal {
     AccessRefusal::NameInvalidForTerraform {
-        name: name.escape_ascii().to_string().chars().take(200).collect(),
+        name: name
+            .escape_ascii()
+            .to_string()
+            .chars()
+            .take(MAX_QUOTED_NAME_CHARS)
+            .collect(),
         reason: flaw.to_string(),
         advice,
     }
@@ -109,16 +119,13 @@ impl<'a> TargetCluster<'a> {
         let mut diagnostics = Diagnostics::new();
         let cluster = block.get(AUTH.cluster());
         let topology = model::topology(cluster, &AUTH.cluster().to_path(), &mut diagnostics);
-        let unusable = |text: String| AccessError::InvalidCluster(format!("the cluster can't be read: {text}"));
-        let model: ClusterModel = from_value(cluster).map_err(|error| unusable(error.to_string()))?;
-        let said = || {
-            diagnostics
-                .iter()
-                .map(|one| one.detail.clone())
-                .collect::<Vec<_>>()
-                .join(" ")
+        let invalid_cluster =
+            |reason: String| AccessError::InvalidCluster(format!("the cluster can't be read: {reason}"));
+        let model: ClusterModel = from_value(cluster).map_err(|error| invalid_cluster(error.to_string()))?;
+        let Some(topology) = topology else {
+            let details: Vec<String> = diagnostics.into_iter().map(|error| error.detail).collect();
+            return Err(invalid_cluster(details.join(" ")));
         };
-        let topology = topology.ok_or_else(|| unusable(said()))?;
         Ok(Self {
             connections,
             model,
@@ -136,20 +143,20 @@ impl<'a> TargetCluster<'a> {
             return Ok(MembersOn34::None);
         }
         let etcd_client =
-            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, QUERY_TIMEOUT * 3).await;
+            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, CONNECT_TIMEOUT).await;
         let servers: Vec<String> = self.model.servers.keys().cloned().collect();
         let responses = etcd_client
             .map_err(AccessError::NoQuorum)?
             .query_statuses(&servers, QUERY_TIMEOUT)
             .await;
-        let is_old = |version: &str| {
+        let is_3_4 = |version: &str| {
             Version::parse(version).is_ok_and(|version| version.nearest_known_minor() == MinorVersion::V3_4)
         };
-        let old = responses.iter().filter(|(.., status)| is_old(&status.version)).count();
+        let count_on_3_4 = responses.iter().filter(|(.., status)| is_3_4(&status.version)).count();
         // A member that does not respond may be the last one of 3.4.
-        Ok(match old {
+        Ok(match count_on_3_4 {
             0 if responses.len() == servers.len() => MembersOn34::None,
-            1.. if old == responses.len() => MembersOn34::All,
+            1.. if count_on_3_4 == responses.len() => MembersOn34::All,
             _ => MembersOn34::Some,
         })
     }
@@ -157,14 +164,15 @@ impl<'a> TargetCluster<'a> {
     /// Returns the servers whose client certificate is not that of etcd's user root. With access control, the provider
     /// could not observe their members.
     pub async fn servers_without_root_user_cert(&self) -> Vec<String> {
-        let asked = self.model.servers.keys().map(|name| async move {
-            let borrowed = borrow_from_server(self.connections, &self.model, name, QUERY_TIMEOUT * 3)
+        let queries = self.model.servers.keys().map(|name| async move {
+            let credentials = borrow_from_server(self.connections, &self.model, name, CONNECT_TIMEOUT)
                 .await
                 .ok()?;
-            let root = parse(&borrowed.certificate).is_ok_and(|certificate| certificate.common_name == ETCD_ROOT_USER);
-            (!root).then(|| name.clone())
+            let is_root =
+                parse(&credentials.certificate).is_ok_and(|certificate| certificate.common_name == ETCD_ROOT_USER);
+            (!is_root).then(|| name.clone())
         });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        futures::future::join_all(queries).await.into_iter().flatten().collect()
     }
 }
 
@@ -200,20 +208,20 @@ pub async fn is_auth_enabled(api: &MemberApi) -> Result<bool, AccessError> {
 /// [`AccessError`].
 pub async fn is_owned_by_newer_terraform_object(
     connections: &Connections,
-    resource: &KeyOrAuthEntity,
+    entity: &KeyOrAuthEntity,
     api: &MemberApi,
     private: &[u8],
 ) -> Result<bool, AccessError> {
-    resource.mark_applied_in_run_notes();
-    let other = !PrivateState::decode(private).has_flag(PrivateFlag::PlanCreatesResource)
-        && resource.has_newer_owner(connections, api, private).await?;
-    if other {
+    entity.mark_applied_in_run_notes();
+    let has_newer_owner = !PrivateState::decode(private).has_flag(PrivateFlag::PlanCreatesResource)
+        && entity.has_newer_owner(connections, api, private).await?;
+    if has_newer_owner {
         tracing::info!(
             "{} belongs to a newer Terraform resource: it stays as it is",
-            resource.owner_record_etcd_key()
+            entity.owner_record_etcd_key()
         );
     }
-    Ok(other)
+    Ok(has_newer_owner)
 }
 
 #[cfg(test)]

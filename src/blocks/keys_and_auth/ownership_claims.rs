@@ -6,8 +6,8 @@ use std::fmt;
 
 use tokio::time::Instant;
 
-use super::{AccessError, TargetCluster};
-use crate::blocks::ownership::terraform_objects::{self, ProvisionalOwnerGuard};
+use super::{ABSENT_REVISION, AccessError, TargetCluster};
+use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalOwnerGuard};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
 use crate::core::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
@@ -30,7 +30,7 @@ pub fn record_directory(kind: &str, block: &Value) -> String {
 
 /// A key, a user, a role or the access control of a cluster: an entity in etcd that a Terraform object can own.
 pub struct KeyOrAuthEntity {
-    kind: String,
+    pub(super) kind: String,
     name: String,
     cluster_token: Option<String>,
     /// The revision of the snapshot that the cluster was restored from. `None` if it was not restored.
@@ -57,13 +57,13 @@ impl KeyOrAuthEntity {
         let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
         let name = entity_name(block).as_str().unwrap_or_default().to_owned();
         let owner_record_etcd_key = record_directory(kind, block) + &name;
-        let password = if block.get(USER.password_wo_version()).is_null() {
+        let password_suffix = if block.get(USER.password_wo_version()).is_null() {
             ""
         } else {
             " with a password"
         };
         Self {
-            identity_across_replacement: format!("{owner_record_etcd_key}{password}"),
+            identity_across_replacement: format!("{owner_record_etcd_key}{password_suffix}"),
             cluster_token: block.known(AUTH.cluster().token()).map(str::to_owned),
             restored_snapshot_revision: block.known(AUTH.cluster().restored().revision()),
             key_in_process: format!("{kind} {}/{name}", text(AUTH.cluster().token())),
@@ -100,23 +100,23 @@ impl KeyOrAuthEntity {
         &self,
         connections: &Connections,
         is_delete: bool,
-        own: Option<&TerraformObjectId>,
+        own_id: Option<&TerraformObjectId>,
     ) -> bool {
         let Some(token) = &self.cluster_token else { return false };
-        let known = connections
+        let has_newer_owner = connections
             .newest_terraform_objects()
-            .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own));
+            .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id));
         // Both calls record the plan.
-        let here = connections
+        let moved_in_process = connections
             .cluster_session(token)
             .shared_plan_info
             .record_rbac_plan_and_detect_recreate(&self.key_in_process, is_delete);
-        let elsewhere = run_notes::append_note_and_find_opposite_plan(
+        let moved_across_processes = run_notes::append_note_and_find_opposite_plan(
             &self.run_note_subject(),
             RunNoteEvent::from_is_delete(is_delete),
         )
         .is_some();
-        known.is_none() && (here || elsewhere)
+        has_newer_owner.is_none() && (moved_in_process || moved_across_processes)
     }
 
     /// Records that the entity is being created or deleted, so that the notes of this run's plan no longer count.
@@ -137,16 +137,18 @@ impl KeyOrAuthEntity {
         &self,
         connections: &Connections,
         private: &[u8],
-        is_delete: bool,
+        plan: ObjectPlan,
     ) -> Diagnostics {
         let private = PrivateState::decode(private);
-        let block = format!("etcd_{}", self.kind);
-        let name = self.to_string();
+        let resource_type = format!("etcd_{}", self.kind);
+        let description = self.to_string();
         terraform_objects::refuse_if_at_two_terraform_addresses(
             connections,
-            (&block, &name),
-            (&self.key_in_process, &private),
-            is_delete,
+            &resource_type,
+            &description,
+            &self.key_in_process,
+            &private,
+            plan,
         )
     }
 
@@ -167,12 +169,12 @@ impl KeyOrAuthEntity {
             written_at_revision: revision,
             was_restored_from_snapshot: self
                 .restored_snapshot_revision
-                .is_some_and(|restored| revision <= restored),
+                .is_some_and(|snapshot_revision| revision <= snapshot_revision),
         }
     }
 
     async fn read_owner(&self, api: &MemberApi) -> Result<Option<TerraformObjectId>, ApiError> {
-        Ok(self.read_owner_record(api).await?.and_then(|note| note.owner))
+        Ok(self.read_owner_record(api).await?.and_then(|record| record.owner))
     }
 
     /// Returns the private state after a refresh, which records whether another object owns the entity in etcd.
@@ -181,20 +183,20 @@ impl KeyOrAuthEntity {
     ///
     /// If etcd does not respond.
     pub async fn refreshed_private_state(&self, api: &MemberApi, private: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let note = self.read_owner_record(api).await?;
-        let is_from_snapshot = note.as_ref().is_some_and(|note| note.was_restored_from_snapshot);
-        let now = note.and_then(|note| note.owner);
-        let before = PrivateState::decode(private);
-        let from_import =
-            before.has_flag(PrivateFlag::JustImported) || before.has_flag(PrivateFlag::UnchangedSinceImport);
-        let own = if before.has_flag(PrivateFlag::JustImported) {
-            now.clone()
+        let record = self.read_owner_record(api).await?;
+        let is_from_snapshot = record.as_ref().is_some_and(|record| record.was_restored_from_snapshot);
+        let owner = record.and_then(|record| record.owner);
+        let prior_private = PrivateState::decode(private);
+        let from_import = prior_private.has_flag(PrivateFlag::JustImported)
+            || prior_private.has_flag(PrivateFlag::UnchangedSinceImport);
+        let own_id = if prior_private.has_flag(PrivateFlag::JustImported) {
+            owner.clone()
         } else {
-            before.terraform_object_id
+            prior_private.terraform_object_id
         };
-        let other = is_from_snapshot || is_superseded_by_newer_object(own.as_ref(), now.as_ref());
-        let private =
-            PrivateState::with_only_object_id(own).with_flag_set_to(other, PrivateFlag::OwnedByOtherTerraformObject);
+        let is_owned_by_other = is_from_snapshot || is_superseded_by_newer_object(own_id.as_ref(), owner.as_ref());
+        let private = PrivateState::with_only_object_id(own_id)
+            .with_flag_set_to(is_owned_by_other, PrivateFlag::OwnedByOtherTerraformObject);
         Ok(private
             .with_flag_set_to(from_import, PrivateFlag::UnchangedSinceImport)
             .encode())
@@ -204,11 +206,11 @@ impl KeyOrAuthEntity {
     /// so that an apply has to claim it back.
     pub fn record_kept_and_is_owned_by_other(&self, connections: &Connections, private: &[u8]) -> bool {
         let private = PrivateState::decode(private);
-        let other = private.has_flag(PrivateFlag::OwnedByOtherTerraformObject);
-        if let Some(newest) = connections.newest_terraform_objects() {
-            newest.record_owner(&self.key_in_process, private.terraform_object_id);
+        let is_owned_by_other = private.has_flag(PrivateFlag::OwnedByOtherTerraformObject);
+        if let Some(newest_objects) = connections.newest_terraform_objects() {
+            newest_objects.record_owner(&self.key_in_process, private.terraform_object_id);
         }
-        other
+        is_owned_by_other
     }
 
     /// Whether the entity belongs to a newer object than the one with this private state.
@@ -222,13 +224,13 @@ impl KeyOrAuthEntity {
         api: &MemberApi,
         private: &[u8],
     ) -> Result<bool, ApiError> {
-        let own = PrivateState::decode(private).terraform_object_id;
-        let known = connections
+        let own_id = PrivateState::decode(private).terraform_object_id;
+        let has_newer_owner = connections
             .newest_terraform_objects()
-            .and_then(|newest| newest.has_newer_owner(&self.key_in_process, own.as_ref()));
-        Ok(match known {
-            Some(known) => known,
-            None => is_superseded_by_newer_object(own.as_ref(), self.read_owner(api).await?.as_ref()),
+            .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id.as_ref()));
+        Ok(match has_newer_owner {
+            Some(has_newer_owner) => has_newer_owner,
+            None => is_superseded_by_newer_object(own_id.as_ref(), self.read_owner(api).await?.as_ref()),
         })
     }
 
@@ -276,25 +278,26 @@ pub struct OwnerRecord {
 }
 
 impl OwnerRecord {
-    /// Who the record's owner is to the object `own`. `key_revision` is the revision of the key that the record is for.
-    pub fn classify(&self, own: Option<&TerraformObjectId>, key_revision: Option<i64>) -> Owner {
+    /// Who the record's owner is to the object `own_id`. `key_revision` is the revision of the key that the record is
+    /// for.
+    pub fn classify(&self, own_id: Option<&TerraformObjectId>, key_revision: Option<i64>) -> Owner {
         let Some(owner) = &self.owner else {
             return Owner::Unclaimed;
         };
-        let snapshot = self.was_restored_from_snapshot.then_some(Owner::Snapshot {
+        let snapshot_owner = self.was_restored_from_snapshot.then_some(Owner::Snapshot {
             terraform_wrote_value: key_revision == Some(self.written_at_revision),
         });
-        if Some(owner) == own {
-            return snapshot.unwrap_or(Owner::ThisResource);
+        if Some(owner) == own_id {
+            return snapshot_owner.unwrap_or(Owner::ThisResource);
         }
         if owner.to_string() == LEFT_TO_NEXT_OWNER_MARKER {
             return Owner::Predecessor;
         }
-        let object = RunNoteSubject::Object(owner.to_string());
-        match run_notes::current_run_id().and_then(|run| run_notes::last_event_in_run(&run, &object)) {
+        let subject = RunNoteSubject::Object(owner.to_string());
+        match run_notes::current_run_id().and_then(|run| run_notes::last_event_in_run(&run, &subject)) {
             Some(RunNoteEvent::Comes) => Owner::OtherBlockInThisConfig,
             Some(_) => Owner::Predecessor,
-            None => snapshot.unwrap_or(Owner::OtherTerraformObject),
+            None => snapshot_owner.unwrap_or(Owner::OtherTerraformObject),
         }
     }
 }
@@ -326,17 +329,17 @@ impl<'a> EntityOwnershipClaim<'a> {
     pub fn new(
         connections: &'a Connections,
         entity: KeyOrAuthEntity,
-        creates: bool,
+        is_create: bool,
         private: &[u8],
     ) -> Result<Self, Diagnostic> {
-        let own = PrivateState::decode(private).terraform_object_id.filter(|_| !creates);
-        let should_save_object_id = creates || own.is_some();
-        let terraform_object_id = own.map_or_else(random_object_id, Ok)?;
-        if creates {
+        let own_id = PrivateState::decode(private).terraform_object_id.filter(|_| !is_create);
+        let should_save_object_id = is_create || own_id.is_some();
+        let terraform_object_id = own_id.map_or_else(random_object_id, Ok)?;
+        if is_create {
             entity.mark_applied_in_run_notes();
             record_object_event_in_run_notes(Some(&terraform_object_id), RunNoteEvent::Comes);
         }
-        let provisional_owner_guard = creates
+        let provisional_owner_guard = is_create
             .then(|| ProvisionalOwnerGuard::new(connections, entity.key_in_process.clone(), &terraform_object_id));
         Ok(Self {
             entity,
@@ -360,7 +363,9 @@ impl<'a> EntityOwnershipClaim<'a> {
             work(&cluster, &api, &mut self).await
         };
         let outcome = connect_and_work.await;
-        if let Some(guard) = self.provisional_owner_guard.filter(|_| outcome.is_ok()) {
+        if outcome.is_ok()
+            && let Some(guard) = self.provisional_owner_guard
+        {
             guard.commit();
         }
         let id = self.should_save_object_id.then_some(self.terraform_object_id);
@@ -392,9 +397,10 @@ impl<'a> EntityOwnershipClaim<'a> {
             return Ok(());
         }
         let key = self.entity.owner_record_etcd_key();
-        let unchanged = [(key, self.record.as_ref().map_or(0, |record| record.written_at_revision))];
-        let mark = [(key, Some(LEFT_TO_NEXT_OWNER_MARKER.as_bytes()))];
-        match api.compare_and_swap(&unchanged, &mark, QUERY_TIMEOUT).await? {
+        let revision = self.record.as_ref().map(|record| record.written_at_revision);
+        let conditions = [(key, revision.unwrap_or(ABSENT_REVISION))];
+        let writes = [(key, Some(LEFT_TO_NEXT_OWNER_MARKER.as_bytes()))];
+        match api.compare_and_swap(&conditions, &writes, QUERY_TIMEOUT).await? {
             Some(_) => Ok(()),
             None => Err(AccessRefusal::KeyChangedConcurrently.into()),
         }
@@ -406,13 +412,13 @@ impl<'a> EntityOwnershipClaim<'a> {
     ///
     /// If the write to etcd fails.
     pub async fn take_ownership(&mut self, api: &MemberApi) -> Result<(), ApiError> {
-        let is_due = match &self.record {
+        let needs_write = match &self.record {
             Some(record) => {
                 record.owner.as_ref() != Some(&self.terraform_object_id) || record.was_restored_from_snapshot
             }
             None => self.should_save_object_id,
         };
-        if is_due {
+        if needs_write {
             let id = self.terraform_object_id.to_string();
             api.put(&self.entity.owner_record_etcd_key, id.as_bytes(), QUERY_TIMEOUT)
                 .await?;

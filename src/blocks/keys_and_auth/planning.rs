@@ -7,12 +7,12 @@ use super::prefix_records;
 use super::terraform_responses::{error_diagnostic, private_state_after_failed_delete};
 use super::warnings::AccessWarning;
 use crate::blocks::ownership::cluster_destroy_notes;
+use crate::blocks::ownership::terraform_objects::ObjectPlan;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
 use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
 use crate::core::reconcile::cluster_session::SharedPlanInfo;
 use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
@@ -45,8 +45,8 @@ fn resource_id(block: &Value) -> Value {
 pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: PlanRequest) -> PlanResponse {
     let prior = request.prior;
     let mut planned = request.planned;
-    let before = KeyOrAuthEntity::from_block(kind, &prior);
-    let now = KeyOrAuthEntity::from_block(kind, &planned);
+    let prior_entity = KeyOrAuthEntity::from_block(kind, &prior);
+    let planned_entity = KeyOrAuthEntity::from_block(kind, &planned);
     let mut private = PrivateState::decode(&request.private);
     // An update moves the keys of a prefix.
     let is_movable =
@@ -54,65 +54,87 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
     let is_delete = !prior.is_null()
         && !is_movable
         && !entity_name(&planned).is_unknown()
-        && before.owner_record_etcd_key() != now.owner_record_etcd_key();
+        && prior_entity.owner_record_etcd_key() != planned_entity.owner_record_etcd_key();
     let stays = !prior.is_null() && !is_delete;
-    let belongs_to_another = stays && before.record_kept_and_is_owned_by_other(connections, &request.private);
+    let belongs_to_another = stays && prior_entity.record_kept_and_is_owned_by_other(connections, &request.private);
     let id = if belongs_to_another {
         Value::Unknown
     } else {
         resource_id(&planned)
     };
     planned.set(AUTH.id(), id);
+    let event = if stays { RunNoteEvent::Comes } else { RunNoteEvent::Goes };
+    record_object_event_in_run_notes(private.terraform_object_id.as_ref(), event);
+
     let mut diagnostics = Diagnostics::new();
-    record_object_event_in_run_notes(
-        private.terraform_object_id.as_ref(),
-        if stays { RunNoteEvent::Comes } else { RunNoteEvent::Goes },
-    );
     if stays || (prior.is_null() && !private.has_flag(PrivateFlag::ResourceStaysInConfig)) {
-        diagnostics.extend(detect_duplicate_block(connections, (kind, &now), &planned));
+        diagnostics.extend(detect_duplicate_block(connections, &planned_entity, &planned));
     }
     if stays && !is_movable && entity_name(&planned).is_unknown() {
-        let resource_description = before.to_string();
+        let resource_description = prior_entity.to_string();
         diagnostics.push(AccessWarning::ReplacedBecauseNameIsUnknown { resource_description }.into());
     }
     if stays {
-        diagnostics.append(before.refuse_if_at_two_terraform_addresses(connections, &request.private, false));
-        // With its private state the object has lost its identity, so its update claims the entity again.
-        let is_others = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherTerraformObject);
+        diagnostics.append(prior_entity.refuse_if_at_two_terraform_addresses(
+            connections,
+            &request.private,
+            ObjectPlan::CreateOrKeep,
+        ));
+        // Without a private state the object has no ID, so its update claims the entity again.
+        let must_reclaim = request.private.is_empty() || private.has_flag(PrivateFlag::OwnedByOtherTerraformObject);
         private = private
             .with_flag(PrivateFlag::ResourceStaysInConfig)
-            .with_flag_set_to(is_others, PrivateFlag::OwnedByOtherTerraformObject);
+            .with_flag_set_to(must_reclaim, PrivateFlag::OwnedByOtherTerraformObject);
     } else if is_delete {
         diagnostics.extend(rename_warning(kind, &prior, &planned));
         // A replacement, whose delete gets this, is no deposed object.
         diagnostics.append(refuse_moved_block(
             connections,
-            (kind, &before),
-            true,
-            private.terraform_object_id.as_ref(),
+            &prior_entity,
+            ObjectPlan::Delete,
+            &private,
         ));
         private = private.without_flag(PrivateFlag::ResourceStaysInConfig);
     } else {
-        if planned.get(AUTH.id()).is_unknown() {
-            private = PrivateState::for_planned_create(&request.private);
-        } else {
-            private = now.private_state_for_create(&request.private);
-            diagnostics.append(refuse_moved_block(
-                connections,
-                (kind, &now),
-                false,
-                private.terraform_object_id.as_ref(),
-            ));
-        }
-        private = cluster_destroy_notes::private_state_for_delete(connections, planned.get(AUTH.cluster()), private);
+        private = plan_create(
+            connections,
+            &planned_entity,
+            &planned,
+            &request.private,
+            &mut diagnostics,
+        );
     }
-    let other = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
+
+    let changes_cluster = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
     PlanResponse {
         planned,
-        requires_replace: other.then(|| AUTH.cluster().to_path()).into_iter().collect(),
+        requires_replace: changes_cluster.then(|| AUTH.cluster().to_path()).into_iter().collect(),
         private: private.encode(),
         diagnostics,
     }
+}
+
+/// Returns the private state of a planned create, which the delete of a replacement gets too. Refuses a moved block.
+fn plan_create(
+    connections: &Connections,
+    entity: &KeyOrAuthEntity,
+    planned: &Value,
+    prior_private: &[u8],
+    diagnostics: &mut Diagnostics,
+) -> PrivateState {
+    let private = if planned.get(AUTH.id()).is_unknown() {
+        PrivateState::for_planned_create(prior_private)
+    } else {
+        let private = entity.private_state_for_create(prior_private);
+        diagnostics.append(refuse_moved_block(
+            connections,
+            entity,
+            ObjectPlan::CreateOrKeep,
+            &private,
+        ));
+        private
+    };
+    cluster_destroy_notes::private_state_for_delete(connections, planned.get(AUTH.cluster()), private)
 }
 
 fn rename_warning(kind: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
@@ -126,15 +148,15 @@ fn rename_warning(kind: &str, prior: &Value, planned: &Value) -> Option<Diagnost
 }
 
 /// Registers a prefix and its keys for this plan, and refuses those that another block has.
-fn declare_prefix(declared: &SharedPlanInfo, prefix: &str, planned: &Value) -> Result<(), AccessRefusal> {
-    if let Some(other) = declared.declare_prefix(prefix) {
-        return Err(AccessRefusal::DuplicatePrefix(other, prefix.to_owned()));
+fn declare_prefix(plan_info: &SharedPlanInfo, prefix: &str, planned: &Value) -> Result<(), AccessRefusal> {
+    if let Some(other_prefix) = plan_info.declare_prefix(prefix) {
+        return Err(AccessRefusal::DuplicatePrefix(other_prefix, prefix.to_owned()));
     }
-    let records = record_directory("key", planned);
+    let directory = record_directory("key", planned);
     let maps = [KEY_PREFIX.values(), KEY_PREFIX.values_base64()].map(|map| planned.known(map));
     let names: BTreeSet<&String> = maps.into_iter().flatten().flat_map(|map| map.keys()).collect();
     for name in names {
-        if !declared.try_declare_key_user_or_role(&format!("{records}{prefix}{name}")) {
+        if !plan_info.try_declare_key_user_or_role(&format!("{directory}{prefix}{name}")) {
             return Err(AccessRefusal::DuplicateKey(format!("{prefix}{name}")));
         }
     }
@@ -143,11 +165,7 @@ fn declare_prefix(declared: &SharedPlanInfo, prefix: &str, planned: &Value) -> R
 
 /// Registers the block's entity for this plan, and returns a diagnostic if a second block manages the same one. If the
 /// plan can't detect that, the create of a key does.
-fn detect_duplicate_block(
-    connections: &Connections,
-    (kind, resource): (&str, &KeyOrAuthEntity),
-    planned: &Value,
-) -> Option<Diagnostic> {
+fn detect_duplicate_block(connections: &Connections, entity: &KeyOrAuthEntity, planned: &Value) -> Option<Diagnostic> {
     if entity_name(planned).is_unknown() || !terraform_command::plans_each_block_once_per_process() {
         return None;
     }
@@ -158,19 +176,17 @@ fn detect_duplicate_block(
     }
     if session
         .shared_plan_info
-        .try_declare_key_user_or_role(resource.owner_record_etcd_key())
+        .try_declare_key_user_or_role(entity.owner_record_etcd_key())
     {
         return None;
     }
+
     let Some(key) = planned.known(KEY.key()) else {
-        let resource = resource.to_string();
-        return Some(
-            AccessWarning::DeclaredTwice {
-                kind,
-                resource_description: resource,
-            }
-            .into(),
-        );
+        let warning = AccessWarning::DeclaredTwice {
+            kind: &entity.kind,
+            resource_description: entity.to_string(),
+        };
+        return Some(warning.into());
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
     Some(error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
@@ -184,11 +200,14 @@ fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
     }
     let mut parts = vec![block.known(AUTH.cluster().name())?];
     for server in block.known(AUTH.cluster().servers())?.values() {
-        let public = server.get(SERVER.public_address());
+        let public_address = server.get(SERVER.public_address());
+        if public_address.is_unknown() {
+            return None;
+        }
         parts.extend([
             server.known(SERVER.network())?,
             server.known(SERVER.private_address())?,
-            (!public.is_unknown()).then(|| public.as_str().unwrap_or_default())?,
+            public_address.as_str().unwrap_or_default(),
         ]);
     }
     Some(parts.join(" "))
@@ -198,17 +217,17 @@ fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
 /// delete in between would shut clients out, or let everyone in.
 fn refuse_moved_block(
     connections: &Connections,
-    (unprefixed_resource_type, resource): (&str, &KeyOrAuthEntity),
-    is_delete: bool,
-    own: Option<&TerraformObjectId>,
+    entity: &KeyOrAuthEntity,
+    plan: ObjectPlan,
+    private: &PrivateState,
 ) -> Diagnostics {
-    if !resource.record_plan_and_detect_moved_block(connections, is_delete, own) {
+    let object_id = private.terraform_object_id.as_ref();
+    if !entity.record_plan_and_detect_moved_block(connections, plan == ObjectPlan::Delete, object_id) {
         return Diagnostics::new();
     }
-    let resource = resource.to_string();
     Diagnostic::from(SharedRefusal::AccessResourceLacksMovedBlock {
-        unprefixed_resource_type,
-        resource_description: resource,
+        unprefixed_resource_type: &entity.kind,
+        resource_description: entity.to_string(),
     })
     .into()
 }
@@ -221,9 +240,8 @@ pub async fn plan_destroy(
     private: &[u8],
 ) -> (Vec<u8>, Diagnostics) {
     // A saved plan may be applied on another machine, where only the private state can tell that the cluster stays.
-    if let Some(token) = prior
-        .known(AUTH.cluster().token())
-        .filter(|_| !terraform_command::is_destroy())
+    if let Some(token) = prior.known(AUTH.cluster().token())
+        && !terraform_command::is_destroy()
     {
         connections
             .cluster_session(token)
@@ -231,11 +249,12 @@ pub async fn plan_destroy(
             .wait_for_cluster_plan()
             .await;
     }
-    let own = private_state_after_failed_delete(PrivateState::decode(private));
-    let own = cluster_destroy_notes::private_state_for_delete(connections, prior.get(AUTH.cluster()), own);
-    record_object_event_in_run_notes(own.terraform_object_id.as_ref(), RunNoteEvent::Goes);
-    let resource = KeyOrAuthEntity::from_block(kind, prior);
-    let mut refused = refuse_moved_block(connections, (kind, &resource), true, own.terraform_object_id.as_ref());
-    refused.append(resource.refuse_if_at_two_terraform_addresses(connections, private, true));
-    (own.encode(), refused)
+    let delete_private = private_state_after_failed_delete(PrivateState::decode(private));
+    let delete_private =
+        cluster_destroy_notes::private_state_for_delete(connections, prior.get(AUTH.cluster()), delete_private);
+    record_object_event_in_run_notes(delete_private.terraform_object_id.as_ref(), RunNoteEvent::Goes);
+    let entity = KeyOrAuthEntity::from_block(kind, prior);
+    let mut refusals = refuse_moved_block(connections, &entity, ObjectPlan::Delete, &delete_private);
+    refusals.append(entity.refuse_if_at_two_terraform_addresses(connections, private, ObjectPlan::Delete));
+    (delete_private.encode(), refusals)
 }

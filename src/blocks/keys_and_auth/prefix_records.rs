@@ -17,6 +17,8 @@ use crate::plugin::value::Value;
 
 pub const KIND: &str = "key_prefix";
 const MAX_RECORDS: u16 = 10_000;
+/// The limit for one read of keys or records. It leaves room for drift, and for an interrupted change.
+pub const MAX_READ_BYTES: usize = 4 * prefix::MAX_BYTES;
 
 /// The value of a record, in JSON.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -38,7 +40,8 @@ pub fn location(block: &Value, id: &TerraformObjectId, prefix: &str) -> String {
     format!("{}{id}/{prefix}", record_directory(KIND, block))
 }
 
-/// Reads the record of the object `own`, and the records whose prefix is `wanted`. Also returns the cluster's revision.
+/// Reads the record of the object `own_id`, and the records whose prefix is wanted. Also returns the cluster's
+/// revision.
 ///
 /// # Errors
 ///
@@ -46,33 +49,37 @@ pub fn location(block: &Value, id: &TerraformObjectId, prefix: &str) -> String {
 pub async fn read(
     api: &MemberApi,
     block: &Value,
-    own: Option<&TerraformObjectId>,
-    wanted: impl Fn(&str) -> bool,
+    own_id: Option<&TerraformObjectId>,
+    is_wanted: impl Fn(&str) -> bool,
 ) -> Result<(Vec<PrefixRecord>, i64), AccessError> {
     let directory = record_directory(KIND, block);
     let page = api
         .list_names(&KeyRange::from_prefix(&directory), MAX_RECORDS, REFRESH_TIMEOUT)
         .await?;
-    let is_own = |id: &str| own.is_some_and(|own| own.to_string() == id);
-    let listed: Vec<(&str, &str, &str)> = page
+    let is_own = |id: &str| own_id.is_some_and(|own_id| own_id.to_string() == id);
+    let candidates: Vec<(&str, &str, &str)> = page
         .keys
         .iter()
         .filter_map(|(location, _)| {
             let location = std::str::from_utf8(location).ok()?;
             let (id, prefix) = location.strip_prefix(&directory)?.split_once('/')?;
-            (is_own(id) || wanted(prefix)).then_some((location, id, prefix))
+            (is_own(id) || is_wanted(prefix)).then_some((location, id, prefix))
         })
         .collect();
-    let locations = listed.iter().map(|(location, ..)| (*location, true)).collect();
-    let stored = api.get_many(&locations, 4 * prefix::MAX_BYTES, REFRESH_TIMEOUT).await?;
+    let locations = candidates.iter().map(|(location, ..)| (*location, true)).collect();
+    let stored = api.get_many(&locations, MAX_READ_BYTES, REFRESH_TIMEOUT).await?;
+
     let stored = stored
         .filter(|_| page.rest.is_none())
         .ok_or_else(|| too_large(&directory))?;
     let entity = KeyOrAuthEntity::from_block(KIND, block);
-    let records = listed.into_iter().filter_map(|(location, id, prefix)| {
+    let records = candidates.into_iter().filter_map(|(location, id, prefix)| {
         let stored = stored.get(location)?;
         let contents: Contents = serde_json::from_slice(&stored.value).unwrap_or_default();
-        let owner = match entity.parse_record(id.as_bytes(), stored.revision).classify(own, None) {
+        let owner = match entity
+            .parse_record(id.as_bytes(), stored.revision)
+            .classify(own_id, None)
+        {
             owner if contents.left && owner != Owner::OtherBlockInThisConfig => Owner::Predecessor,
             owner => owner,
         };
@@ -103,6 +110,7 @@ pub async fn read_key_records(
     let KeyListing::Complete { keys, .. } = api.list_keys(range.key(), range.end(), REFRESH_TIMEOUT).await? else {
         return Err(too_large(&directory).into());
     };
+
     let entity = KeyOrAuthEntity::from_block(KIND, block);
     let records = keys.into_iter().filter_map(|pair| {
         let location = String::from_utf8(pair.key).ok()?;

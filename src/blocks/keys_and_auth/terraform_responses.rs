@@ -2,7 +2,7 @@
 
 use super::ownership_claims::record_object_event_in_run_notes;
 use super::warnings::AccessWarning;
-use super::{AccessError, QUERY_TIMEOUT, manual_commands};
+use super::{AccessError, CONNECT_TIMEOUT, manual_commands};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -24,93 +24,87 @@ pub async fn refresh_response(
     connections: &Connections,
     resource_description: &str,
     request: ReadRequest,
-    found: Result<Option<(Value, Vec<u8>)>, AccessError>,
+    result: Result<Option<(Value, Vec<u8>)>, AccessError>,
 ) -> ReadResponse {
-    let before = request.state;
-    let mut private = request.private;
+    let ReadRequest { state, private, .. } = request;
     // Only a refresh gets the ID of a tainted object. The plan of an object that stays overrides this note.
     record_object_event_in_run_notes(
         PrivateState::decode(&private).terraform_object_id.as_ref(),
         RunNoteEvent::Goes,
     );
-    let session = connections.cluster_session(before.known(AUTH.cluster().token()).unwrap_or_default());
-    let (state, diagnostics) = match found {
-        Ok(found) => {
-            let (state, private_state) = found.unwrap_or_default();
-            private = private_state;
-            (state, Diagnostics::new())
-        }
-        Err(AccessError::NoQuorum(_)) if session.cluster_observations.is_rolling_back() => (before, Diagnostics::new()),
-        // The members' refreshes report the same.
-        Err(AccessError::RootCertificateExpired) if !is_first_report_of_message(connections, &before, "expired") => {
-            (before, Diagnostics::new())
-        }
-        Err(AccessError::NoQuorum(why)) => {
-            let said = refuse_if_no_server_reachable(connections, &before).await.or_else(|| {
-                let cluster = before.known(AUTH.cluster().name()).unwrap_or_default();
-                let warning = AccessWarning::NotRefreshedWithoutQuorum { cluster, why };
-                is_first_report_of_message(connections, &before, "access without a quorum").then(|| warning.into())
-            });
-            (
-                before,
-                said.map(|said: Diagnostic| said.at(AUTH.cluster()))
-                    .into_iter()
-                    .collect(),
-            )
+
+    match result {
+        Ok(entity) => {
+            // An entity that is gone has a null state.
+            let (state, private) = entity.unwrap_or_default();
+            ReadResponse {
+                state,
+                private,
+                diagnostics: Diagnostics::new(),
+            }
         }
         Err(error) => {
-            let why = error_as_sentence(&error);
-            let said = Diagnostic::from(AccessWarning::RefreshFailed {
-                resource_description,
-                why,
-            });
-            (before, said.at(AUTH.cluster()).into())
+            let diagnostic = failed_refresh_diagnostic(connections, resource_description, &state, error).await;
+            let diagnostic = diagnostic.map(|diagnostic| diagnostic.at(AUTH.cluster()));
+            ReadResponse {
+                state,
+                private,
+                diagnostics: diagnostic.into_iter().collect(),
+            }
         }
-    };
-    ReadResponse {
-        state,
-        private,
-        diagnostics,
     }
 }
 
-fn is_first_report_of_message(connections: &Connections, block: &Value, message: &str) -> bool {
-    let token = block.known(AUTH.cluster().token()).unwrap_or_default();
-    connections
-        .cluster_session(token)
-        .once_per_run
-        .mark_reported_if_first_in_run(message)
+/// Says why etcd could not be read. `None` during a rollback, or if another block has already reported the cause.
+async fn failed_refresh_diagnostic(
+    connections: &Connections,
+    resource_description: &str,
+    state: &Value,
+    error: AccessError,
+) -> Option<Diagnostic> {
+    let session = connections.cluster_session(state.known(AUTH.cluster().token()).unwrap_or_default());
+    let is_first_report = |topic| session.once_per_run.mark_reported_if_first_in_run(topic);
+    match error {
+        AccessError::NoQuorum(_) if session.cluster_observations.is_rolling_back() => None,
+        // The members' refreshes report the same.
+        AccessError::RootCertificateExpired if !is_first_report("expired") => None,
+        AccessError::NoQuorum(why) => {
+            if let Some(refusal) = refuse_if_no_server_reachable(connections, state).await {
+                return Some(refusal);
+            }
+            let cluster = state.known(AUTH.cluster().name()).unwrap_or_default();
+            let warning = AccessWarning::NotRefreshedWithoutQuorum { cluster, why };
+            is_first_report("access without a quorum").then(|| warning.into())
+        }
+        error => {
+            let warning = AccessWarning::RefreshFailed {
+                resource_description,
+                why: error_as_sentence(&error),
+            };
+            Some(warning.into())
+        }
+    }
 }
 
 /// Returns an error if no server of this block's cluster is reachable.
 async fn refuse_if_no_server_reachable(connections: &Connections, block: &Value) -> Option<Diagnostic> {
     let cluster: ClusterModel = from_value(block.get(AUTH.cluster())).ok()?;
-    unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, QUERY_TIMEOUT * 3).await
+    unreachable::refuse_unless_any_connects(connections, &cluster.name, &cluster.servers, CONNECT_TIMEOUT).await
 }
 
-/// Builds the response to a create or update. `state` is the state to save.
-pub(super) fn apply_response(
-    (what, creates): (&str, bool),
-    state: Value,
-    private: Vec<u8>,
-    outcome: Result<(), (Path, AccessError)>,
-) -> ApplyResponse {
-    let failed = outcome.err().map(|(path, error)| {
-        let of_cluster = matches!(
-            error,
-            AccessError::NoQuorum(_) | AccessError::RootCertificateExpired | AccessError::InvalidCluster(_)
-        );
-        let mut said = error_diagnostic(&format!("{what} could not be created or changed"), &error);
-        if matches!(error, AccessError::NoQuorum(_)) {
-            said.detail += RESTORE_QUORUM_ADVICE;
-            said.detail += if creates { DEPENDS_ON_ADVICE } else { "" };
+/// Builds the error of a failed create or update. It points at `cluster` if that is the cause, and else at `path`.
+pub(super) fn apply_error(description: &str, path: Path, is_create: bool, error: &AccessError) -> Diagnostic {
+    let mut diagnostic = error_diagnostic(&format!("{description} could not be created or changed"), error);
+    match error {
+        AccessError::NoQuorum(_) => {
+            diagnostic.detail += RESTORE_QUORUM_ADVICE;
+            if is_create {
+                diagnostic.detail += DEPENDS_ON_ADVICE;
+            }
+            diagnostic.at(AUTH.cluster())
         }
-        said.at(if of_cluster { AUTH.cluster().to_path() } else { path })
-    });
-    ApplyResponse {
-        state,
-        private,
-        diagnostics: failed.into_iter().collect(),
+        AccessError::RootCertificateExpired | AccessError::InvalidCluster(_) => diagnostic.at(AUTH.cluster()),
+        _ => diagnostic.at(path),
     }
 }
 
@@ -121,56 +115,60 @@ const DEPENDS_ON_ADVICE: &str =
 /// Builds the response to a delete. A delete that did not happen fails, unless the run destroys the cluster too.
 pub async fn delete_response(
     connections: &Connections,
-    resource: (&str, &str),
+    kind: &str,
+    description: &str,
     request: ApplyRequest,
     outcome: Result<(), AccessError>,
 ) -> ApplyResponse {
     let private = PrivateState::decode(&request.private);
-    let allowed = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable) || connections.allows_unreachable();
-    let mut said = Diagnostics::new();
+    let allows_unreachable =
+        private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable) || connections.allows_unreachable();
+    let mut diagnostics = Diagnostics::new();
     if let Err(error) = outcome {
         let cluster = request.prior.get(AUTH.cluster());
-        let unreachable = unreachable::refuse_delete_if_unreachable(connections, cluster, allowed).await;
-        let cluster_plan = (
-            cluster_destroy_notes::planned_cluster_outcome(cluster, &private),
-            allowed,
-        );
-        said.push(
-            unreachable
-                .unwrap_or_else(|| failed_delete_diagnostic(resource, &request.prior, cluster_plan, &error))
-                .at(AUTH.cluster()),
-        );
+        let refusal = unreachable::refuse_delete_if_unreachable(connections, cluster, allows_unreachable).await;
+        let plan = cluster_destroy_notes::planned_cluster_outcome(cluster, &private);
+        let diagnostic = refusal.unwrap_or_else(|| {
+            failed_delete_diagnostic(kind, description, &request.prior, plan, allows_unreachable, &error)
+        });
+        diagnostics.push(diagnostic.at(AUTH.cluster()));
     }
-    ApplyResponse::for_delete(request.prior, private_state_after_failed_delete(private).encode(), said)
+    ApplyResponse::for_delete(
+        request.prior,
+        private_state_after_failed_delete(private).encode(),
+        diagnostics,
+    )
 }
 
 /// Returns the part of a private state that is kept after a failed delete: the object's ID, and the flags about a key's
 /// value.
 pub(super) fn private_state_after_failed_delete(private: PrivateState) -> PrivateState {
-    let notes = [
+    let flags = [
         PrivateFlag::StateHasExactKeyValue,
         PrivateFlag::KeyValueIsConfiguredAsBase64,
     ]
     .into_iter()
-    .filter(|note| private.has_flag(*note));
-    notes.fold(
+    .filter(|flag| private.has_flag(*flag));
+    flags.fold(
         PrivateState::with_only_object_id(private.terraform_object_id.clone()),
         PrivateState::with_flag,
     )
 }
 
 fn failed_delete_diagnostic(
-    (kind, resource_description): (&str, &str),
+    kind: &str,
+    resource_description: &str,
     prior: &Value,
-    (plan, allows_unreachable): (PlannedClusterOutcome, bool),
+    plan: PlannedClusterOutcome,
+    allows_unreachable: bool,
     error: &AccessError,
 ) -> Diagnostic {
     let cluster = prior.known(AUTH.cluster().name()).unwrap_or_default();
     let why = error_as_sentence(error);
     let removal_command =
         manual_commands::removal_command(cluster, kind, entity_name(prior).as_str().unwrap_or_default());
-    let mut failed = error_diagnostic(&format!("{resource_description} could not be removed"), error);
-    let repair = match (error, plan) {
+    let mut diagnostic = error_diagnostic(&format!("{resource_description} could not be removed"), error);
+    let repair_advice = match (error, plan) {
         (AccessError::ServersOfOtherCluster(servers), PlannedClusterOutcome::MayBeDestroyed) => {
             return warnings::SharedWarning::DeleteSkippedOtherClustersServers {
                 resource_description,
@@ -182,7 +180,7 @@ fn failed_delete_diagnostic(
             "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
              remove the block, and apply again."
         }
-        _ if !is_cluster_outage(error) => return failed,
+        _ if !is_cluster_outage(error) => return diagnostic,
         (_, PlannedClusterOutcome::MayBeDestroyed) => {
             return AccessWarning::NotDeletedFromDestroyedCluster {
                 resource_description,
@@ -192,7 +190,7 @@ fn failed_delete_diagnostic(
         }
         _ => "Bring a majority of the members back, and run the command again.",
     };
-    let if_destroyed = match plan {
+    let destroy_advice = match plan {
         PlannedClusterOutcome::Unknown if allows_unreachable => {
             return AccessWarning::MayRemainInEtcd {
                 resource_description,
@@ -206,11 +204,11 @@ fn failed_delete_diagnostic(
         }
         PlannedClusterOutcome::MayBeDestroyed | PlannedClusterOutcome::Stays => "",
     };
-    failed.detail += &format!(
-        " The resource stays in the state. {repair}{if_destroyed}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \
+    diagnostic.detail += &format!(
+        " The resource stays in the state. {repair_advice}{destroy_advice}\n\nTo stop managing the resource instead, run `terraform state rm` with its address. \
          It then remains in etcd until you run this on a server of the cluster:\n\n  {removal_command}"
     );
-    failed
+    diagnostic
 }
 
 /// Whether the error means that the cluster could not be reached, or has lost its quorum.
@@ -226,12 +224,12 @@ fn is_cluster_outage(error: &AccessError) -> bool {
 }
 
 /// Builds the error of a data source that could not read from etcd.
-pub fn data_source_error(what: &str, error: &AccessError) -> Diagnostic {
-    let mut said = error_diagnostic(&format!("{what} can't be read"), error);
+pub fn data_source_error(description: &str, error: &AccessError) -> Diagnostic {
+    let mut diagnostic = error_diagnostic(&format!("{description} can't be read"), error);
     if matches!(error, AccessError::NoQuorum(_)) {
-        said.detail = said.detail + RESTORE_QUORUM_ADVICE + DEPENDS_ON_ADVICE;
+        diagnostic.detail = diagnostic.detail + RESTORE_QUORUM_ADVICE + DEPENDS_ON_ADVICE;
     }
-    said
+    diagnostic
 }
 
 /// Builds an error diagnostic with this summary, and with the code and the message of `error`.

@@ -89,15 +89,16 @@ pub(crate) enum AccessWarning<'a> {
     },
 }
 
+const MAX_NAMED_KEYS: usize = 5;
 const NEW_PASSWORD_ADVICE: &str = "raise `password_wo_version`, and the version of each resource that passes the password to clients. Then run \
     `terraform apply`.";
 
 /// Names the first few keys, and counts the others.
 fn sample(keys: &[String]) -> String {
-    let named: Vec<String> = keys.iter().take(5).map(|key| format!("{key:?}")).collect();
-    match keys.len() - named.len() {
-        0 => named.join(", "),
-        others => format!("{} and {others} more", named.join(", ")),
+    let names: Vec<String> = keys.iter().take(MAX_NAMED_KEYS).map(|key| format!("{key:?}")).collect();
+    match keys.len() - names.len() {
+        0 => names.join(", "),
+        omitted_count => format!("{} and {omitted_count} more", names.join(", ")),
     }
 }
 

@@ -46,16 +46,13 @@ impl ClusterList {
     }
 
     /// Connects to the server that `value` describes, and returns the names of the clusters that have files on it.
-    async fn query_cluster_names_on_server(&self, value: &Value) -> Result<BTreeSet<String>, String> {
-        let model: ServerModel = from_value(value).map_err(|error| error.to_string())?;
+    async fn query_cluster_names_on_server(&self, value: &Value) -> anyhow::Result<BTreeSet<String>> {
+        let model: ServerModel = from_value(value)?;
         let host = self
             .connections
             .connect(&model, QUERY_TIMEOUT, ConnectMode::FailFast)
-            .await
-            .map_err(|error| error.to_string())?;
-        list_clusters_on_server(&host, QUERY_TIMEOUT)
-            .await
-            .map_err(|error| error.to_string())
+            .await?;
+        Ok(list_clusters_on_server(&host, QUERY_TIMEOUT).await?)
     }
 }
 
@@ -63,16 +60,16 @@ impl ClusterList {
 fn to_json_without_nulls(value: &Value) -> serde_json::Value {
     match value {
         Value::Null | Value::Unknown => serde_json::Value::Null,
-        Value::Bool(truth) => (*truth).into(),
+        Value::Bool(flag) => (*flag).into(),
         Value::Number(Number::Int(number)) => (*number).into(),
         Value::Number(Number::Float(number)) => (*number).into(),
         Value::Number(Number::Decimal(digits)) => digits.clone().into(),
         Value::String(text) => text.clone().into(),
         Value::List(items) => items.iter().map(to_json_without_nulls).collect::<Vec<_>>().into(),
         Value::Map(entries) => {
-            let given = entries.iter().filter(|(_, value)| !value.is_null());
-            let given = given.map(|(name, value)| (name.clone(), to_json_without_nulls(value)));
-            serde_json::Value::Object(given.collect())
+            let set_entries = entries.iter().filter(|(_, value)| !value.is_null());
+            let set_entries = set_entries.map(|(name, value)| (name.clone(), to_json_without_nulls(value)));
+            serde_json::Value::Object(set_entries.collect())
         }
     }
 }
@@ -91,7 +88,7 @@ impl ListResource for ClusterList {
         }
     }
 
-    async fn list(&self, context: &Context, request: ListRequest, findings: &ListResultSender) -> Diagnostics {
+    async fn list(&self, context: &Context, request: ListRequest, sender: &ListResultSender) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         let Some(servers) = request.config.known(QUERY.servers()) else {
             return Diagnostic::error(
@@ -101,23 +98,26 @@ impl ListResource for ClusterList {
             .at(QUERY.servers())
             .into();
         };
-        let looked = servers
+
+        let queries = servers
             .iter()
             .map(|(name, value)| async move { (name, self.query_cluster_names_on_server(value).await) });
         let mut clusters: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
-        for (name, found) in join_all(looked).await {
-            match found {
-                Ok(found) => {
-                    for cluster in found {
-                        let of_it = clusters.entry(cluster).or_default();
-                        of_it.insert(name.clone(), servers[name].clone());
+        for (name, result) in join_all(queries).await {
+            match result {
+                Ok(cluster_names) => {
+                    for cluster in cluster_names {
+                        let cluster_servers = clusters.entry(cluster).or_default();
+                        cluster_servers.insert(name.clone(), servers[name].clone());
                     }
                 }
-                Err(reason) => {
+                Err(error) => {
+                    let reason = error.to_string();
                     diagnostics.push(Warning::ServerSkipped { server: name, reason }.into());
                 }
             }
         }
+
         for (cluster, servers) in clusters.into_iter().take(request.limit.unwrap_or(usize::MAX)) {
             let names = servers.keys().cloned().collect::<Vec<_>>().join(", ");
             let servers = to_json_without_nulls(&Value::Map(servers)).to_string();
@@ -126,20 +126,20 @@ impl ListResource for ClusterList {
                 servers,
                 adopted_from: Value::Null
             });
-            let mut found = ListResult {
+            let mut item = ListResult {
                 identity: identity.clone(),
                 display_name: format!("{cluster} on {names}"),
                 ..ListResult::default()
             };
             if request.includes_resource_state {
                 let import = ImportRequest { id: None, identity };
-                let imported = self.cluster_resource.import(context, import).await;
+                let response = self.cluster_resource.import(context, import).await;
                 // List the cluster even if its import failed: a later run may succeed.
-                found.resource_state = Some(imported.state).filter(|state| !state.is_null());
-                let warnings = imported.diagnostics.into_iter().map(Warning::ClusterImportFailed);
-                found.diagnostics = warnings.map(Diagnostic::from).collect();
+                item.resource_state = Some(response.state).filter(|state| !state.is_null());
+                let warnings = response.diagnostics.into_iter().map(Warning::ClusterImportFailed);
+                item.diagnostics = warnings.map(Diagnostic::from).collect();
             }
-            findings.send(found);
+            sender.send(item);
         }
         diagnostics
     }

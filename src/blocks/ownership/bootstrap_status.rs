@@ -3,10 +3,13 @@
 
 use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
-use crate::config::model::bootstrap_phase::{PHASE_BOOTSTRAPPED, set_phase};
+use crate::config::model::bootstrap_phase::{
+    PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED, set_phase,
+};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::SharedWarning;
 use crate::core::membership::bootstrap_phase::RefreshedBootstrapState;
+use crate::core::reconcile::cluster::ReconcileClusterOutcome;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -18,17 +21,17 @@ pub fn record_refreshed_bootstrap_phase(
     session: &ClusterSession,
     distribution: Distribution,
     state: &mut Value,
-    refreshed: RefreshedBootstrapState,
+    bootstrap: RefreshedBootstrapState,
 ) -> Diagnostics {
-    set_phase(state, refreshed.phase);
-    if let Some(bootstrapped) = refreshed.is_bootstrapped {
+    set_phase(state, bootstrap.phase);
+    if let Some(bootstrapped) = bootstrap.is_bootstrapped {
         session.cluster_observations.record_bootstrapped(bootstrapped);
     }
     session
         .cluster_observations
-        .record_all_data_lost(refreshed.all_data_is_lost);
+        .record_all_data_lost(bootstrap.all_data_is_lost);
     let cluster_name = state.known(CLUSTER.name()).unwrap_or_default();
-    let warning = refreshed.all_data_is_lost.then(|| {
+    let warning = bootstrap.all_data_is_lost.then(|| {
         Diagnostic::from(SharedWarning::ClusterDataLost {
             distribution,
             cluster_name,
@@ -37,22 +40,37 @@ pub fn record_refreshed_bootstrap_phase(
     warning.into_iter().collect()
 }
 
+/// Writes the bootstrap phase after a create or update into the state. A phase that the plan knew stays, unless the
+/// servers need new permits.
+pub fn set_applied_bootstrap_phase<S>(state: &mut Value, outcome: &ReconcileClusterOutcome<S>) {
+    if outcome.needs_new_bootstrap_permits {
+        state.set(CLUSTER.founding(), PHASE_NEEDS_NEW_PERMITS);
+    } else if state.get(CLUSTER.founding()).is_unknown() {
+        let phase = if outcome.is_bootstrapped {
+            PHASE_BOOTSTRAPPED
+        } else {
+            PHASE_PERMITS_ISSUED
+        };
+        state.set(CLUSTER.founding(), phase);
+    }
+}
+
 /// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
-pub fn refresh_found_all_data_lost(connections: &Connections, cluster: &Value, identity: Field<String>) -> bool {
-    let session = cluster.known(identity).map(|token| connections.cluster_session(token));
+pub fn refresh_found_all_data_lost(connections: &Connections, cluster: &Value, id_field: Field<String>) -> bool {
+    let session = cluster.known(id_field).map(|token| connections.cluster_session(token));
     session.is_some_and(|session| session.cluster_observations.bootstrapped_cluster_lost_all_data())
 }
 
 /// Returns whether the cluster of a state was bootstrapped, according to the state or to this run's observations of its
-/// servers. `None` if unknown. `identity` is the attribute with the cluster's token or ID.
+/// servers. `None` if unknown. `id_field` is the attribute with the cluster's token or ID.
 pub fn bootstrapped_per_state_or_refresh(
     connections: &Connections,
     prior: &Value,
-    identity: Field<String>,
+    id_field: Field<String>,
 ) -> Option<bool> {
     bootstrapped_per_state(prior).or_else(|| {
         connections
-            .cluster_session(prior.known(identity)?)
+            .cluster_session(prior.known(id_field)?)
             .cluster_observations
             .is_bootstrapped()
     })
@@ -76,9 +94,9 @@ pub fn is_bootstrapped_in_state(state: &Value) -> bool {
 /// Returns the prior state with its bootstrap phase updated to what is known. A cluster that may have been bootstrapped
 /// counts as bootstrapped.
 pub fn with_known_bootstrap_phase(prior: &Value, bootstrapped: Option<bool>) -> Value {
-    let mut known = prior.clone();
+    let mut state = prior.clone();
     if !prior.is_null() && bootstrapped != Some(false) {
-        known.set(CLUSTER.founding(), PHASE_BOOTSTRAPPED);
+        state.set(CLUSTER.founding(), PHASE_BOOTSTRAPPED);
     }
-    known
+    state
 }

@@ -55,25 +55,28 @@ pub(crate) fn refuse_server_swap_with_restart(
     planned: &Value,
     change: &str,
 ) -> Option<Diagnostic> {
-    let (before, after) = (cluster_server_names(prior), cluster_server_names(planned));
+    let before = cluster_server_names(prior);
+    let after = cluster_server_names(planned);
     if !too_few_servers_stay_for_safe_restart(&before, &after)
         || !session.once_per_run.mark_reported_if_first_in_run("two applies")
     {
         return None;
     }
-    let list = |one: &BTreeSet<&String>, other| {
-        one.difference(other)
+
+    let only_in = |names: &BTreeSet<&String>, other_names| {
+        names
+            .difference(other_names)
             .map(|name| name.as_str())
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let leaving = list(&before, &after);
-    let incoming_servers = list(&after, &before);
+    let leaving_servers = only_in(&before, &after);
+    let incoming_servers = only_in(&after, &before);
     let detail = format!(
-        "This plan removes {leaving}, adds {incoming_servers}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
+        "This plan removes {leaving_servers}, adds {incoming_servers}, and changes {change}. Terraform removes members first. The remaining members are too few for a \
          rolling restart without quorum loss, and {incoming_servers} can't join until they have restarted. This step changed nothing. Change the servers in one apply, \
-         and {change} in the next.\n\nIf the new server itself causes the change, add {incoming_servers} in one apply and remove {leaving} in the next; if \
-         {leaving} is down, remove it first."
+         and {change} in the next.\n\nIf the new server itself causes the change, add {incoming_servers} in one apply and remove {leaving_servers} in the next; if \
+         {leaving_servers} is down, remove it first."
     );
     Some(needs_two_applies_error(detail))
 }
@@ -90,10 +93,10 @@ pub(crate) fn refuse_join_with_blocking_change(
         let [before, after] = [prior, planned].map(|member| member.get(MEMBER.cluster().servers()).entry(name));
         planned.known(MEMBER.server()) != Some(name) && (before.is_null() || has_another_instance_id(before, after))
     };
-    let incoming_servers = cluster_server_names(planned).into_iter().find(joins)?;
+    let joining_server = cluster_server_names(planned).into_iter().find(joins)?;
     let detail = format!(
-        "A new member joins on {incoming_servers}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
-         changed nothing. Revert {change} and apply, so that {incoming_servers} joins. Then make the change in the next apply."
+        "A new member joins on {joining_server}, and the plan also changes {change}. etcd accepts no new member in the middle of that change. This step \
+         changed nothing. Revert {change} and apply, so that {joining_server} joins. Then make the change in the next apply."
     );
     session
         .once_per_run
@@ -102,19 +105,23 @@ pub(crate) fn refuse_join_with_blocking_change(
 }
 
 /// Refuses to replace a member with one of a minor version that no other member runs, if the others can't restart
-/// without it. `others` are their minor versions.
-pub(crate) fn refuse_replace_with_new_minor_version(planned: &Value, others: &[u64]) -> Option<Diagnostic> {
-    let minor = Version::parse(planned.known(MEMBER.version())?).ok()?.major_minor().1;
+/// without it. `other_minors` are their minor versions.
+pub(crate) fn refuse_replace_with_new_minor_version(planned: &Value, other_minors: &[u64]) -> Option<Diagnostic> {
+    let (_, minor) = Version::parse(planned.known(MEMBER.version())?).ok()?.major_minor();
     let size = prior_and_planned_cluster_size(&Value::Null, planned);
-    let have_all_answered = others.len() + 1 == size.planned_servers;
-    if !have_all_answered || others.contains(&minor) || !size.restart_must_wait_for_join(others.len(), true) {
+    let have_all_answered = other_minors.len() + 1 == size.planned_servers;
+    let join_needs_restart = true;
+    if !have_all_answered
+        || other_minors.contains(&minor)
+        || !size.restart_must_wait_for_join(other_minors.len(), join_needs_restart)
+    {
         return None;
     }
     let server = planned.known(MEMBER.server())?;
-    let other = others.first()?;
+    let other_minor = other_minors.first()?;
     Some(needs_two_applies_error(format!(
-        "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other}. It can't join until they have restarted, and \
-         without it they are too few for a rolling restart. This step changed nothing. Replace the member with `version` set to a release of 3.{other}, and \
+        "This plan replaces the member on {server} with one that runs etcd 3.{minor}, and the others run 3.{other_minor}. It can't join until they have restarted, and \
+         without it they are too few for a rolling restart. This step changed nothing. Replace the member with `version` set to a release of 3.{other_minor}, and \
          change `version` in the next apply."
     )))
 }

@@ -39,9 +39,10 @@ pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut 
     append_note(&RunNoteSubject::DeleteInCluster, RunNoteEvent::Goes);
     private.run_id_of_delete_plan = current_run_id();
     let token = cluster.known(CLUSTER.token());
-    let stays = token.is_some_and(|token| connections.cluster_session(token).shared_plan_info.plan_keeps_cluster());
+    let keeps_cluster =
+        token.is_some_and(|token| connections.cluster_session(token).shared_plan_info.plan_keeps_cluster());
     private
-        .with_flag_set_to(stays, PrivateFlag::PlanKeepsCluster)
+        .with_flag_set_to(keeps_cluster, PrivateFlag::PlanKeepsCluster)
         .with_flag_set_to(
             connections.allows_unreachable(),
             PrivateFlag::DeletePlanAllowedUnreachable,
@@ -50,12 +51,13 @@ pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut 
 
 /// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show.
 pub fn planned_cluster_outcome(cluster: &Value, private: &PrivateState) -> PlannedClusterOutcome {
-    let noted = |subject: &RunNoteSubject| last_event_in_run(private.run_id_of_delete_plan.as_deref()?, subject);
-    if noted(&note_subject_for_cluster_token(cluster)) == Some(RunNoteEvent::Goes) {
+    let last_event = |subject: &RunNoteSubject| last_event_in_run(private.run_id_of_delete_plan.as_deref()?, subject);
+    if last_event(&note_subject_for_cluster_token(cluster)) == Some(RunNoteEvent::Goes) {
         PlannedClusterOutcome::MayBeDestroyed
-    } else if noted(&note_subject_for_successor_cluster(cluster)) == Some(RunNoteEvent::Comes) {
+    } else if last_event(&note_subject_for_successor_cluster(cluster)) == Some(RunNoteEvent::Comes) {
         PlannedClusterOutcome::Unknown
-    } else if private.has_flag(PrivateFlag::PlanKeepsCluster) || noted(&RunNoteSubject::DeleteInCluster).is_some() {
+    } else if private.has_flag(PrivateFlag::PlanKeepsCluster) || last_event(&RunNoteSubject::DeleteInCluster).is_some()
+    {
         PlannedClusterOutcome::Stays
     } else {
         PlannedClusterOutcome::Unknown

@@ -14,8 +14,9 @@ use crate::plugin::value::Value;
 pub(crate) fn warn_if_cluster_shrinks_before_joins(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let before: BTreeSet<&String> = prior.known(CLUSTER.servers())?.keys().collect();
     let after: BTreeSet<&String> = planned.known(CLUSTER.servers())?.keys().collect();
-    let only_in =
-        |one: &BTreeSet<&String>, other| Vec::from_iter(one.difference(other).map(|name| name.as_str())).join(", ");
+    let only_in = |names: &BTreeSet<&String>, other_names| {
+        Vec::from_iter(names.difference(other_names).map(|name| name.as_str())).join(", ")
+    };
     let warning = SharedWarning::PlanShrinksClusterBeforeAdding {
         cluster: prior.known(CLUSTER.name())?,
         smallest_member_count: retained_server_count_if_below_quorum(&before, &after)?,
@@ -30,24 +31,24 @@ pub(crate) fn warn_if_cluster_shrinks_before_joins(prior: &Value, planned: &Valu
 pub(crate) fn add_voter_count_to_errors(
     diagnostics: Diagnostics,
     session: &ClusterSession,
-    servers: usize,
+    server_count: usize,
 ) -> Diagnostics {
     let Some(voters) = session
         .cluster_observations
         .voter_count_at_last_failed_step()
-        .filter(|voters| *voters < servers)
+        .filter(|voters| *voters < server_count)
     else {
         return diagnostics;
     };
-    let members = if voters == 1 { "member" } else { "members" };
-    let add = |mut one: Diagnostic| {
-        if one.severity == Severity::Error {
-            one.detail = format!(
-                "{}\n\nThe cluster now has {voters} voting {members}, and `servers` has {servers}.",
-                one.detail.trim_end()
+    let noun = if voters == 1 { "member" } else { "members" };
+    let add_counts = |mut diagnostic: Diagnostic| {
+        if diagnostic.severity == Severity::Error {
+            diagnostic.detail = format!(
+                "{}\n\nThe cluster now has {voters} voting {noun}, and `servers` has {server_count}.",
+                diagnostic.detail.trim_end()
             );
         }
-        one
+        diagnostic
     };
-    diagnostics.into_iter().map(add).collect()
+    diagnostics.into_iter().map(add_counts).collect()
 }

@@ -9,8 +9,8 @@ use crate::config::schema::server::SERVER;
 use crate::config::warnings::SharedWarning;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// Returns a warning that says where the data of an earlier cluster is, before an empty one is bootstrapped. `aside`
-/// has the directories by server. `None` if there are none.
+/// Returns a warning that says where the data of an earlier cluster is, before an empty one is bootstrapped. `None`
+/// if there is no such data.
 pub fn moved_aside_data_warning(
     distribution: Distribution,
     cluster: &str,
@@ -27,21 +27,25 @@ pub fn moved_aside_data_warning(
 }
 
 /// Returns advice on how to keep the cluster that is already on the servers, with `moved` or `import` blocks.
-pub fn keep_existing_cluster_advice(kind: Distribution, name: &str, servers: &BTreeMap<String, ServerModel>) -> String {
-    let cluster = kind.cluster_resource_type();
-    let member = kind.member_resource_type();
-    let each = servers.iter().fold(String::new(), |text, (name, server)| {
-        text + "    " + name + " = " + &import_arguments_hcl(server) + "\n"
-    });
-    let ssh = match servers.values().any(|server| server.ssh.is_some()) {
-        true => " If a server has an `ssh` attribute, add it to that server's entry.",
-        false => "",
+pub fn keep_existing_cluster_advice(
+    distribution: Distribution,
+    name: &str,
+    servers: &BTreeMap<String, ServerModel>,
+) -> String {
+    let cluster = distribution.cluster_resource_type();
+    let member = distribution.member_resource_type();
+    let entry = |(name, server)| format!("    {name} = {}\n", import_arguments_hcl(server));
+    let entries: String = servers.iter().map(entry).collect();
+    let ssh_advice = if servers.values().any(|server| server.ssh.is_some()) {
+        " If a server has an `ssh` attribute, add it to that server's entry."
+    } else {
+        ""
     };
     format!(
         "\n\nIf the Terraform addresses of the cluster's resources changed, write a `moved` block for each resource, and apply:\n\nmoved {{\n  from \
          = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   = {member}.<new>\n}}\nmoved {{\n  from \
-         = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nIf the Terraform state was lost, import the cluster: write these blocks, and apply.{ssh} \
-         See the guide \"Import and adoption\".\n\nlocals {{\n  to_import = {{\n{each}  }}\n}}\nimport {{\n  to = {cluster}.<label>\n  id = \
+         = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\nIf the Terraform state was lost, import the cluster: write these blocks, and apply.{ssh_advice} \
+         See the guide \"Import and adoption\".\n\nlocals {{\n  to_import = {{\n{entries}  }}\n}}\nimport {{\n  to = {cluster}.<label>\n  id = \
          jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\nimport {{\n  for_each = local.to_import\n  to       = \
          {member}.<label>[each.key]\n  id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
     )
@@ -49,8 +53,9 @@ pub fn keep_existing_cluster_advice(kind: Distribution, name: &str, servers: &BT
 
 /// Renders the arguments of an `etcd_server` as an HCL object for an import ID.
 fn import_arguments_hcl(server: &ServerModel) -> String {
-    let text = |name: Field<String>, value: &str| Some(format!("{name} = {value:?}"));
-    let port = |name: Field<i64>, port: u16, usual: i64| (i64::from(port) != usual).then(|| format!("{name} = {port}"));
+    let text = |field: Field<String>, value: &str| Some(format!("{field} = {value:?}"));
+    let port =
+        |field: Field<i64>, port: u16, default: i64| (i64::from(port) != default).then(|| format!("{field} = {port}"));
     let egress = server.egress_addresses.as_ref();
     let arguments = [
         text(SERVER.network(), &server.network),

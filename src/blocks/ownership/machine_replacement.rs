@@ -16,46 +16,51 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::MachineReplacementDiagnostic;
 
-/// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it. `down` queries the
-/// members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
+/// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it. `down_members` queries
+/// the members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
 /// members.
 pub async fn check_replacements_keep_quorum(
     session: &ClusterSession,
     prior: &Value,
     planned: &Value,
-    down: impl Future<Output = Vec<DownMember>>,
+    down_members: impl Future<Output = Vec<DownMember>>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
     let machines: BTreeMap<String, MachinePlan> = prior
         .known(CLUSTER.servers())
         .into_iter()
         .flatten()
-        .map(|(name, before)| match after.is_unknown() {
-            true => (name.clone(), MachinePlan::MayBeReplaced),
-            false => (name.clone(), infer_machine_replacement(before, after.entry(name))),
+        .map(|(name, before)| {
+            if after.is_unknown() {
+                (name.clone(), MachinePlan::MayBeReplaced)
+            } else {
+                (name.clone(), infer_machine_replacement(before, after.entry(name)))
+            }
         })
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-    let protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
-    let mut absent = session.cluster_observations.unavailable_servers();
-    let replaces = machines
+    let is_protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
+    let mut unavailable_servers = session.cluster_observations.unavailable_servers();
+    let may_replace = machines
         .values()
-        .any(|one| matches!(one, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
+        .any(|plan| matches!(plan, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
     // The plan within an apply has no refresh, and comes after the machines were replaced.
-    if let Some(absent) = absent.as_mut().filter(|_| replaces) {
-        let reached = down
+    if may_replace && let Some(unavailable_servers) = &mut unavailable_servers {
+        let reachable_members = down_members
             .await
             .into_iter()
-            .filter(|one| one.state != MemberState::Unreachable);
-        absent.with_member_down = reached
-            .map(|one| one.server)
-            .filter(|name| !absent.without_data.contains(name))
+            .filter(|member| member.state != MemberState::Unreachable);
+        unavailable_servers.with_member_down = reachable_members
+            .map(|member| member.server)
+            .filter(|name| !unavailable_servers.without_data.contains(name))
             .collect();
     }
-    let finding = find_quorum_risk(&machines, &absent.unwrap_or_default()).map(|risk| {
-        match risk.quorum_loss_is_certain && protected {
-            true => MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk },
-            false => MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk },
+
+    let finding = find_quorum_risk(&machines, &unavailable_servers.unwrap_or_default()).map(|risk| {
+        if risk.quorum_loss_is_certain && is_protected {
+            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk }
+        } else {
+            MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk }
         }
     });
     finding.into_iter().map(Diagnostic::from).collect()
@@ -71,19 +76,21 @@ fn infer_machine_replacement(before: &Value, after: &Value) -> MachinePlan {
     if has_another_instance_id(before, after) {
         return MachinePlan::Replaced;
     }
+
     // A change that the user has written down explains why the server is looked at again.
-    let is_written = |place| after.get(place).is_wholly_known() && after.get(place) != before.get(place);
+    let has_known_change = |field| after.get(field).is_wholly_known() && after.get(field) != before.get(field);
     let addresses = [SERVER.private_address(), SERVER.public_address(), SERVER.ssh().host()];
-    let unknown = addresses.iter().any(|address| after.get(address).is_unknown());
+    let has_unknown_address = addresses.iter().any(|address| after.get(address).is_unknown());
     // So does a first `instance_id`. After an import, the state has no revision to compare with.
     let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
     let is_explained = is_first_id
         || before.get(SERVER.machine_revision()).is_null()
-        || address_and_host_key_attributes().into_iter().any(is_written);
-    let unexplained = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
-    match unknown || unexplained {
-        true => MachinePlan::MayBeReplaced,
-        false => MachinePlan::Stays,
+        || address_and_host_key_attributes().into_iter().any(has_known_change);
+    let has_unexplained_revision = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
+    if has_unknown_address || has_unexplained_revision {
+        MachinePlan::MayBeReplaced
+    } else {
+        MachinePlan::Stays
     }
 }
 
@@ -99,34 +106,41 @@ pub enum ServerContentsAtRefresh {
 }
 
 /// Records for the plan which servers are unreachable or have no member data, and warns of new machines in a cluster
-/// that still has data. Servers in `unwritten` never got any files, and cause no warning.
+/// that still has data. Servers in `unwritten_servers` never got any files, and cause no warning.
 pub fn record_unavailable_servers<'a>(
     session: &ClusterSession,
     state: &Value,
-    unwritten: &BTreeSet<String>,
+    unwritten_servers: &BTreeSet<String>,
     machines: impl Iterator<Item = (&'a str, ServerContentsAtRefresh)>,
 ) -> Diagnostics {
-    let mut absent = UnavailableServers::default();
-    let mut servers = Vec::new();
-    for (name, holds) in machines {
-        match holds {
-            ServerContentsAtRefresh::Unreachable => absent.unreachable.insert(name.to_owned()),
+    let mut unavailable_servers = UnavailableServers::default();
+    let mut new_machines = Vec::new();
+    for (name, contents) in machines {
+        match contents {
+            ServerContentsAtRefresh::Unreachable => unavailable_servers.unreachable.insert(name.to_owned()),
             ServerContentsAtRefresh::NoClusterFiles | ServerContentsAtRefresh::ClusterFilesWithoutData => {
-                absent.without_data.insert(name.to_owned())
+                unavailable_servers.without_data.insert(name.to_owned())
             }
             ServerContentsAtRefresh::MemberData => continue,
         };
-        if holds == ServerContentsAtRefresh::NoClusterFiles && !unwritten.contains(name) {
-            servers.push(name);
+        if contents == ServerContentsAtRefresh::NoClusterFiles && !unwritten_servers.contains(name) {
+            new_machines.push(name);
         }
     }
-    session.cluster_observations.record_unavailable_servers(absent);
-    if servers.is_empty()
+    session
+        .cluster_observations
+        .record_unavailable_servers(unavailable_servers);
+    if new_machines.is_empty()
         || !is_bootstrapped_in_state(state)
         || session.cluster_observations.bootstrapped_cluster_lost_all_data()
     {
         return Diagnostics::new();
     }
+
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();
-    Diagnostic::from(MachineReplacementDiagnostic::MachinesAreNew { cluster, servers }).into()
+    Diagnostic::from(MachineReplacementDiagnostic::MachinesAreNew {
+        cluster,
+        servers: new_machines,
+    })
+    .into()
 }

@@ -47,16 +47,22 @@ impl<'a> MemberApplyRequest<'a> {
     /// `has_started` is true of its outcome.
     pub async fn run_while_recorded_as_owner<T>(
         &self,
-        resource: String,
+        resource_key: String,
         work: impl Future<Output = T>,
         has_started: fn(&T) -> bool,
     ) -> T {
-        let creating = self.prior_state.is_null().then(|| {
-            ProvisionalOwnerGuard::new(self.connections, resource, self.ownership_claim.terraform_object_id())
+        let guard = self.prior_state.is_null().then(|| {
+            ProvisionalOwnerGuard::new(
+                self.connections,
+                resource_key,
+                self.ownership_claim.terraform_object_id(),
+            )
         });
         let outcome = work.await;
-        if let Some(creating) = creating.filter(|_| has_started(&outcome)) {
-            creating.commit();
+        if let Some(guard) = guard
+            && has_started(&outcome)
+        {
+            guard.commit();
         }
         outcome
     }

@@ -5,7 +5,7 @@ use super::bootstrap_status::{
     bootstrapped_per_state_or_refresh, is_bootstrapped_in_state, refresh_found_all_data_lost,
     with_known_bootstrap_phase,
 };
-use super::terraform_objects::refuse_if_at_two_terraform_addresses;
+use super::terraform_objects::{ObjectPlan, refuse_if_at_two_terraform_addresses};
 use crate::config::field::Field;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals::SharedRefusal;
@@ -23,27 +23,27 @@ use crate::plugin::value::Value;
 pub const UNTAINT_ADVICE: &str =
     " If Terraform replaces the cluster because it is tainted, run `terraform untaint` for this resource, and apply.";
 
-fn run_note_subject(kind: ClusterResourceTypes, cluster: PlannedCluster) -> RunNoteSubject {
-    let resource_type = kind.cluster_resource_type.to_owned();
+fn run_note_subject(types: ClusterResourceTypes, cluster: PlannedCluster) -> RunNoteSubject {
+    let resource_type = types.cluster_resource_type.to_owned();
     RunNoteSubject::Cluster { resource_type, cluster }
 }
 
 /// Records that this plan creates or deletes `cluster`. Returns a cluster on the same servers to which another provider
 /// alias does the opposite.
 fn record_plan_and_find_alias_conflict(
-    kind: ClusterResourceTypes,
+    types: ClusterResourceTypes,
     event: RunNoteEvent,
     cluster: &PlannedCluster,
 ) -> Option<PlannedCluster> {
-    match run_notes::append_note_and_find_opposite_plan(&run_note_subject(kind, cluster.clone()), event)? {
+    match run_notes::append_note_and_find_opposite_plan(&run_note_subject(types, cluster.clone()), event)? {
         RunNoteSubject::Cluster { cluster, .. } => Some(cluster),
         _ => None,
     }
 }
 
 /// Records that the cluster was created or deleted, so that the notes of this run's plan no longer count.
-pub fn mark_applied_in_run_notes(kind: ClusterResourceTypes, block: &Value) {
-    run_notes::append_note(&run_note_subject(kind, to_planned_cluster(block)), RunNoteEvent::Done);
+pub fn mark_applied_in_run_notes(types: ClusterResourceTypes, block: &Value) {
+    run_notes::append_note(&run_note_subject(types, to_planned_cluster(block)), RunNoteEvent::Done);
 }
 
 #[derive(Clone, Copy)]
@@ -68,19 +68,19 @@ pub const K3S_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
 };
 
 fn to_planned_cluster(block: &Value) -> PlannedCluster {
-    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
+    let text = |block: &Value, field: Field<String>| block.known(field).map(str::to_owned);
     let servers = block.known(CLUSTER.servers());
-    let places = servers
+    let locations = servers
         .into_iter()
         .flat_map(|servers| servers.values())
         .flat_map(|server| {
-            let private = text(server, SERVER.network()).zip(text(server, SERVER.private_address()));
-            let private = private.map(|(network, address)| format!("{network} {address}"));
-            [private, text(server, SERVER.public_address())]
+            let private_location = text(server, SERVER.network()).zip(text(server, SERVER.private_address()));
+            let private_location = private_location.map(|(network, address)| format!("{network} {address}"));
+            [private_location, text(server, SERVER.public_address())]
         });
     PlannedCluster {
         name: text(block, CLUSTER.name()).unwrap_or_default(),
-        server_locations: places.flatten().collect(),
+        server_locations: locations.flatten().collect(),
     }
 }
 
@@ -88,17 +88,17 @@ fn to_planned_cluster(block: &Value) -> PlannedCluster {
 /// cluster, or one cluster at two Terraform addresses.
 pub fn record_and_check_planned_delete(
     connections: &Connections,
-    kind: ClusterResourceTypes,
+    types: ClusterResourceTypes,
     prior: &Value,
 ) -> Diagnostics {
     let prior = &with_known_bootstrap_phase(
         prior,
-        bootstrapped_per_state_or_refresh(connections, prior, kind.token_or_id_attribute),
+        bootstrapped_per_state_or_refresh(connections, prior, types.token_or_id_attribute),
     );
-    let mut diagnostics = refuse_cluster_at_two_addresses(connections, kind, prior, true);
+    let mut diagnostics = refuse_cluster_at_two_addresses(connections, types, prior, ObjectPlan::Delete);
     let cluster = to_planned_cluster(prior);
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
-        let resource_type = kind.cluster_resource_type;
+        let resource_type = types.cluster_resource_type;
         let cluster_name = &cluster.name;
         diagnostics.push(
             SharedRefusal::ClusterDeletionProtected {
@@ -108,18 +108,19 @@ pub fn record_and_check_planned_delete(
             .into(),
         );
     }
-    if cluster_has_data(connections, kind, prior) {
-        let new = connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
-            clusters.record_destroy_and_find_successor(cluster_token(kind, prior), cluster.clone())
+    if cluster_has_data(connections, types, prior) {
+        let successor = connections.with_planned_clusters(types.cluster_resource_type, |clusters| {
+            clusters.record_destroy_and_find_successor(cluster_token(types, prior), cluster.clone())
         });
-        let elsewhere = record_plan_and_find_alias_conflict(kind, RunNoteEvent::Goes, &cluster);
+        let alias_conflict = record_plan_and_find_alias_conflict(types, RunNoteEvent::Goes, &cluster);
         diagnostics.extend(
-            new.flatten()
-                .or(elsewhere)
-                .map(|new| replaced_by_empty_cluster_refusal(kind, &cluster, &new)),
+            successor
+                .flatten()
+                .or(alias_conflict)
+                .map(|successor| replaced_by_empty_cluster_refusal(types, &cluster, &successor)),
         );
     }
-    if let Some(token) = prior.known(kind.token_or_id_attribute) {
+    if let Some(token) = prior.known(types.token_or_id_attribute) {
         connections
             .cluster_session(token)
             .shared_plan_info
@@ -131,62 +132,65 @@ pub fn record_and_check_planned_delete(
 /// Records that the plan creates or keeps a cluster, and returns its refusals. For a replacement, Terraform plans both.
 pub fn record_and_check_create_or_keep(
     connections: &Connections,
-    kind: ClusterResourceTypes,
+    types: ClusterResourceTypes,
     prior: &Value,
     planned_block: &Value,
 ) -> Diagnostics {
     if !prior.is_null() {
-        if cluster_has_data(connections, kind, prior) {
-            connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
-                clusters.record_retained_cluster(cluster_token(kind, prior), to_planned_cluster(prior))
+        if cluster_has_data(connections, types, prior) {
+            connections.with_planned_clusters(types.cluster_resource_type, |clusters| {
+                clusters.record_retained_cluster(cluster_token(types, prior), to_planned_cluster(prior))
             });
         }
-        return refuse_cluster_at_two_addresses(connections, kind, prior, false);
+        return refuse_cluster_at_two_addresses(connections, types, prior, ObjectPlan::CreateOrKeep);
     }
-    let new = to_planned_cluster(planned_block);
-    let old = connections.with_planned_clusters(kind.cluster_resource_type, |clusters| {
-        clusters.record_create_and_find_predecessor(new.clone())
+    let cluster = to_planned_cluster(planned_block);
+    let predecessor = connections.with_planned_clusters(types.cluster_resource_type, |clusters| {
+        clusters.record_create_and_find_predecessor(cluster.clone())
     });
-    let elsewhere = record_plan_and_find_alias_conflict(kind, RunNoteEvent::Comes, &new);
-    let old = old.flatten().or(elsewhere);
-    old.map(|old| replaced_by_empty_cluster_refusal(kind, &old, &new))
+    let alias_conflict = record_plan_and_find_alias_conflict(types, RunNoteEvent::Comes, &cluster);
+    let predecessor = predecessor.flatten().or(alias_conflict);
+    predecessor
+        .map(|predecessor| replaced_by_empty_cluster_refusal(types, &predecessor, &cluster))
         .into_iter()
         .collect()
 }
 
-fn cluster_has_data(connections: &Connections, kind: ClusterResourceTypes, prior: &Value) -> bool {
-    is_bootstrapped_in_state(prior) && !refresh_found_all_data_lost(connections, prior, kind.token_or_id_attribute)
+fn cluster_has_data(connections: &Connections, types: ClusterResourceTypes, prior: &Value) -> bool {
+    is_bootstrapped_in_state(prior) && !refresh_found_all_data_lost(connections, prior, types.token_or_id_attribute)
 }
 
 /// Refuses a plan that keeps the cluster, and deletes it at another address.
 fn refuse_cluster_at_two_addresses(
     connections: &Connections,
-    kind: ClusterResourceTypes,
+    types: ClusterResourceTypes,
     prior: &Value,
-    is_delete: bool,
+    plan: ObjectPlan,
 ) -> Diagnostics {
-    let name = format!("cluster {}", to_planned_cluster(prior).name);
-    let resource = format!("{} {}", kind.cluster_resource_type, cluster_token(kind, prior));
+    let description = format!("cluster {}", to_planned_cluster(prior).name);
+    let resource_key = format!("{} {}", types.cluster_resource_type, cluster_token(types, prior));
     refuse_if_at_two_terraform_addresses(
         connections,
-        (kind.cluster_resource_type, &name),
-        (&resource, &PrivateState::default()),
-        is_delete,
+        types.cluster_resource_type,
+        &description,
+        &resource_key,
+        &PrivateState::default(),
+        plan,
     )
 }
 
-fn cluster_token(kind: ClusterResourceTypes, block: &Value) -> &str {
-    block.known(kind.token_or_id_attribute).unwrap_or_default()
+fn cluster_token(types: ClusterResourceTypes, block: &Value) -> &str {
+    block.known(types.token_or_id_attribute).unwrap_or_default()
 }
 
 fn replaced_by_empty_cluster_refusal(
-    kind: ClusterResourceTypes,
+    types: ClusterResourceTypes,
     old: &PlannedCluster,
     new: &PlannedCluster,
 ) -> Diagnostic {
     SharedRefusal::WouldReplaceClusterByEmptyOne {
-        cluster_resource_type: kind.cluster_resource_type,
-        member_resource_type: kind.member_resource_type,
+        cluster_resource_type: types.cluster_resource_type,
+        member_resource_type: types.member_resource_type,
         old_name: &old.name,
         new_name: &new.name,
     }

@@ -12,6 +12,13 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
+/// What a plan does with a Terraform object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ObjectPlan {
+    CreateOrKeep,
+    Delete,
+}
+
 /// Describes a resource type for members, `etcd_member` or `etcd_k3s_server`, for the ownership checks of its plans.
 pub struct MemberResourceType {
     /// The name of the resource type.
@@ -37,19 +44,21 @@ impl MemberResourceType {
             );
             return (private.encode(), Diagnostics::new());
         }
-        let twice = self.refuse_if_at_two_terraform_addresses(connections, prior, &private, false);
+
+        let refusals =
+            self.refuse_if_at_two_terraform_addresses(connections, prior, &private, ObjectPlan::CreateOrKeep);
         // Only an object that stays is planned this way: a deposed object never is.
-        if let (Some(cluster), Some(server), Some(newest)) = (
+        if let (Some(token), Some(server), Some(newest_objects)) = (
             self.cluster_token(prior),
             prior.known(MEMBER.server()),
             connections.newest_terraform_objects(),
         ) {
-            newest.record_owner(
-                &(self.make_key_in_process)(cluster, server),
+            newest_objects.record_owner(
+                &(self.make_key_in_process)(token, server),
                 PrivateState::decode(&private).terraform_object_id,
             );
         }
-        (private, twice)
+        (private, refusals)
     }
 
     /// Returns the private state and the refusals for a plan that deletes a member. The private state tells the delete
@@ -60,7 +69,7 @@ impl MemberResourceType {
         prior: &Value,
         private: &[u8],
     ) -> (PrivateState, Diagnostics) {
-        let twice = self.refuse_if_at_two_terraform_addresses(connections, prior, private, true);
+        let refusals = self.refuse_if_at_two_terraform_addresses(connections, prior, private, ObjectPlan::Delete);
         let plan = match self.cluster_token(prior) {
             Some(token) => {
                 connections
@@ -75,7 +84,7 @@ impl MemberResourceType {
             connections.allows_unreachable(),
             PrivateFlag::DeletePlanAllowedUnreachable,
         );
-        (private.with_cluster_plan_flags(plan), twice)
+        (private.with_cluster_plan_flags(plan), refusals)
     }
 
     fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
@@ -88,39 +97,40 @@ impl MemberResourceType {
         connections: &Connections,
         prior: &Value,
         private: &[u8],
-        is_delete: bool,
+        plan: ObjectPlan,
     ) -> Diagnostics {
-        let Some((cluster, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
+        let Some((token, server)) = self.cluster_token(prior).zip(prior.known(MEMBER.server())) else {
             return Diagnostics::new();
         };
-        let resource = (self.make_key_in_process)(cluster, server);
+        let resource_key = (self.make_key_in_process)(token, server);
         let private = PrivateState::decode(private);
-        let name = format!("member {server}");
-        refuse_if_at_two_terraform_addresses(connections, (self.type_name, &name), (&resource, &private), is_delete)
+        let description = format!("member {server}");
+        refuse_if_at_two_terraform_addresses(connections, self.type_name, &description, &resource_key, &private, plan)
     }
 }
 
-/// Refuses a plan that keeps an object at one Terraform address, and deletes it at another one. `block` is its resource
-/// type, and `name` describes it to the user.
+/// Refuses a plan that keeps an object at one Terraform address, and deletes it at another one.
 pub fn refuse_if_at_two_terraform_addresses(
     connections: &Connections,
-    (resource_type, resource_description): (&str, &str),
-    (resource, private): (&str, &PrivateState),
-    is_delete: bool,
+    resource_type: &str,
+    resource_description: &str,
+    resource_key: &str,
+    private: &PrivateState,
+    plan: ObjectPlan,
 ) -> Diagnostics {
-    let object = private.terraform_object_id.as_ref();
-    let elsewhere = record_plan_and_detect_alias_duplicate(
-        resource,
-        private.has_flag(PrivateFlag::UnchangedSinceImport),
-        is_delete,
-    );
-    let newest = connections.newest_terraform_objects();
-    let Some(newest) =
-        newest.filter(|newest| newest.record_plan_and_is_kept_and_deleted(resource, object, is_delete) || elsewhere)
-    else {
+    let object_id = private.terraform_object_id.as_ref();
+    let is_delete = plan == ObjectPlan::Delete;
+    let is_imported = private.has_flag(PrivateFlag::UnchangedSinceImport);
+    let conflicts_with_alias = record_plan_and_detect_alias_duplicate(resource_key, is_imported, is_delete);
+    let Some(newest_objects) = connections.newest_terraform_objects() else {
         return Diagnostics::new();
     };
-    if newest.forget_plans_of_earlier_runs() {
+    let conflicts_in_process = newest_objects.record_plan_and_is_kept_and_deleted(resource_key, object_id, is_delete);
+    if !conflicts_in_process && !conflicts_with_alias {
+        return Diagnostics::new();
+    }
+
+    if newest_objects.forget_plans_of_earlier_runs() {
         // The run before this one changed nothing, so its end was not noticed.
         connections.reset_for_new_terraform_run();
         return Diagnostics::new();
@@ -135,17 +145,17 @@ pub fn refuse_if_at_two_terraform_addresses(
 /// Records that this plan keeps or deletes an object. Returns whether another provider alias does the opposite to a
 /// second object of the same entity, of which exactly one was imported. Without that condition, the other process may
 /// have planned the same object in an earlier run of `terraform test`.
-fn record_plan_and_detect_alias_duplicate(resource: &str, imported: bool, is_delete: bool) -> bool {
-    let twins = RunNoteSubject::Twins {
-        resource_key: resource.to_owned(),
-        imported_object_is_kept: imported != is_delete,
+fn record_plan_and_detect_alias_duplicate(resource_key: &str, is_imported: bool, is_delete: bool) -> bool {
+    let subject = RunNoteSubject::Twins {
+        resource_key: resource_key.to_owned(),
+        imported_object_is_kept: is_imported != is_delete,
     };
     if run_notes::this_process_has_refreshed() {
-        return run_notes::append_note_and_find_opposite_plan(&twins, RunNoteEvent::from_is_delete(is_delete))
+        return run_notes::append_note_and_find_opposite_plan(&subject, RunNoteEvent::from_is_delete(is_delete))
             .is_some();
     }
     // This process applies or destroys, so the plan before it is over.
-    run_notes::append_note(&twins, RunNoteEvent::Done);
+    run_notes::append_note(&subject, RunNoteEvent::Done);
     false
 }
 
@@ -159,11 +169,11 @@ pub struct ProvisionalOwnerGuard<'a> {
 }
 
 impl<'a> ProvisionalOwnerGuard<'a> {
-    /// Records `object` as the owner of the entity in this process.
-    pub fn new(connections: &'a Connections, key_in_process: String, object: &TerraformObjectId) -> Self {
+    /// Records `object_id` as the owner of the entity in this process.
+    pub fn new(connections: &'a Connections, key_in_process: String, object_id: &TerraformObjectId) -> Self {
         let previous_owner = connections
             .newest_terraform_objects()
-            .and_then(|newest| newest.record_owner(&key_in_process, Some(object.clone())));
+            .and_then(|newest_objects| newest_objects.record_owner(&key_in_process, Some(object_id.clone())));
         Self {
             connections,
             key_in_process,
@@ -181,9 +191,9 @@ impl<'a> ProvisionalOwnerGuard<'a> {
 impl Drop for ProvisionalOwnerGuard<'_> {
     fn drop(&mut self) {
         if !self.committed
-            && let Some(newest) = self.connections.newest_terraform_objects()
+            && let Some(newest_objects) = self.connections.newest_terraform_objects()
         {
-            newest.restore_previous_owner(&self.key_in_process, self.previous_owner.take());
+            newest_objects.restore_previous_owner(&self.key_in_process, self.previous_owner.take());
         }
     }
 }

@@ -6,18 +6,23 @@ use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::SharedWarning;
 use crate::core::membership::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::store::PruneResult;
 use crate::store::destination::SnapshotDestination;
 use crate::store::store_selection::Stores;
 
 /// Renders the error of a failed snapshot as a diagnostic: at `path` or `directory` if the file could not be written,
 /// and else at `cluster`.
-pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &SnapshotDestination) -> Diagnostic {
-    let at = match (error, place) {
+pub fn snapshot_failed_error(
+    error: &TakeSnapshotError,
+    cluster: &str,
+    destination: &SnapshotDestination,
+) -> Diagnostic {
+    let path = match (error, destination) {
         (TakeSnapshotError::WriteFailed { .. }, SnapshotDestination::File(_)) => SNAPSHOT.path().to_path(),
         (TakeSnapshotError::WriteFailed { .. }, SnapshotDestination::Directory(_)) => SNAPSHOT.directory().to_path(),
         _ => SNAPSHOT.cluster().to_path(),
     };
-    let detail = match place {
+    let detail = match destination {
         // The store may have accepted the upload, and then failed to confirm it.
         SnapshotDestination::File(file) if !Stores::default().store_for_path(file).is_on_local_disk() => {
             format!("{error}. Nothing was deleted.")
@@ -39,7 +44,7 @@ pub fn snapshot_failed_error(error: &TakeSnapshotError, cluster: &str, place: &S
             capitalize(&detail)
         },
     )
-    .at(at)
+    .at(path)
     .with_default_code(code)
 }
 
@@ -50,24 +55,21 @@ fn capitalize(text: &str) -> String {
     })
 }
 
-/// The warnings after a snapshot was stored: that it may be stale, and that old snapshots were not deleted. `pruned` is
-/// the outcome of the retention.
-pub fn stored_snapshot_warnings(
-    taken: &TakenSnapshot,
-    pruned: &std::io::Result<crate::store::PruneResult>,
-) -> Diagnostics {
-    let old = taken
+/// The warnings after a snapshot was stored: that it may be stale, and that old snapshots were not deleted.
+/// `prune_result` is the outcome of the retention.
+pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io::Result<PruneResult>) -> Diagnostics {
+    let stale_warning = snapshot
         .member_had_no_leader
         .then_some(SharedWarning::SnapshotFromMemberWithoutLeader {
-            member: &taken.source_server,
-            revision: taken.snapshot_info.revision,
+            member: &snapshot.source_server,
+            revision: snapshot.snapshot_info.revision,
         });
-    let new_snapshot_file = &taken.file;
-    let stay = match pruned {
-        Ok(pruned) => {
-            (pruned.earlier_cluster_snapshots_kept > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
+    let new_snapshot_file = &snapshot.file;
+    let retention_warning = match prune_result {
+        Ok(prune_result) => {
+            (prune_result.earlier_cluster_snapshots_kept > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
                 new_snapshot_file,
-                kept_count: pruned.earlier_cluster_snapshots_kept,
+                kept_count: prune_result.earlier_cluster_snapshots_kept,
             })
         }
         Err(error) => Some(SharedWarning::PruningOldSnapshotsFailed {
@@ -75,5 +77,9 @@ pub fn stored_snapshot_warnings(
             error,
         }),
     };
-    old.into_iter().chain(stay).map(Diagnostic::from).collect()
+    stale_warning
+        .into_iter()
+        .chain(retention_warning)
+        .map(Diagnostic::from)
+        .collect()
 }

@@ -12,25 +12,27 @@ use crate::store::store_selection::Stores;
 pub fn bucket_encryption_warning(bucket_location: &str, prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_plain = |block: &Value| block.as_map().is_some() && block.get(SNAPSHOT.age_recipients()).is_null();
     let plaintext = planned.get(SNAPSHOT.plaintext());
-    match is_plain(planned) {
-        true if plaintext.is_unknown() || planned.known(SNAPSHOT.plaintext()) == Some(true) => None,
-        true => Some(SharedWarning::BucketSnapshotsNotEncrypted { bucket_location }.into()),
-        false => is_plain(prior).then(|| SharedWarning::UnencryptedSnapshotsRemain { bucket_location }.into()),
+    if !is_plain(planned) {
+        return is_plain(prior).then(|| SharedWarning::UnencryptedSnapshotsRemain { bucket_location }.into());
     }
+    if plaintext.is_unknown() || planned.known(SNAPSHOT.plaintext()) == Some(true) {
+        return None;
+    }
+    Some(SharedWarning::BucketSnapshotsNotEncrypted { bucket_location }.into())
 }
 
 /// The warning about unencrypted snapshots in a bucket, for the resource or the action `etcd_snapshot`. `None` for a
 /// local destination.
 pub fn snapshot_encryption_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     fn bucket_location(block: &Value) -> Option<&str> {
-        let place = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));
-        place.filter(|place| !Stores::default().store_for_path(place).is_on_local_disk())
+        let location = block.known(SNAPSHOT.path()).or(block.known(SNAPSHOT.directory()));
+        location.filter(|location| !Stores::default().store_for_path(location).is_on_local_disk())
     }
-    let place = bucket_location(planned)?;
-    let prior = if bucket_location(prior) == Some(place) {
+    let location = bucket_location(planned)?;
+    let prior = if bucket_location(prior) == Some(location) {
         prior
     } else {
         &Value::Null
     };
-    Some(bucket_encryption_warning(place, prior, planned)?.at(SNAPSHOT.age_recipients()))
+    Some(bucket_encryption_warning(location, prior, planned)?.at(SNAPSHOT.age_recipients()))
 }

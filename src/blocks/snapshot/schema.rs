@@ -59,32 +59,33 @@ pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
     let path = config.get(SNAPSHOT.path());
     let directory = config.get(SNAPSHOT.directory());
     let keep = config.get(SNAPSHOT.keep());
-    let mut wrong = |attribute: Field, text: &str| {
-        diagnostics.push(Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute));
+    let mut reject = |attribute: Field, detail: &str| {
+        diagnostics.push(Diagnostic::error(format!("Invalid {attribute}"), detail).at(attribute));
     };
     match (path.is_null(), directory.is_null()) {
-        (true, true) => wrong(
+        (true, true) => reject(
             SNAPSHOT.path().untyped(),
             "Set either `path` or `directory` to say where the snapshot is stored.",
         ),
-        (false, false) => wrong(
+        (false, false) => reject(
             SNAPSHOT.directory().untyped(),
             "Only one of path and directory can be set.",
         ),
         _ => {}
     }
     if !path.is_null() && !config.get(SNAPSHOT.max_age()).is_null() {
-        wrong(
+        reject(
             SNAPSHOT.max_age().untyped(),
             "`max_age` works only with `directory`, since `path` holds a single snapshot.",
         );
     }
+
     let is_local = path
         .as_str()
         .or(directory.as_str())
         .is_some_and(|path| Stores::default().store_for_path(path).is_on_local_disk());
     if is_local && config.known(SNAPSHOT.age_recipients()).is_some() {
-        wrong(
+        reject(
             SNAPSHOT.age_recipients().untyped(),
             "Only snapshots in a bucket can be encrypted. Use a path that begins with s3://, or remove `age_recipients`.",
         );
@@ -93,13 +94,13 @@ pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
         .as_str()
         .is_some_and(|path| Stores::default().store_for_path(path).is_directory_path(path))
     {
-        wrong(
+        reject(
             SNAPSHOT.path().untyped(),
             "`path` names a directory. Use `directory` instead.",
         );
     }
     if !path.is_null() && !keep.is_null() && !keep.is_unknown() {
-        wrong(
+        reject(
             SNAPSHOT.keep().untyped(),
             "`keep` works only with `directory`, since `path` holds a single snapshot.",
         );
@@ -108,19 +109,19 @@ pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
 
 pub fn validate(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let named = cluster_without_mocked_ports(config.get(SNAPSHOT.cluster()));
-    let topology = cluster::topology(&named, &SNAPSHOT.cluster().to_path(), &mut diagnostics);
+    let cluster_value = cluster_without_mocked_ports(config.get(SNAPSHOT.cluster()));
+    let topology = cluster::topology(&cluster_value, &SNAPSHOT.cluster().to_path(), &mut diagnostics);
     validate_destination(config, &mut diagnostics);
 
     if let (Some(topology), Some(member)) = (topology, config.known(SNAPSHOT.member()))
         && topology.find_server(member).is_err()
     {
         let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-        let text = format!(
+        let detail = format!(
             "The cluster has no server {member:?}. Its servers are: {}.",
             names.join(", ")
         );
-        diagnostics.push(Diagnostic::error("No such server in the cluster", text).at(SNAPSHOT.member()));
+        diagnostics.push(Diagnostic::error("No such server in the cluster", detail).at(SNAPSHOT.member()));
     }
     diagnostics
 }
@@ -129,8 +130,8 @@ pub fn validate(config: &Value) -> Diagnostics {
 /// requested member changes.
 pub fn needs_new_snapshot(prior: &Value, planned: &Value, config: &Value) -> bool {
     let differs = |field: Field| prior.get(field) != planned.get(field);
-    let other_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().untyped());
-    let decisive = [
+    let changes_member = !config.get(SNAPSHOT.member()).is_null() && differs(SNAPSHOT.member().untyped());
+    let trigger_fields = [
         SNAPSHOT.path().untyped(),
         SNAPSHOT.directory().untyped(),
         SNAPSHOT.triggers().untyped(),
@@ -138,7 +139,7 @@ pub fn needs_new_snapshot(prior: &Value, planned: &Value, config: &Value) -> boo
         SNAPSHOT.cluster().name().untyped(),
         SNAPSHOT.cluster().token().untyped(),
     ];
-    decisive.into_iter().any(differs) || other_member
+    trigger_fields.into_iter().any(differs) || changes_member
 }
 
 #[cfg(test)]

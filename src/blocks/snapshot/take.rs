@@ -120,71 +120,94 @@ impl SnapshotJob<'_> {
     /// [`TakeSnapshotError`].
     pub async fn run(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         tokio::select! {
-            taken = self.take_from_best_member() => taken,
+            result = self.take_from_best_member() => result,
             () = self.stop_token.cancelled() => Err(TakeSnapshotError::Interrupted),
         }
     }
 
     async fn take_from_best_member(&self) -> Result<TakenSnapshot, TakeSnapshotError> {
         let etcd_client =
-            client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT).await;
-        let etcd_client = etcd_client.map_err(TakeSnapshotError::NoMemberReachable)?;
+            client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT)
+                .await
+                .map_err(TakeSnapshotError::NoMemberReachable)?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let found = match self.requested_source_server {
+        let (member, api, status) = self
+            .choose_source(&responses)
+            .await
+            .map_err(TakeSnapshotError::NoSuitableMember)?;
+        (self.on_progress)(SnapshotProgress::SourceMemberChosen(member));
+        tracing::info!("{member}: sending a snapshot");
+        self.take_from(member, api, status).await
+    }
+
+    /// Chooses the member that sends the snapshot. One whose data differs from that of the others counts as corrupt.
+    async fn choose_source<'r>(
+        &self,
+        responses: &'r [data_comparison::RespondingMember],
+    ) -> Result<&'r data_comparison::RespondingMember, SnapshotRefusal> {
+        let current_divergence = match self.requested_source_server {
             Some(_) => None,
             None => {
                 data_comparison::compare_responding_voters(
-                    &responses,
+                    responses,
                     &self.cluster.name,
                     Distribution::Etcd,
-                    servers.len(),
+                    self.topology.servers().len(),
                 )
                 .await
             }
         };
         // An earlier step of this apply may have seen more members. A member that was replaced since has another ID.
-        let earlier = self
+        let earlier_divergence = self
             .connections
             .cluster_session(self.cluster.token())
             .cluster_observations
             .data_divergence();
         let is_suspect = |status: &Status| {
-            [&found, &earlier]
+            [&current_divergence, &earlier_divergence]
                 .into_iter()
                 .flatten()
-                .any(|one| one.member_has_suspect_data(status.member_id))
+                .any(|divergence| divergence.member_has_suspect_data(status.member_id))
         };
         let candidates: Vec<SnapshotSourceCandidate> = responses
             .iter()
             .map(|(name, _, status)| snapshot_candidate(name, status, is_suspect(status)))
             .collect();
-        let chosen = choose_snapshot_source_member(&candidates, self.requested_source_server)
-            .map_err(TakeSnapshotError::NoSuitableMember)?;
-        let found = responses.iter().find(|(name, _, _)| *name == chosen.name);
-        let (member, api, status) =
-            found.ok_or(TakeSnapshotError::NoSuitableMember(SnapshotRefusal::NoMemberResponds))?;
-        (self.on_progress)(SnapshotProgress::SourceMemberChosen(member));
-        tracing::info!("{member}: sending a snapshot");
+        let source = choose_snapshot_source_member(&candidates, self.requested_source_server)?;
+        responses
+            .iter()
+            .find(|(name, ..)| *name == source.name)
+            .ok_or(SnapshotRefusal::NoMemberResponds)
+    }
+
+    /// Downloads the member's snapshot, verifies and perhaps encrypts it, and stores it at the destination.
+    async fn take_from(
+        &self,
+        member: &str,
+        api: &MemberApi,
+        status: &Status,
+    ) -> Result<TakenSnapshot, TakeSnapshotError> {
         let taken_at = clock::now();
-        let unwritable = |path: &str, source| TakeSnapshotError::WriteFailed {
+        let write_error = |path: &str, source| TakeSnapshotError::WriteFailed {
             path: path.to_owned(),
             source,
         };
-        let goal = self.destination.path();
-        let store = self.connections.snapshot_stores().store_for_path(goal);
+        let destination_path = self.destination.path();
+        let store = self.connections.snapshot_stores().store_for_path(destination_path);
         let mut draft = store
             .create_draft_file(self.destination, &self.cluster.name)
-            .map_err(|source| unwritable(goal, source))?;
+            .map_err(|source| write_error(destination_path, source))?;
+
         let (size, sha256) = self.download_and_verify_to_temp_file(&draft, member, api).await?;
-        let useless = |source| TakeSnapshotError::InvalidSnapshot {
-            member: member.clone(),
+        let invalid_snapshot = |source| TakeSnapshotError::InvalidSnapshot {
+            member: member.to_owned(),
             source,
         };
-        let inside = snapshot::read_metadata(draft.path()).map_err(useless)?;
+        let metadata = snapshot::read_metadata(draft.path()).map_err(invalid_snapshot)?;
         let name = SnapshotName {
             taken_at,
-            revision: inside.revision,
+            revision: metadata.revision,
             cluster: self.cluster.name.clone(),
             is_encrypted: self.age_recipients.is_some(),
         };
@@ -195,25 +218,26 @@ impl SnapshotJob<'_> {
         if let Some(recipients) = self.age_recipients.clone() {
             let encrypted =
                 DraftFile::create_by_converting(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
-            draft = encrypted.map_err(|source| unwritable(&file, source))?;
+            draft = encrypted.map_err(|source| write_error(&file, source))?;
         }
+
         let unique_write_id = store
             .store_atomically(draft, &file)
             .await
-            .map_err(|source| unwritable(&file, source))?;
+            .map_err(|source| write_error(&file, source))?;
         Ok(TakenSnapshot {
             file,
             unique_write_id,
             snapshot_info: SnapshotInfo {
                 size,
                 sha256,
-                revision: inside.revision,
-                storage_version: inside.storage_version,
-                cluster_version: inside.cluster_version,
-                has_corrupt_alarm: inside.has_corrupt_alarm,
-                is_auth_enabled: inside.is_auth_enabled,
+                revision: metadata.revision,
+                storage_version: metadata.storage_version,
+                cluster_version: metadata.cluster_version,
+                has_corrupt_alarm: metadata.has_corrupt_alarm,
+                is_auth_enabled: metadata.is_auth_enabled,
             },
-            source_server: member.clone(),
+            source_server: member.to_owned(),
             etcd_version: status.version.clone(),
             cluster_id: status.cluster_id,
             taken_at,
@@ -234,22 +258,23 @@ impl SnapshotJob<'_> {
             member: member.to_owned(),
             source,
         };
-        let unwritable = |source| TakeSnapshotError::WriteFailed {
+        let write_error = |source| TakeSnapshotError::WriteFailed {
             path: path.display().to_string(),
             source,
         };
-        let file = tokio::fs::File::from_std(draft.writer().map_err(unwritable)?);
+        let file = tokio::fs::File::from_std(draft.writer().map_err(write_error)?);
         let mut file = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
-        let mut checking = SnapshotHasher::default();
+        let mut hasher = SnapshotHasher::default();
         let mut stream = api.snapshot(CHUNK_TIMEOUT).await.map_err(api_error)?;
-        let free_bytes = free_space(path).map_err(unwritable)?;
-        let mut announced = None;
+
+        let free_bytes = free_space(path).map_err(write_error)?;
+        let mut announced_bytes = None;
         let mut written: u64 = 0;
-        while let Some((chunk, left)) = stream.next_chunk().await.map_err(api_error)? {
+        while let Some((chunk, remaining_bytes)) = stream.next_chunk().await.map_err(api_error)? {
             written = written.saturating_add(chunk.len() as u64);
             // The first chunk announces the total size, which the check of the free space and the progress messages
             // use.
-            let total = *announced.get_or_insert(written.saturating_add(left));
+            let total = *announced_bytes.get_or_insert(written.saturating_add(remaining_bytes));
             let member = member.to_owned();
             match check_snapshot_size(written, total, free_bytes) {
                 SnapshotSizeCheck::Fits => {}
@@ -268,12 +293,12 @@ impl SnapshotJob<'_> {
                     });
                 }
             }
-            checking.update(&chunk);
-            file.write_all(&chunk).await.map_err(unwritable)?;
+            hasher.update(&chunk);
+            file.write_all(&chunk).await.map_err(write_error)?;
             (self.on_progress)(SnapshotProgress::BytesWrittenOfTotal(written, total.max(written)));
         }
-        file.flush().await.map_err(unwritable)?;
-        checking
+        file.flush().await.map_err(write_error)?;
+        hasher
             .verify_into_size_and_sha256("it")
             .map_err(|source| TakeSnapshotError::InvalidSnapshot {
                 member: member.to_owned(),
@@ -292,11 +317,11 @@ enum SnapshotSizeCheck {
     LargerThanAnnounced,
 }
 
-/// Checks that a snapshot of `announced` bytes fits into `free` bytes of disk space, and that the bytes `written` so
-/// far do not exceed the announced size.
-fn check_snapshot_size(written: u64, announced: u64, free: u64) -> SnapshotSizeCheck {
-    let max = announced.saturating_add(CHECKSUM_TRAILER_BYTES);
-    if max > free {
+/// Checks that a snapshot of `announced_bytes` fits into `free_bytes` of disk space, and that the bytes
+/// `written` so far do not exceed the announced size.
+fn check_snapshot_size(written: u64, announced_bytes: u64, free_bytes: u64) -> SnapshotSizeCheck {
+    let max = announced_bytes.saturating_add(CHECKSUM_TRAILER_BYTES);
+    if max > free_bytes {
         SnapshotSizeCheck::NotEnoughFreeSpace
     } else if written > max {
         SnapshotSizeCheck::LargerThanAnnounced

@@ -4,17 +4,19 @@ pub(in crate::blocks::action) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut integer = bytes;
     let mut unit = "B";
-    let mut rest = 0;
-    for next in UNITS {
+    let mut tenths = 0;
+    for larger_unit in UNITS {
         if integer < 1024 {
             break;
         }
-        (rest, integer, unit) = (integer % 1024 * 10 / 1024, integer / 1024, next);
+        tenths = integer % 1024 * 10 / 1024;
+        integer /= 1024;
+        unit = larger_unit;
     }
     if unit == "B" || integer >= 100 {
         format!("{integer} {unit}")
     } else {
-        format!("{integer}.{rest} {unit}")
+        format!("{integer}.{tenths} {unit}")
     }
 }
 

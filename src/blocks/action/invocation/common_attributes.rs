@@ -1,6 +1,7 @@
 //! The attributes that all actions have, and their validation.
 
 use crate::config::declare::attributes;
+use crate::config::field::Field;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
 use crate::config::schema::cluster::{cluster_argument_for_api_access, leader_choice_attributes};
@@ -21,11 +22,11 @@ attributes! {
     }
 }
 
-/// All attributes of an action: `cluster`, the action's `own` attributes, and `timeout`.
-pub(in crate::blocks::action) fn with_common_attributes(own: Vec<Attribute>) -> Vec<Attribute> {
+/// All attributes of an action: `cluster`, the action's own attributes, and `timeout`.
+pub(in crate::blocks::action) fn with_common_attributes(action_attributes: Vec<Attribute>) -> Vec<Attribute> {
     [
         vec![COMMON.cluster().attribute()],
-        own,
+        action_attributes,
         vec![COMMON.timeout().attribute()],
     ]
     .concat()
@@ -38,14 +39,24 @@ pub(in crate::blocks::action) fn validate(config: &Value) -> Diagnostics {
     let cluster = cluster_without_mocked_ports(config.get(COMMON.cluster()));
     model::topology(&cluster, &COMMON.cluster().to_path(), &mut diagnostics);
 
-    if let (Some(known), Some(named)) = (config.known(COMMON.cluster().servers()), config.known(COMMON.servers())) {
-        for name in named.iter().filter_map(Value::as_str) {
-            if !known.contains_key(name) {
-                let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
-                let detail = format!("The cluster has no server {name:?}. Its servers are: {known}.");
-                diagnostics.push(Diagnostic::error("No such server", detail).at(COMMON.servers()));
-            }
-        }
+    let servers = config.known(COMMON.servers()).unwrap_or_default();
+    for name in servers.iter().filter_map(Value::as_str) {
+        diagnostics.extend(check_server_exists(config, name, COMMON.servers().untyped()));
     }
     diagnostics
+}
+
+/// An error at `attribute` if the cluster's servers are known, and `name` is not among them.
+pub(in crate::blocks::action) fn check_server_exists(
+    config: &Value,
+    name: &str,
+    attribute: Field,
+) -> Option<Diagnostic> {
+    let servers = config.known(COMMON.cluster().servers())?;
+    if servers.contains_key(name) {
+        return None;
+    }
+    let names = servers.keys().cloned().collect::<Vec<_>>().join(", ");
+    let detail = format!("The cluster has no server {name:?}. Its servers are: {names}.");
+    Some(Diagnostic::error("No such server", detail).at(attribute))
 }

@@ -11,8 +11,10 @@ use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::core::membership::member_list::MemberList;
 use crate::core::reconcile::backend_traits::EtcdAdmin;
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::cluster_change_turn::ClusterChangeTurn;
 use crate::core::reconcile::cluster_session::ClusterSession;
-use crate::etcd::api::Status;
+use crate::core::reconcile::maintenance::lock_cluster_and_survey_members;
+use crate::etcd::api::{Member, Status};
 use crate::etcd::lock::Lock;
 use crate::etcd::version::Version;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
@@ -24,6 +26,10 @@ use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::Diagnostic;
 
 use super::ActionInvocation;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// This long before a transfer times out, it fails with the error of its request, which says more.
+const REQUEST_ERROR_MARGIN: Duration = Duration::from_secs(1);
 
 /// How long the new leader may take to report itself as the leader after a transfer.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,9 +50,9 @@ impl EtcdAdmin for MaintenanceBackend<'_> {
     type Lock = Lock;
     type Error = Diagnostic;
 
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Survey>, Diagnostic> {
         let topology = &self.invocation.topology;
-        Ok(survey_cluster_for_member(&self.etcd_client, own.unwrap_or_default(), None, topology).await)
+        Ok(survey_cluster_for_member(&self.etcd_client, own_server.unwrap_or_default(), None, topology).await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
@@ -73,52 +79,60 @@ impl EtcdAdmin for MaintenanceBackend<'_> {
 }
 
 impl MaintenanceBackend<'_> {
+    /// Waits until this action may change the cluster, and surveys the members.
+    pub(in crate::blocks::action) async fn take_turn(&self) -> Result<(ClusterChangeTurn<Lock>, Survey), Diagnostic> {
+        lock_cluster_and_survey_members(self, &self.cluster_session, None, &self.deadline_and_cancellation)
+            .await
+            .map_err(|loop_error| self.invocation.maintenance_error(loop_error))
+    }
+
     /// Transfers the leadership to the member `id`, and waits until that member reports itself as the leader.
     pub(in crate::blocks::action) async fn transfer_leadership(
         &self,
-        observed: &Survey,
+        survey: &Survey,
         id: u64,
     ) -> Result<(), Diagnostic> {
         let invocation = self.invocation;
         let etcd_client = &self.etcd_client;
-        let from = server_name_or_id(observed, observed.leader_id);
-        let name = server_name_or_id(observed, id);
-        let failed = |why: String| {
+        let leader = server_name_or_id(survey, survey.leader_id);
+        let successor = server_name_or_id(survey, id);
+        let transfer_error = |reason: String| {
             invocation.error_at_cluster_attribute(
                 "did not get a new leader",
-                format!("{from} did not transfer the leadership to {name}: {why}."),
+                format!("{leader} did not transfer the leadership to {successor}: {reason}."),
             )
         };
         // Only the leader accepts the request.
-        let leading = etcd_client
-            .member_api(&from, QUERY_TIMEOUT)
+        let leader_api = etcd_client
+            .member_api(&leader, QUERY_TIMEOUT)
             .await
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| transfer_error(error.to_string()))?;
+
         // The request may time out and still succeed. So only the status counts.
-        let asked = leading.move_leader(id, QUERY_TIMEOUT).await;
-        let successor = etcd_client
-            .member_api(&name, QUERY_TIMEOUT)
+        let request_result = leader_api.move_leader(id, QUERY_TIMEOUT).await;
+        let successor_api = etcd_client
+            .member_api(&successor, QUERY_TIMEOUT)
             .await
-            .map_err(|error| failed(error.to_string()))?;
-        let until = invocation.deadline.min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
+            .map_err(|error| transfer_error(error.to_string()))?;
+        let deadline = invocation.deadline.min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
         loop {
-            let status = successor.status(QUERY_TIMEOUT).await;
+            let status = successor_api.status(QUERY_TIMEOUT).await;
             if status.as_ref().is_ok_and(|status| status.leader_id == id) {
                 return Ok(());
             }
-            if let Err(error) = &asked
-                && Instant::now() + Duration::from_secs(1) >= until
+            if let Err(error) = &request_result
+                && Instant::now() + REQUEST_ERROR_MARGIN >= deadline
             {
-                return Err(failed(error.to_string()));
+                return Err(transfer_error(error.to_string()));
             }
-            if Instant::now() >= until {
-                return Err(failed("the new leader has not taken over yet".to_owned()));
+            if Instant::now() >= deadline {
+                return Err(transfer_error("the new leader has not taken over yet".to_owned()));
             }
-            let waited = invocation
+            invocation
                 .connections
-                .sleep_unless_stopped(Duration::from_millis(100))
-                .await;
-            waited.map_err(|_| invocation.interrupted_error())?;
+                .sleep_unless_stopped(POLL_INTERVAL)
+                .await
+                .map_err(|_| invocation.interrupted_error())?;
         }
     }
 }
@@ -126,20 +140,23 @@ impl MaintenanceBackend<'_> {
 /// Converts a survey's member list into the form that the maintenance decisions take: each member with its version and
 /// raft progress, if it is healthy.
 pub(in crate::blocks::action) fn maintenance_members_from_survey(survey: &Survey) -> Vec<SurveyedMember> {
-    let says = |status: &Status| {
+    let version_and_progress = |status: &Status| {
         Some(VersionAndProgress {
             version: Version::parse(&status.version).ok()?.major_minor_patch(),
             applied_index: status.raft_applied_index,
             committed_index: status.raft_index,
         })
     };
-    let one = |member: &crate::etcd::api::Member| SurveyedMember {
+    let to_surveyed_member = |member: &Member| SurveyedMember {
         id: member.id,
         name: server_name_or_id(survey, member.id),
         is_voter: !member.is_learner,
-        status: survey.healthy_statuses_by_member_id.get(&member.id).and_then(says),
+        status: survey
+            .healthy_statuses_by_member_id
+            .get(&member.id)
+            .and_then(version_and_progress),
     };
-    survey.members.iter().map(one).collect()
+    survey.members.iter().map(to_surveyed_member).collect()
 }
 
 /// The name of the server that runs the member `id`, or the ID in hexadecimal if no server of the cluster runs it.

@@ -74,7 +74,7 @@ impl DataSource for ClusterStatusDataSource {
             }
             (None, ..) => return error_response(config, diagnostics),
         };
-        let looked = topology.servers().keys().map(|name| {
+        let queries = topology.servers().keys().map(|name| {
             let cluster = &cluster;
             let topology = &topology;
             async move {
@@ -84,16 +84,17 @@ impl DataSource for ClusterStatusDataSource {
                 )
             }
         });
-        let mut probes = join_all(looked).await.into_iter().collect();
-        status::detect_and_record_data_divergence(&cluster.name, &mut probes).await;
-        let measured = self
+        let mut observations = join_all(queries).await.into_iter().collect();
+        status::detect_and_record_data_divergence(&cluster.name, &mut observations).await;
+
+        let preflight_round_trips = self
             .connections
             .cluster_session(cluster.token())
             .round_trip_measurements
             .round_trips_ms();
         let servers = config.known(STATUS.cluster().servers());
         let flows = servers.and_then(|servers| flows_between_servers(servers, &[PEER_SERVICE, SSH_LINK_SERVICE]).ok());
-        let mut state = state_builder::build_state(config, &topology, &probes, &measured);
+        let mut state = state_builder::build_state(config, &topology, &observations, &preflight_round_trips);
         state.set(STATUS.peer_flows(), flows);
         DataSourceResponse { state, diagnostics }
     }

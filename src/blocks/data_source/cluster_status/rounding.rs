@@ -14,13 +14,16 @@ const JITTER_TOLERANCE_MS: f64 = 2.0;
 /// Clock offsets are rounded to a multiple of this many ms. etcd itself warns from 1 s on.
 const CLOCK_OFFSET_ROUNDING_STEP_MS: i64 = 500;
 
-/// Rounds the current round trip `now`, in ms. If `now` or the minimum of the last minutes is close to the preflight's
-/// value `measured`, that value is rounded instead. Otherwise a round trip at the edge of a step would flip between two
-/// steps, and a busy server would look like a slower network.
-pub(super) fn round_trip_ms_without_jitter(now: f64, min: Option<f64>, measured: Option<f64>) -> f64 {
-    let near = |ms: f64, measured: f64| (ms - measured).abs() <= (measured / 2.0).max(JITTER_TOLERANCE_MS);
-    let same = |measured: &f64| near(now, *measured) || min.is_some_and(|min| near(min, *measured));
-    round_latency_to_nearest_step(measured.filter(same).unwrap_or(now))
+/// Rounds the current round trip. If it or the minimum of the last minutes is close to the preflight's value, that
+/// value is rounded instead. Otherwise a round trip at the edge of a step would flip between two steps, and a busy
+/// server would look like a slower network.
+pub(super) fn round_trip_ms_without_jitter(current_ms: f64, min_ms: Option<f64>, preflight_ms: Option<f64>) -> f64 {
+    let is_near =
+        |ms: f64, preflight_ms: f64| (ms - preflight_ms).abs() <= (preflight_ms / 2.0).max(JITTER_TOLERANCE_MS);
+    let still_holds = |preflight_ms: &f64| {
+        is_near(current_ms, *preflight_ms) || min_ms.is_some_and(|min_ms| is_near(min_ms, *preflight_ms))
+    };
+    round_latency_to_nearest_step(preflight_ms.filter(still_holds).unwrap_or(current_ms))
 }
 
 /// Rounds a round trip in ms to the nearest step. The result is at least 1 ms.
@@ -38,14 +41,14 @@ fn round_latency_to_nearest_step(ms: f64) -> f64 {
 
 fn nearest_step(ms: f64, steps: impl Iterator<Item = f64>) -> Option<f64> {
     let distance = |step: &f64| (step / ms).ln().abs();
-    steps.min_by(|one, other| distance(one).total_cmp(&distance(other)))
+    steps.min_by(|left, right| distance(left).total_cmp(&distance(right)))
 }
 
 /// A member's fsync duration in ms, rounded to a step: the current duration if it is slow enough to be a problem, else
 /// the mean since the member started.
-pub(super) fn rounded_fsync_ms(now: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
+pub(super) fn rounded_fsync_ms(current_stats: Option<FsyncStats>, since_start: Option<(u64, f64, u64)>) -> Option<f64> {
     let mean = since_start.map(|(_, mean, _)| mean);
-    let ms = mean_fsync_ms_if_slow(now).or(mean)?;
+    let ms = mean_fsync_ms_if_slow(current_stats).or(mean)?;
     nearest_step(ms.max(FSYNC_ROUNDING_STEPS_MS[0]), FSYNC_ROUNDING_STEPS_MS.into_iter())
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use futures::future::join_all;
 use tokio::io::copy_bidirectional;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,6 +23,16 @@ use crate::host::Tunnel;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the tunnel checks the health of the members.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const DIAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+struct MemberConnection {
+    server: String,
+    tunnel: Tunnel,
+    /// Canceled when the member becomes unhealthy.
+    health_token: CancellationToken,
+}
 
 /// Tracks which members are healthy, and forwards the tunnel's connections to one of them.
 pub(super) struct Forwarder {
@@ -55,70 +66,60 @@ impl Forwarder {
     /// # Errors
     ///
     /// If no member is healthy in time, with the last reason.
-    pub(super) async fn wait_for_healthy_member(&self) -> Result<(), String> {
+    pub(super) async fn wait_for_healthy_member(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + self.wait_for_healthy_member_timeout;
         loop {
-            let last =
+            let last_error =
                 match client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
                     .await
                 {
-                    Err(why) => why,
+                    Err(reason) => anyhow!(reason),
                     Ok(etcd_client) => match self.update_healthy_members(&etcd_client).await {
                         Ok(()) => return Ok(()),
-                        Err(why) => why,
+                        Err(error) => error,
                     },
                 };
             if Instant::now() >= deadline {
-                return Err(last);
+                return Err(last_error);
             }
-            sleep(Duration::from_millis(500)).await;
+            sleep(OPEN_RETRY_INTERVAL).await;
         }
     }
 
     /// Checks which members are healthy, and closes the connections to members that have become unhealthy. Fails with
     /// the reasons if no member is healthy.
-    async fn update_healthy_members(&self, etcd_client: &EtcdClient<'_>) -> Result<(), String> {
-        let asked = self.topology.servers().keys().map(|name| async move {
-            let asking = async {
-                let (api, status) = etcd_client
-                    .query_status(name.as_str(), QUERY_TIMEOUT)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                if status.is_learner {
-                    return Err(format!("the member on {name} is a learner"));
-                }
-                let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
-                quorum.map_err(|error| error.to_string())
-            };
-            (name.to_string(), asking.await)
-        });
-        let responses = join_all(asked).await;
+    async fn update_healthy_members(&self, etcd_client: &EtcdClient<'_>) -> anyhow::Result<()> {
+        let checks = self
+            .topology
+            .servers()
+            .keys()
+            .map(|name| async move { (name.to_string(), check_member(etcd_client, name.as_str()).await) });
+        let responses = join_all(checks).await;
         let mut reasons = Vec::new();
-        let mut healthy = self
+        let mut healthy_members = self
             .cancel_tokens_by_healthy_server
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         for (name, response) in responses {
             match response {
-                Ok(()) => drop(healthy.entry(name).or_default()),
-                Err(why) => {
-                    reasons.push(why);
-                    if let Some(cut) = healthy.remove(&name) {
-                        cut.cancel();
+                Ok(()) => drop(healthy_members.entry(name).or_default()),
+                Err(error) => {
+                    reasons.push(error.to_string());
+                    if let Some(health_token) = healthy_members.remove(&name) {
+                        health_token.cancel();
                     }
                 }
             }
         }
-        if healthy.is_empty() {
-            Err(reasons.join("; "))
-        } else {
-            Ok(())
+        if healthy_members.is_empty() {
+            bail!(reasons.join("; "));
         }
+        Ok(())
     }
 
-    /// Checks the members' health periodically, until `ended` is canceled.
-    pub(super) async fn watch_member_health(self: Arc<Self>, ended: CancellationToken) {
-        let watching = async {
+    /// Checks the members' health periodically, until `shutdown` is canceled.
+    pub(super) async fn watch_member_health(self: Arc<Self>, shutdown: CancellationToken) {
+        let watch_loop = async {
             loop {
                 // If no member responds anymore, the borrowed certificate may have been replaced.
                 if let Ok(etcd_client) =
@@ -136,76 +137,91 @@ impl Forwarder {
             }
         };
         tokio::select! {
-            () = watching => {}
-            () = ended.cancelled() => {}
+            () = watch_loop => {}
+            () = shutdown.cancelled() => {}
         }
     }
 
-    /// Accepts connections on `listener` and forwards each to a healthy member, until `ended` is canceled.
-    pub(super) async fn accept_connections(self: Arc<Self>, listener: Listener, ended: CancellationToken) {
-        let pass = |stream| Arc::clone(&self).forward_connection(stream, ended.clone());
-        listener.accept_connections(ended.clone(), pass).await;
+    /// Accepts connections on `listener` and forwards each to a healthy member, until `shutdown` is canceled.
+    pub(super) async fn accept_connections(self: Arc<Self>, listener: Listener, shutdown: CancellationToken) {
+        let forward = |stream| Arc::clone(&self).forward_connection(stream, shutdown.clone());
+        listener.accept_connections(shutdown.clone(), forward).await;
     }
 
     /// Copies data in both directions between a client's `stream` and a healthy member, until a side closes, the member
     /// becomes unhealthy, or the tunnel ends.
-    async fn forward_connection(self: Arc<Self>, mut stream: ClientStream, ended: CancellationToken) {
-        let found = tokio::select! {
-            found = timeout(self.wait_for_healthy_member_timeout, self.connect_to_healthy_member()) => found,
-            () = ended.cancelled() => return,
+    async fn forward_connection(self: Arc<Self>, mut stream: ClientStream, shutdown: CancellationToken) {
+        let connection = tokio::select! {
+            connection = timeout(self.wait_for_healthy_member_timeout, self.connect_to_healthy_member()) => connection,
+            () = shutdown.cancelled() => return,
         };
-        let Ok((name, mut tunnel, cut)) = found else {
+        let Ok(mut member) = connection else {
             tracing::debug!("a connection to the tunnel found no healthy member");
             return;
         };
-        tracing::debug!(server = name, "a connection through the tunnel");
+        tracing::debug!(server = member.server, "a connection through the tunnel");
         tokio::select! {
-            passed = copy_bidirectional(&mut stream, &mut tunnel) => {
-                if let Err(error) = passed {
-                    tracing::debug!(server = name, %error, "a connection through the tunnel broke");
+            result = copy_bidirectional(&mut stream, &mut member.tunnel) => {
+                if let Err(error) = result {
+                    tracing::debug!(server = member.server, %error, "a connection through the tunnel broke");
                 }
             }
-            () = cut.cancelled() => {}
-            () = ended.cancelled() => {}
+            () = member.health_token.cancelled() => {}
+            () = shutdown.cancelled() => {}
         }
     }
 
-    /// Connects to the first healthy member that accepts, and retries until one does. Returns its server's name, the
-    /// stream, and the token that is canceled when the member becomes unhealthy.
-    async fn connect_to_healthy_member(&self) -> (String, Tunnel, CancellationToken) {
+    /// Connects to the first healthy member that accepts, and retries until one does.
+    async fn connect_to_healthy_member(&self) -> MemberConnection {
         loop {
-            let healthy = self
+            let healthy_members = self
                 .cancel_tokens_by_healthy_server
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
-            for (name, cut) in healthy {
+            for (name, health_token) in healthy_members {
                 // A member that has stopped responding times out here. The next health check removes it.
                 if let Ok(Some(tunnel)) = timeout(QUERY_TIMEOUT, self.dial_client_port(&name)).await {
-                    return (name, tunnel, cut);
+                    return MemberConnection {
+                        server: name,
+                        tunnel,
+                        health_token,
+                    };
                 }
             }
-            sleep(Duration::from_millis(200)).await;
+            sleep(DIAL_RETRY_INTERVAL).await;
         }
     }
 
     async fn dial_client_port(&self, name: &str) -> Option<Tunnel> {
-        let (_, place) = self.topology.find_server(name).ok()?;
+        let (_, topology_server) = self.topology.find_server(name).ok()?;
         let server = self.cluster.server(name).ok()?;
         let host = self
             .connections
             .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
             .await
             .ok()?;
-        let mut addresses = vec![place.loopback_address()];
+        let mut addresses = vec![topology_server.loopback_address()];
         if self.cluster.adopted_from.is_some() {
-            addresses.push(place.private_address);
+            addresses.push(topology_server.private_address);
         }
         for address in addresses {
-            if let Ok(tunnel) = host.open_tunnel(&address.to_string(), place.client_port).await {
+            if let Ok(tunnel) = host
+                .open_tunnel(&address.to_string(), topology_server.client_port)
+                .await
+            {
                 return Some(tunnel);
             }
         }
         None
     }
+}
+
+/// Checks that the member on the server `name` votes, and is part of a quorum.
+async fn check_member(etcd_client: &EtcdClient<'_>, name: &str) -> anyhow::Result<()> {
+    let (api, status) = etcd_client.query_status(name, QUERY_TIMEOUT).await?;
+    if status.is_learner {
+        bail!("the member on {name} is a learner");
+    }
+    Ok(api.confirm_quorum(QUERY_TIMEOUT).await?)
 }

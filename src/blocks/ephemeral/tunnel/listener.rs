@@ -75,26 +75,26 @@ impl Listener {
         }
     }
 
-    /// Accepts connections until `ended` is canceled, and spawns `pass` for each. At most [`MAX_CONNECTIONS`] are
+    /// Accepts connections until `shutdown` is canceled, and spawns `handle` for each. At most [`MAX_CONNECTIONS`] are
     /// handled at a time.
-    pub(super) async fn accept_connections<F>(self, ended: CancellationToken, pass: impl Fn(ClientStream) -> F)
+    pub(super) async fn accept_connections<F>(self, shutdown: CancellationToken, handle: impl Fn(ClientStream) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut pause = INITIAL_ACCEPT_BACKOFF;
-        let taking = async {
+        let accept_loop = async {
             loop {
-                let Ok(place) = Arc::clone(&room).acquire_owned().await else {
+                let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                     return;
                 };
                 match self.accept_one().await {
                     Ok(stream) => {
                         pause = INITIAL_ACCEPT_BACKOFF;
-                        let passing = pass(stream);
+                        let connection = handle(stream);
                         tokio::spawn(async move {
-                            passing.await;
-                            drop(place);
+                            connection.await;
+                            drop(permit);
                         });
                     }
                     Err(error) => {
@@ -106,8 +106,8 @@ impl Listener {
             }
         };
         tokio::select! {
-            () = ended.cancelled() => {}
-            () = taking => {}
+            () = shutdown.cancelled() => {}
+            () = accept_loop => {}
         }
     }
 }

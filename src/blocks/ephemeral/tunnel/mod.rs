@@ -71,66 +71,66 @@ impl EphemeralTunnel {
 
     async fn open_tunnel(&self, context: &Context, mut config: Value) -> Result<OpenResponse, Diagnostics> {
         let mut diagnostics = Diagnostics::new();
-        let at = TUNNEL.cluster().to_path();
-        let trouble = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
-        let topology = model::topology(config.get(TUNNEL.cluster()), &at, &mut diagnostics);
+        let cluster_path = TUNNEL.cluster().to_path();
+        let cluster_error = |summary: &str, detail: String| Diagnostic::error(summary, detail).at(TUNNEL.cluster());
+        let topology = model::topology(config.get(TUNNEL.cluster()), &cluster_path, &mut diagnostics);
         let cluster = from_value::<ClusterModel>(config.get(TUNNEL.cluster()))
-            .map_err(|error| trouble("The cluster can't be read", error.to_string()))?;
+            .map_err(|error| cluster_error("The cluster can't be read", error.to_string()))?;
         let Some(topology) = topology else {
             return Err(diagnostics);
         };
+
         let timeout = timeouts::parse_timeout_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
-        let tls = cluster
+        let ca_pem = cluster
             .certificate_authorities
             .as_ref()
-            .map(|all| all.client.trusted_certificates_pem().to_owned());
-        let forward = Arc::new(Forwarder::new(
+            .map(|cas| cas.client.trusted_certificates_pem().to_owned());
+        let forwarder = Arc::new(Forwarder::new(
             Arc::clone(&self.connections),
             cluster,
             topology,
             timeout,
         ));
-        let ended = CancellationToken::new();
-        let guard = ended.clone().drop_guard();
-        let healthy = tokio::select! {
-            healthy = forward.wait_for_healthy_member() => healthy,
-            () = context.stop.cancelled() => return Err(trouble("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
+        let shutdown = CancellationToken::new();
+        let guard = shutdown.clone().drop_guard();
+        let health = tokio::select! {
+            health = forwarder.wait_for_healthy_member() => health,
+            () = context.stop.cancelled() => return Err(cluster_error("The tunnel was not opened", "The run was stopped on request.".to_owned()).into()),
         };
-        if let Err(why) = healthy {
+        if let Err(error) = health {
             // This is only a warning: a plan opens the tunnel too, and that may be the plan that brings the members
             // back.
-            diagnostics.push(Warning::NoHealthyMember { reason: why }.into());
+            diagnostics.push(
+                Warning::NoHealthyMember {
+                    reason: error.to_string(),
+                }
+                .into(),
+            );
         }
-        let private = config.known(TUNNEL.unix_socket()) == Some(true);
-        if tls.is_none() && !private {
+
+        let uses_unix_socket = config.known(TUNNEL.unix_socket()) == Some(true);
+        if ca_pem.is_none() && !uses_unix_socket {
             let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
             diagnostics.push(Warning::OpenToAllLocalUsers { cluster }.into());
         }
-        let no_place =
-            |error: std::io::Error| trouble("The tunnel can't open a local port or socket", error.to_string());
-        let listener = if private {
+
+        let listen_error =
+            |error: std::io::Error| cluster_error("The tunnel can't open a local port or socket", error.to_string());
+        let listener = if uses_unix_socket {
             Listener::bind_unix_socket()
         } else {
             Listener::bind_loopback_port().await
         };
-        let listener = listener.map_err(no_place)?;
-        let address = listener.address().map_err(no_place)?;
-        tokio::spawn(Arc::clone(&forward).watch_member_health(ended.clone()));
-        tokio::spawn(forward.accept_connections(listener, ended));
-        let number = self.next_tunnel_id.fetch_add(1, Ordering::Relaxed).to_string();
-        self.lock_open_tunnels().insert(number.clone(), guard);
-        let scheme = match (private, tls.is_some()) {
-            (true, _) => "unix",
-            (false, true) => "https",
-            (false, false) => "http",
-        };
-        config.set(TUNNEL.endpoint(), format!("{scheme}://{address}"));
-        config.set(TUNNEL.address(), address);
-        config.set(TUNNEL.server_name(), tls.is_some().then_some("localhost"));
-        config.set(TUNNEL.ca_pem(), tls);
+        let listener = listener.map_err(listen_error)?;
+        set_computed_attributes(&mut config, &listener, ca_pem).map_err(listen_error)?;
+        tokio::spawn(Arc::clone(&forwarder).watch_member_health(shutdown.clone()));
+        tokio::spawn(forwarder.accept_connections(listener, shutdown));
+
+        let tunnel_id = self.next_tunnel_id.fetch_add(1, Ordering::Relaxed).to_string();
+        self.lock_open_tunnels().insert(tunnel_id.clone(), guard);
         Ok(OpenResponse {
             result: config,
-            private: number.into_bytes(),
+            private: tunnel_id.into_bytes(),
             diagnostics,
             ..OpenResponse::default()
         })
@@ -139,6 +139,21 @@ impl EphemeralTunnel {
     fn lock_open_tunnels(&self) -> std::sync::MutexGuard<'_, HashMap<String, DropGuard>> {
         self.open_tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Sets the attributes that a client of the tunnel needs. `ca_pem` is `None` without TLS.
+fn set_computed_attributes(config: &mut Value, listener: &Listener, ca_pem: Option<String>) -> std::io::Result<()> {
+    let address = listener.address()?;
+    let scheme = match listener {
+        Listener::UnixSocket(_) => "unix",
+        Listener::LoopbackTcp(_) if ca_pem.is_some() => "https",
+        Listener::LoopbackTcp(_) => "http",
+    };
+    config.set(TUNNEL.endpoint(), format!("{scheme}://{address}"));
+    config.set(TUNNEL.address(), address);
+    config.set(TUNNEL.server_name(), ca_pem.is_some().then_some("localhost"));
+    config.set(TUNNEL.ca_pem(), ca_pem);
+    Ok(())
 }
 
 #[async_trait]

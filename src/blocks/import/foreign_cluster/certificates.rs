@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use super::{ObservedForeignServer, QUERY_TIMEOUT};
 use crate::blocks::import::import_error_with_code;
 use crate::config::declare::object;
+use crate::config::field::Field;
+use crate::config::model::cluster::CaModel;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
@@ -12,7 +14,7 @@ use crate::etcd::certificates::{count_certificates, parse};
 use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::shell_fragments::REPORT_FILE_AS_PROCESS_USER_FUNCTION;
-use crate::host::{Script, Secret};
+use crate::host::{Host, RunError, Script, Secret};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
@@ -34,105 +36,136 @@ pub(super) struct ForeignCertificates {
 /// Unless all servers have the same single peer CA and the same single client CA.
 pub(super) async fn read_certificates(
     connections: &Connections,
-    name: &str,
+    cluster_name: &str,
     models: &BTreeMap<String, ServerModel>,
-    observed: &BTreeMap<String, ObservedForeignServer>,
+    observations: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<ForeignCertificates, Diagnostics> {
-    let read = run_on_each_server(
+    let files_by_server = run_on_each_server(
         connections,
         models,
         QUERY_TIMEOUT,
         ConnectMode::FailFast,
-        |server, host| {
-            let files = observed[server].adoptable_member.certificate_files.clone();
-            async move {
-                let script = Script::new("reading the CA certificates")
-                    .set("peer", &files.peer_ca_file)
-                    .set("client", &files.client_ca_file)
-                    .set("certificate", &files.cert_file)
-                    .set("key", &files.key_file)
-                    .set("main", observed[server].service.process_id.as_deref().unwrap_or("0"))
-                    .include(REPORT_FILE_AS_PROCESS_USER_FUNCTION)
-                    .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
-                    .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
-                let output = host.run_checked(&script).await?;
-                let text = |key: &str| output.multiline_value(key).map(str::to_owned);
-                let unreadable = output.values("unreadable").map(str::to_owned).collect::<Vec<_>>();
-                Ok((["peer", "client", "certificate", "key"].map(text), unreadable))
-            }
-        },
+        |server, host| read_files(host, &observations[server]),
     )
     .await;
-    let mut trust = ForeignCertificates::default();
+
+    let mut certificates = ForeignCertificates::default();
     // Compare the certificates, not their text: one certificate may be formatted in several ways.
-    let mut cas: [BTreeMap<String, String>; 2] = Default::default();
-    for (server, files) in read {
+    let mut peer_cas = BTreeMap::new();
+    let mut client_cas = BTreeMap::new();
+    for (server, files) in files_by_server {
         let files = files.map_err(|error| {
             let problem = format!("Server {server} could not be queried: {error}.");
-            import_error_with_code(RefusalCode::ImportServerUnreachable, name, &problem)
+            import_error_with_code(RefusalCode::ImportServerUnreachable, cluster_name, &problem)
         })?;
-        let ([peer, client, certificate, key], unreadable) = files;
-        if !unreadable.is_empty() {
+
+        if !files.unreadable_paths.is_empty() {
             let problem = format!(
                 "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
-                unreadable.join(", ")
+                files.unreadable_paths.join(", ")
             );
             return Err(import_error_with_code(
                 RefusalCode::AdoptionMemberUnsuitable,
-                name,
+                cluster_name,
                 &problem,
             ));
         }
-        for (what, file, all) in [("peers", peer, 0), ("clients", client, 1)] {
-            let Some((fingerprint, text)) = file.as_deref().and_then(single_ca_fingerprint_and_pem) else {
-                let problem = format!(
-                    "Server {server}: the member's trusted-ca-file for {what} has to contain exactly one CA certificate. The file is missing, has \
-                     several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
-                );
-                return Err(import_error_with_code(
-                    RefusalCode::AdoptionUnsupportedCa,
-                    name,
-                    &problem,
-                ));
-            };
-            cas[all].entry(fingerprint).or_insert(text);
+
+        for (purpose, pem, cas) in [
+            ("peers", files.peer_ca, &mut peer_cas),
+            ("clients", files.client_ca, &mut client_cas),
+        ] {
+            let ca = pem.as_deref().and_then(single_ca_fingerprint_and_pem);
+            let (fingerprint, pem) = ca.ok_or_else(|| unsupported_ca_file_error(cluster_name, &server, purpose))?;
+            cas.entry(fingerprint).or_insert(pem);
         }
-        trust
-            .serving_cert_pems_by_server
-            .extend(certificate.clone().map(|text| (server, text)));
-        trust.borrowed_cert_and_key = trust.borrowed_cert_and_key.or(certificate.zip(key.map(Secret::new)));
+        if let Some(certificate) = &files.certificate {
+            certificates
+                .serving_cert_pems_by_server
+                .insert(server, certificate.clone());
+        }
+        if certificates.borrowed_cert_and_key.is_none() {
+            certificates.borrowed_cert_and_key = files.certificate.zip(files.key);
+        }
     }
-    let mut kinds = BTreeMap::new();
-    for (kind, all) in [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].into_iter().zip(&cas) {
-        let [certificate] = all.values().collect::<Vec<_>>()[..] else {
-            let problem = format!(
-                "The members trust different {kind} CAs. All members have to trust the same CA. This step changed nothing. Compare the \
-                members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
-                With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
-            );
-            return Err(import_error_with_code(
-                RefusalCode::AdoptionUnsupportedCa,
-                name,
-                &problem,
-            ));
-        };
-        let ca = object!(CA {
-            certificate: certificate.as_str(),
-            trusted: certificate.as_str(),
-            private_key: Value::Null
-        });
-        kinds.insert(kind.to_string(), ca);
-    }
-    trust.cas_attribute = Value::Map(kinds);
-    Ok(trust)
+
+    let peer = shared_ca_value(cluster_name, CLUSTER_CAS.peer(), &peer_cas)?;
+    let client = shared_ca_value(cluster_name, CLUSTER_CAS.client(), &client_cas)?;
+    certificates.cas_attribute = object!(CLUSTER_CAS { peer, client });
+    Ok(certificates)
+}
+
+/// The contents of a member's certificate files, in PEM.
+struct MemberFiles {
+    peer_ca: Option<String>,
+    client_ca: Option<String>,
+    certificate: Option<String>,
+    key: Option<Secret>,
+    /// The files that the member's user can't read.
+    unreadable_paths: Vec<String>,
+}
+
+async fn read_files(host: Host, server: &ObservedForeignServer) -> Result<MemberFiles, RunError> {
+    let files = &server.adoptable_member.certificate_files;
+    let script = Script::new("reading the CA certificates")
+        .set("peer", &files.peer_ca_file)
+        .set("client", &files.client_ca_file)
+        .set("certificate", &files.cert_file)
+        .set("key", &files.key_file)
+        .set("main", server.service.process_id.as_deref().unwrap_or("0"))
+        .include(REPORT_FILE_AS_PROCESS_USER_FUNCTION)
+        .line("tell_process_file peer \"$peer\"; tell_process_file client \"$client\"")
+        .line("tell_process_file certificate \"$certificate\"; tell_process_file key \"$key\"");
+    let output = host.run_checked(&script).await?;
+    let text = |key: &str| output.multiline_value(key).map(str::to_owned);
+    Ok(MemberFiles {
+        peer_ca: text("peer"),
+        client_ca: text("client"),
+        certificate: text("certificate"),
+        key: text("key").map(Secret::new),
+        unreadable_paths: output.values("unreadable").map(str::to_owned).collect(),
+    })
+}
+
+fn unsupported_ca_file_error(cluster_name: &str, server: &str, purpose: &str) -> Diagnostics {
+    let problem = format!(
+        "Server {server}: the member's trusted-ca-file for {purpose} has to contain exactly one CA certificate. The file is missing, has \
+         several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
+    );
+    import_error_with_code(RefusalCode::AdoptionUnsupportedCa, cluster_name, &problem)
+}
+
+/// The attribute for the CA of this kind. Fails unless all members trust the same one.
+fn shared_ca_value(
+    cluster_name: &str,
+    kind: Field<CaModel>,
+    pems_by_fingerprint: &BTreeMap<String, String>,
+) -> Result<Value, Diagnostics> {
+    let [certificate] = pems_by_fingerprint.values().collect::<Vec<_>>()[..] else {
+        let problem = format!(
+            "The members trust different {kind} CAs. All members have to trust the same CA. This step changed nothing. Compare the \
+            members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
+            With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
+        );
+        return Err(import_error_with_code(
+            RefusalCode::AdoptionUnsupportedCa,
+            cluster_name,
+            &problem,
+        ));
+    };
+    Ok(object!(CA {
+        certificate: certificate.as_str(),
+        trusted: certificate.as_str(),
+        private_key: Value::Null
+    }))
 }
 
 /// Returns the fingerprint and the text of the CA certificate in a PEM file. `None` unless the file has exactly one
 /// certificate, and that is a CA.
 fn single_ca_fingerprint_and_pem(text: &str) -> Option<(String, String)> {
     let info = parse(text).ok()?;
-    let one = count_certificates(text) == 1;
-    (one && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
+    let is_single = count_certificates(text) == 1;
+    (is_single && info.is_ca).then(|| (info.fingerprint, text.to_owned()))
 }
 
 impl ForeignCertificates {
@@ -151,7 +184,8 @@ impl ForeignCertificates {
         else {
             return Vec::new();
         };
-        let mut stay = vec![
+
+        let mut kept_names = vec![
             "localhost".to_owned(),
             "127.0.0.1".to_owned(),
             "::1".to_owned(),
@@ -159,11 +193,11 @@ impl ForeignCertificates {
         ];
         // Installers put all addresses into one certificate. A client that dials another server's address gets that
         // server's certificate.
-        stay.extend(servers.values().map(|one| one.private_address.clone()));
-        stay.extend(servers.values().filter_map(|one| one.public_address.clone()));
+        kept_names.extend(servers.values().map(|model| model.private_address.clone()));
+        kept_names.extend(servers.values().filter_map(|model| model.public_address.clone()));
         let addresses = info.ip_addresses.iter().map(ToString::to_string);
         let mut names: Vec<String> = info.dns_names.iter().cloned().chain(addresses).collect();
-        names.retain(|name| !stay.contains(name));
+        names.retain(|name| !kept_names.contains(name));
         names
     }
 }

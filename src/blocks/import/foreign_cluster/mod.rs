@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::import_id::ImportTarget;
-use super::{ImportedCluster, ImportedMember, import_error, import_error_with_code};
+use super::{
+    ImportedCluster, ImportedMember, decode_servers, import_error, import_error_with_code, with_pinned_host_keys,
+};
 use crate::config::declare::object;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{self as model, ClusterModel};
@@ -54,10 +56,10 @@ struct MemberStatusWithApi {
 /// If a member can't be queried or can't be adopted.
 pub(super) async fn read_foreign_cluster(
     connections: &Connections,
-    given: &ImportTarget,
+    target: &ImportTarget,
     service: &str,
 ) -> Result<ImportedCluster, Diagnostics> {
-    let name = given.cluster_name.as_str();
+    let name = target.cluster_name.as_str();
     let cluster_error =
         |problem: String| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, &problem);
     if service == format!("etcd-{name}.service") {
@@ -66,85 +68,108 @@ pub(super) async fn read_foreign_cluster(
              import and in the etcd_cluster. The running etcd needs no change."
         )));
     }
-    let mut models = BTreeMap::new();
-    for (key, server) in given.servers.as_map().into_iter().flatten() {
-        let model: ServerModel = from_value(server).map_err(|error| import_error(name, &error.to_string()))?;
-        models.insert(key.clone(), model);
-    }
-    let observed = observe_servers(connections, name, &models, service).await?;
-    let tls = observed.values().any(|one| one.adoptable_member.uses_tls);
-    if observed.values().any(|one| one.adoptable_member.uses_tls != tls) {
+
+    let models = decode_servers(name, &target.servers)?;
+    let observations = observe_servers(connections, name, &models, service).await?;
+    let uses_tls = observations
+        .values()
+        .any(|observation| observation.adoptable_member.uses_tls);
+    if observations
+        .values()
+        .any(|observation| observation.adoptable_member.uses_tls != uses_tls)
+    {
         return Err(cluster_error(
             "Some members use TLS, and others don't. First configure all members the same way, with the tool that manages the cluster now. Then import \
              again.".to_owned(),
         ));
     }
-    let mut cluster = cluster_attributes(given, service, &observed);
-    let mut trust = certificates::ForeignCertificates::default();
-    if tls {
-        trust = certificates::read_certificates(connections, name, &models, &observed).await?;
-        cluster.set(CLUSTER.certificate_authorities(), trust.cas_attribute.clone());
+
+    let mut cluster = cluster_attributes(target, service, &observations);
+    let mut foreign_certificates = certificates::ForeignCertificates::default();
+    if uses_tls {
+        foreign_certificates = certificates::read_certificates(connections, name, &models, &observations).await?;
+        cluster.set(
+            CLUSTER.certificate_authorities(),
+            foreign_certificates.cas_attribute.clone(),
+        );
     }
-    let ignores_common_names = observed
-        .values()
-        .any(|one| tls && !one.adoptable_member.client_cert_auth);
-    let no_user = || {
-        import_error_with_code(
-            RefusalCode::AdoptionAuthEnabled,
-            name,
-            if ignores_common_names {
-                PASSWORD_AUTH_REFUSAL_MESSAGE
-            } else {
-                AUTH_ENABLED_REFUSAL_MESSAGE
-            },
-        )
-    };
-    let responses = query_members(connections, name, &cluster, trust.borrowed_cert_and_key.take(), no_user).await?;
-    let members = quorum_confirmed_member_list(name, &responses, no_user).await?;
+
+    let auth_error = || auth_enabled_error(name, &observations);
+    let responses = query_members(
+        connections,
+        name,
+        &cluster,
+        foreign_certificates.borrowed_cert_and_key.take(),
+        auth_error,
+    )
+    .await?;
+    let members = quorum_confirmed_member_list(name, &responses, auth_error).await?;
+
     let statuses = responses
         .iter()
-        .map(|(server, answer)| (server.clone(), answer.status.clone()));
+        .map(|(server, response)| (server.clone(), response.status.clone()));
     let problems = adoption_problems(&statuses.collect(), &members);
     if !problems.is_empty() {
         return Err(cluster_error(problems.join(" ")));
     }
-    let id = responses.values().next().map_or(0, |answer| answer.status.cluster_id);
-    let token = format!("adopted-{id:x}");
-    for (server, one) in &observed {
-        if let Some(other) = one.service.cluster_token.as_ref().filter(|other| **other != token) {
+
+    let cluster_id = responses
+        .values()
+        .next()
+        .map_or(0, |response| response.status.cluster_id);
+    let token = format!("adopted-{cluster_id:x}");
+    for (server, observation) in &observations {
+        if let Some(other_token) = observation
+            .service
+            .cluster_token
+            .as_ref()
+            .filter(|other_token| **other_token != token)
+        {
             return Err(cluster_error(format!(
-                "Server {server} belongs to a cluster of the same name with the token {other:?}. Give this cluster a different name."
+                "Server {server} belongs to a cluster of the same name with the token {other_token:?}. Give this cluster a different name."
             )));
         }
     }
     cluster.set(CLUSTER.token(), token);
-    let found: Result<BTreeMap<String, ImportedMember>, String> = observed
-        .into_iter()
-        .map(|(server, one)| {
-            let answer = responses.get(&server).map(|answer| &answer.status);
-            let mut member = to_imported_member(name, &server, one, answer, &members)?;
-            let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
-            member.server_cert_names_to_be_dropped = trust.server_cert_names_to_be_dropped(&server, &models, domain);
-            Ok((server, member))
-        })
-        .collect();
-    let members = found.map_err(cluster_error)?;
-    Ok(ImportedCluster::new(cluster, members))
+
+    let domain = cluster.known(CLUSTER.domain()).unwrap_or_default();
+    let mut imported_members = BTreeMap::new();
+    for (server, observation) in observations {
+        let status = responses.get(&server).map(|response| &response.status);
+        let mut member = to_imported_member(name, &server, observation, status, &members).map_err(cluster_error)?;
+        member.server_cert_names_to_be_dropped =
+            foreign_certificates.server_cert_names_to_be_dropped(&server, &models, domain);
+        imported_members.insert(server, member);
+    }
+    Ok(ImportedCluster::new(cluster, imported_members))
+}
+
+/// The refusal for a cluster that has authentication enabled, and does not accept the provider as root.
+fn auth_enabled_error(cluster_name: &str, servers: &BTreeMap<String, ObservedForeignServer>) -> Diagnostics {
+    let mut members = servers.values().map(|server| &server.adoptable_member);
+    let ignores_common_names = members.any(|member| member.uses_tls && !member.client_cert_auth);
+    let problem = if ignores_common_names {
+        PASSWORD_AUTH_REFUSAL_MESSAGE
+    } else {
+        AUTH_ENABLED_REFUSAL_MESSAGE
+    };
+    import_error_with_code(RefusalCode::AdoptionAuthEnabled, cluster_name, problem)
 }
 
 async fn observe_servers(
     connections: &Connections,
-    name: &str,
+    cluster_name: &str,
     models: &BTreeMap<String, ServerModel>,
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
-    let looked = run_on_each_server(
+    let results = run_on_each_server(
         connections,
         models,
         QUERY_TIMEOUT,
         ConnectMode::FailFast,
         |_, host| async move {
-            let observation = pre_adoption_service::observe_pre_adoption_service(&host, name, service, None).await?;
+            let observation =
+                pre_adoption_service::observe_pre_adoption_service(&host, cluster_name, service, None).await?;
             Ok((
                 PresentedHostKeys::from_host_with_machine_revision(&host).await?,
                 observation,
@@ -152,117 +177,103 @@ async fn observe_servers(
         },
     )
     .await;
-    let mut observed = BTreeMap::new();
+    let mut observations = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
-    for (server, outcome) in looked {
-        let refuse = |why: &str| import_error(name, &format!("Server {server}: {why}."));
+    for (server, outcome) in results {
+        let refuse = |reason: &str| import_error(cluster_name, &format!("Server {server}: {reason}."));
         match outcome {
             Err(error) => {
                 let errors = refuse(&format!("it could not be queried: {error}"));
                 diagnostics.append(errors.with_default_code(RefusalCode::ImportServerUnreachable.into()));
             }
-            Ok((ssh_host_keys, sight)) => match sight.member_and_version_if_adoptable(service, &models[&server]) {
-                Err(refusal) => {
-                    let code = refusal
-                        .first_blocker_code
-                        .unwrap_or(RefusalCode::AdoptionMemberUnsuitable.into());
-                    diagnostics.append(refuse(&refusal.reasons).with_default_code(code));
+            Ok((ssh_host_keys, observed_service)) => {
+                match observed_service.member_and_version_if_adoptable(service, &models[&server]) {
+                    Err(refusal) => {
+                        let code = refusal
+                            .first_blocker_code
+                            .unwrap_or(RefusalCode::AdoptionMemberUnsuitable.into());
+                        diagnostics.append(refuse(&refusal.reasons).with_default_code(code));
+                    }
+                    Ok((adoptable_member, version)) => {
+                        let foreign_server = ObservedForeignServer {
+                            ssh_host_keys,
+                            service: observed_service,
+                            adoptable_member,
+                            version,
+                        };
+                        observations.insert(server, foreign_server);
+                    }
                 }
-                Ok((adoptable_member, version)) => {
-                    let one = ObservedForeignServer {
-                        ssh_host_keys,
-                        service: sight,
-                        adoptable_member,
-                        version,
-                    };
-                    observed.insert(server, one);
-                }
-            },
+            }
         }
     }
     if diagnostics.has_errors() {
         return Err(diagnostics);
     }
-    Ok(observed)
+    Ok(observations)
 }
 
 /// Returns the cluster's attributes as far as they follow from its servers, without the token and the CAs.
 fn cluster_attributes(
-    given: &ImportTarget,
+    target: &ImportTarget,
     service: &str,
-    observed: &BTreeMap<String, ObservedForeignServer>,
+    observations: &BTreeMap<String, ObservedForeignServer>,
 ) -> Value {
-    let mut servers = given.servers.clone();
-    for (server, one) in observed {
-        let mut with_key = servers.entry(server).clone();
-        one.ssh_host_keys.pin_in_state(&mut with_key);
-        servers.set_entry(server, with_key);
-    }
-    let domain = ClusterName::parse(&given.cluster_name).map(|name| Domain::default_for_cluster(&name).to_string());
-    let first = observed.values().next().map(|one| &one.adoptable_member);
-    let tls = if first.is_some_and(|foreign_member| foreign_member.uses_tls) {
+    let host_keys = observations.iter().map(|(name, server)| (name, &server.ssh_host_keys));
+    let servers = with_pinned_host_keys(&target.servers, host_keys);
+    let domain = ClusterName::parse(&target.cluster_name).map(|name| Domain::default_for_cluster(&name).to_string());
+    let first_member = observations
+        .values()
+        .next()
+        .map(|observation| &observation.adoptable_member);
+    let tls = if first_member.is_some_and(|foreign_member| foreign_member.uses_tls) {
         Value::Null
     } else {
         object!(TLS { enabled: false })
     };
     object!(CLUSTER {
-        name: given.cluster_name.as_str(),
+        name: target.cluster_name.as_str(),
         servers,
         tls,
         domain: domain.ok(),
-        heartbeat_interval: first.map(|foreign_member| i64::from(foreign_member.heartbeat_interval_ms)),
-        election_timeout: first.map(|foreign_member| i64::from(foreign_member.election_timeout_ms)),
+        heartbeat_interval: first_member.map(|foreign_member| i64::from(foreign_member.heartbeat_interval_ms)),
+        election_timeout: first_member.map(|foreign_member| i64::from(foreign_member.election_timeout_ms)),
         founders: Vec::new(),
         certificate_authorities: Value::Null,
         adopted_from: service
     })
 }
 
-/// Queries the status of every member. The client certificate is issued by the CA if its key is known, and else
-/// borrowed from a member.
+/// Queries the status of every member.
 async fn query_members(
     connections: &Connections,
-    name: &str,
+    cluster_name: &str,
     cluster: &Value,
-    borrowed: Option<(String, Secret)>,
-    no_user: impl Fn() -> Diagnostics,
+    borrowed_cert_and_key: Option<(String, Secret)>,
+    auth_error: impl Fn() -> Diagnostics,
 ) -> Result<BTreeMap<String, MemberStatusWithApi>, Diagnostics> {
     let mut diagnostics = Diagnostics::new();
     let topology = model::topology(cluster, &Path::root(), &mut diagnostics);
-    let model: ClusterModel = from_value(cluster).map_err(|error| import_error(name, &error.to_string()))?;
+    let model: ClusterModel = from_value(cluster).map_err(|error| import_error(cluster_name, &error.to_string()))?;
     let Some(topology) = topology else {
-        diagnostics.append(import_error(name, "These servers can't form a cluster."));
+        diagnostics.append(import_error(cluster_name, "These servers can't form a cluster."));
         return Err(diagnostics);
     };
-    let keys = CaKeys {
-        client: connections.ca_keys(name).client_private_key.map(PrivateKeyPem::new),
-        ..CaKeys::default()
-    };
-    let tls = match (&model.certificate_authorities, &keys.client) {
-        (None, _) => None,
-        (Some(cas), Some(_)) => {
-            let material = keys.issue_provider_client_certificate(cas);
-            Some(material.map_err(|error| import_error(name, &error.to_string()))?)
-        }
-        (Some(cas), None) => borrowed.map(|(cert_pem, key_pem)| ClientTlsCredentials {
-            ca_pem: cas.client.trusted_certificates_pem().to_owned(),
-            cert_pem,
-            key_pem,
-        }),
-    };
+
+    let tls = client_credentials(connections, &model, borrowed_cert_and_key)?;
     let etcd_client = EtcdClient::new(connections, &model, &topology, tls);
-    let asked = model.servers.keys().map(|server| {
-        let etcd_client = &etcd_client;
-        async move {
-            let (api, status) = etcd_client.query_status(server, QUERY_TIMEOUT).await?;
-            Ok::<_, EtcdClientError>((server.clone(), MemberStatusWithApi { api, status }))
-        }
-    });
+    let queries = model
+        .servers
+        .keys()
+        .map(|server| etcd_client.query_status(server, QUERY_TIMEOUT));
+
     let mut responses = BTreeMap::new();
-    for (server, outcome) in model.servers.keys().zip(join_all(asked).await) {
+    for (server, outcome) in model.servers.keys().zip(join_all(queries).await) {
         match outcome {
-            Ok((server, answer)) => drop(responses.insert(server, answer)),
-            Err(EtcdClientError::EtcdApiFailed(error)) if error.is_auth_failure() => return Err(no_user()),
+            Ok((api, status)) => {
+                responses.insert(server.clone(), MemberStatusWithApi { api, status });
+            }
+            Err(EtcdClientError::EtcdApiFailed(error)) if error.is_auth_failure() => return Err(auth_error()),
             Err(error) => {
                 let problem = format!(
                     "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
@@ -270,7 +281,7 @@ async fn query_members(
                 );
                 diagnostics.append(import_error_with_code(
                     RefusalCode::AdoptionMemberUnresponsive,
-                    name,
+                    cluster_name,
                     &problem,
                 ));
             }
@@ -282,27 +293,54 @@ async fn query_members(
     Ok(responses)
 }
 
+/// The provider's client certificate: issued by the CA if its key is known, and else borrowed from a member.
+fn client_credentials(
+    connections: &Connections,
+    model: &ClusterModel,
+    borrowed_cert_and_key: Option<(String, Secret)>,
+) -> Result<Option<ClientTlsCredentials>, Diagnostics> {
+    let name = &model.name;
+    let keys = CaKeys {
+        client: connections.ca_keys(name).client_private_key.map(PrivateKeyPem::new),
+        ..CaKeys::default()
+    };
+    let tls = match (&model.certificate_authorities, &keys.client) {
+        (None, _) => None,
+        (Some(cas), Some(_)) => {
+            let credentials = keys.issue_provider_client_certificate(cas);
+            Some(credentials.map_err(|error| import_error(name, &error.to_string()))?)
+        }
+        (Some(cas), None) => borrowed_cert_and_key.map(|(cert_pem, key_pem)| ClientTlsCredentials {
+            ca_pem: cas.client.trusted_certificates_pem().to_owned(),
+            cert_pem,
+            key_pem,
+        }),
+    };
+    Ok(tls)
+}
+
 /// The member list, confirmed by a quorum.
 async fn quorum_confirmed_member_list(
-    name: &str,
+    cluster_name: &str,
     responses: &BTreeMap<String, MemberStatusWithApi>,
-    no_user: impl Fn() -> Diagnostics,
+    auth_error: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
-    let unfit = |problem: &str| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, problem);
-    let Some(answer) = responses.values().find(|answer| !answer.status.is_learner) else {
-        return Err(unfit(
+    let unsuitable_error =
+        |problem: &str| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, cluster_name, problem);
+    let Some(response) = responses.values().find(|response| !response.status.is_learner) else {
+        return Err(unsuitable_error(
             "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",
         ));
     };
-    let asked = match answer.api.confirm_quorum(QUERY_TIMEOUT).await {
-        Ok(()) => answer.api.members(QUERY_TIMEOUT).await,
+    let members = match response.api.confirm_quorum(QUERY_TIMEOUT).await {
+        Ok(()) => response.api.members(QUERY_TIMEOUT).await,
         Err(error) => Err(error),
     };
-    asked.map_err(|error| {
+    members.map_err(|error| {
         if error.is_auth_failure() {
-            no_user()
+            auth_error()
         } else {
-            unfit(&format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again."))
+            unsuitable_error(&format!("The cluster has no quorum, or does not return its member list: {error}. Repair the cluster, and import again."))
         }
     })
 }
@@ -323,8 +361,8 @@ const PASSWORD_AUTH_REFUSAL_MESSAGE: &str = "The cluster has authentication (RBA
 /// Returns a message for each problem that prevents adopting the members one at a time.
 fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) -> Vec<String> {
     let mut problems = Vec::new();
-    let clusters: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();
-    if clusters.len() > 1 {
+    let cluster_ids: BTreeSet<u64> = statuses.values().map(|status| status.cluster_id).collect();
+    if cluster_ids.len() > 1 {
         let list = statuses
             .iter()
             .map(|(server, status)| format!("{server} is in {:x}", status.cluster_id));
@@ -334,6 +372,7 @@ fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) ->
         ));
         return problems;
     }
+
     for (server, status) in statuses {
         if !status.has_leader() {
             problems.push(format!(
@@ -352,12 +391,13 @@ fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) ->
             ));
         }
     }
-    let ids: BTreeSet<u64> = statuses.values().map(|status| status.member_id).collect();
-    if ids.len() < statuses.len() {
+
+    let member_ids: BTreeSet<u64> = statuses.values().map(|status| status.member_id).collect();
+    if member_ids.len() < statuses.len() {
         problems
             .push("Two of these servers are the same member. Check that each server has its own address.".to_owned());
     }
-    for member in members.iter().filter(|member| !ids.contains(&member.id)) {
+    for member in members.iter().filter(|member| !member_ids.contains(&member.id)) {
         problems.push(format!(
             "The cluster has a member {:x} ({}, {}) that runs on none of these servers. Add its server to `servers`, or remove the member with etcdctl.",
             member.id,
@@ -371,27 +411,27 @@ fn adoption_problems(statuses: &BTreeMap<String, Status>, members: &[Member]) ->
 fn to_imported_member(
     cluster: &str,
     server: &str,
-    one: ObservedForeignServer,
+    observation: ObservedForeignServer,
     status: Option<&Status>,
     members: &[Member],
 ) -> Result<ImportedMember, String> {
     let name = ClusterName::parse(cluster).map_err(|error| error.to_string())?;
-    let data_dir = one.service.data_dir.data_dir_for_import(&name);
-    let data_dir = data_dir.map_err(|why| format!("Server {server}: {why}."))?;
-    let listed = members
+    let data_dir = observation.service.data_dir.data_dir_for_import(&name);
+    let data_dir = data_dir.map_err(|reason| format!("Server {server}: {reason}."))?;
+    let list_entry = members
         .iter()
         .find(|member| Some(member.id) == status.map(|status| status.member_id));
     Ok(ImportedMember {
-        ssh_host_keys: one.ssh_host_keys,
-        executable_path: one.service.executable_path,
-        version: Some(one.version.to_string()),
+        ssh_host_keys: observation.ssh_host_keys,
+        executable_path: observation.service.executable_path,
+        version: Some(observation.version.to_string()),
         data_dir_if_adopted: Some(data_dir),
-        extra_options_if_adopted: one.adoptable_member.config_attribute_options,
-        options_not_needed_in_config: one.adoptable_member.options_not_needed_in_config,
+        extra_options_if_adopted: observation.adoptable_member.config_attribute_options,
+        options_not_needed_in_config: observation.adoptable_member.options_not_needed_in_config,
         member_id: status.map(|status| format!("{:x}", status.member_id)),
         cluster_id: status.map(|status| format!("{:x}", status.cluster_id)),
-        comma_separated_peer_urls: listed.map(|member| member.peer_urls.join(",")),
-        comma_separated_client_urls: listed.map(|member| member.client_urls.join(",")),
+        comma_separated_peer_urls: list_entry.map(|member| member.peer_urls.join(",")),
+        comma_separated_client_urls: list_entry.map(|member| member.client_urls.join(",")),
         ..ImportedMember::default()
     })
 }

@@ -24,9 +24,9 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, summary, detail).at(QUERY.servers().entry_path(server))
             }
             // A path of the managed resource means nothing in the list's own configuration.
-            Warning::ClusterImportFailed(one) => {
-                let own = one.code.filter(|_| one.severity == Severity::Warning);
-                Diagnostic::warning(own.unwrap_or(code), one.summary, one.detail)
+            Warning::ClusterImportFailed(diagnostic) => {
+                let warning_code = diagnostic.code.filter(|_| diagnostic.severity == Severity::Warning);
+                Diagnostic::warning(warning_code.unwrap_or(code), diagnostic.summary, diagnostic.detail)
             }
         }
     }

@@ -61,15 +61,15 @@ impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
     }
 }
 
-fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk, what: &str) -> String {
-    let absent = match risk.unavailable_servers.is_empty() {
+fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk, predicate: &str) -> String {
+    let unavailable_sentence = match risk.unavailable_servers.is_empty() {
         true => String::new(),
         false => format!(
             " These servers have no data, are down, are unreachable, or are being removed: {}.",
             risk.unavailable_servers.join(", ")
         ),
     };
-    let repair = match risk.servers_with_member_down.is_empty() {
+    let repair_advice = match risk.servers_with_member_down.is_empty() {
         true => String::new(),
         false => format!(
             " Repair {} first, in an apply that replaces no other machine.",
@@ -77,7 +77,7 @@ fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk, what: &str) -> Stri
         ),
     };
     format!(
-        "These servers {what}: {}.{absent} That leaves {} of {} members, and a quorum needs {}.{repair}",
+        "These servers {predicate}: {}.{unavailable_sentence} That leaves {} of {} members, and a quorum needs {}.{repair_advice}",
         risk.replaced_servers.join(", "),
         risk.server_count - risk.replaced_servers.len() - risk.unavailable_servers.len(),
         risk.server_count,

@@ -55,18 +55,18 @@ impl AuthResource {
         api: &MemberApi,
         root_password: &Secret,
     ) -> Result<(), AccessError> {
-        let without = cluster.servers_without_root_user_cert().await;
-        if !without.is_empty() {
+        let servers_without_cert = cluster.servers_without_root_user_cert().await;
+        if !servers_without_cert.is_empty() {
             return Err(AccessError::InvalidCluster(format!(
                 "the certificate of etcd's user root (operator.crt) is missing on {}. Without it, the provider could no longer query these members \
                  once authentication is enabled. Apply the members first: a plan shows the missing file as their drift",
-                without.join(", ")
+                servers_without_cert.join(", ")
             )));
         }
-        let role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
-        let user = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
-        let has_password = user.is_none() && cluster.members_on_3_4(api).await? == MembersOn34::None;
-        let calls = access::calls_to_enable_auth(role, user.as_ref(), has_password);
+        let has_root_role = api.role_permissions(access::ROOT, REFRESH_TIMEOUT).await?.is_some();
+        let root_user_roles = api.user_roles(access::ROOT, REFRESH_TIMEOUT).await?;
+        let has_password = root_user_roles.is_none() && cluster.members_on_3_4(api).await? == MembersOn34::None;
+        let calls = access::calls_to_enable_auth(has_root_role, root_user_roles.as_ref(), has_password);
         send_auth_calls(api, calls, Some(root_password)).await?;
         // Confirms that the provider can query the cluster as root, which every later step depends on.
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
@@ -91,7 +91,7 @@ impl AuthResource {
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
-        let only_claim =
+        let only_reclaims =
             ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost;
         // This password is discarded. It only lets root have another one later.
         let root_password = match random_hex_token() {
@@ -100,7 +100,7 @@ impl AuthResource {
         };
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             let owner = claim.find_owner(api).await?;
-            if !only_claim && !is_auth_enabled(api).await? {
+            if !only_reclaims && !is_auth_enabled(api).await? {
                 Self::enable_auth(cluster, api, &root_password).await?;
                 if owner == Owner::Unclaimed {
                     return Ok(());
@@ -108,8 +108,8 @@ impl AuthResource {
             }
             Ok(claim.take_ownership(api).await?)
         };
-        let named = (ENTITY_KIND, "Access control", AUTH.cluster().to_path());
-        create_or_update::create_or_update(&self.connections, named, &request, work).await
+        let path = AUTH.cluster().to_path();
+        create_or_update::create_or_update(&self.connections, ENTITY_KIND, "Access control", path, &request, work).await
     }
 }
 
@@ -144,7 +144,7 @@ impl Resource for AuthResource {
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        import::identity_from_state(state, false)
+        import::cluster_identity(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -156,9 +156,9 @@ impl Resource for AuthResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let needs_tls = check_tls_is_enabled(&request.planned);
+        let tls_errors = check_tls_is_enabled(&request.planned);
         let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
-        response.diagnostics.append(needs_tls);
+        response.diagnostics.append(tls_errors);
         response
     }
 
@@ -167,8 +167,8 @@ impl Resource for AuthResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.refresh(&request).await;
-        refresh_response(&self.connections, "Access control", request, found).await
+        let result = self.refresh(&request).await;
+        refresh_response(&self.connections, "Access control", request, result).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -181,6 +181,6 @@ impl Resource for AuthResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.disable_auth(&request.prior, &request.private).await;
-        delete_response(&self.connections, (ENTITY_KIND, "Access control"), request, outcome).await
+        delete_response(&self.connections, ENTITY_KIND, "Access control", request, outcome).await
     }
 }

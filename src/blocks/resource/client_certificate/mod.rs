@@ -40,8 +40,8 @@ impl ClientCertificateResource {
     }
 
     fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
-        let is_open = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
-        if !is_open || !is_issuance_due(&request.prior, &request.planned, clock::now()) {
+        let may_issue = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
+        if !may_issue || !is_issuance_due(&request.prior, &request.planned, clock::now()) {
             return ApplyResponse {
                 state: with_prior_certificate(&request.prior, request.planned),
                 private: Vec::new(),
@@ -49,8 +49,8 @@ impl ClientCertificateResource {
             };
         }
         match issue::issue(&self.connections, &request.config) {
-            Ok(issued) => ApplyResponse {
-                state: issued.set_computed_attributes(request.planned),
+            Ok(certificate) => ApplyResponse {
+                state: certificate.set_computed_attributes(request.planned),
                 private: Vec::new(),
                 diagnostics: Diagnostics::new(),
             },
@@ -64,15 +64,15 @@ impl ClientCertificateResource {
 }
 
 fn with_prior_certificate(prior: &Value, mut planned: Value) -> Value {
-    for name in ATTRIBUTES_SET_AT_ISSUANCE {
-        planned.set(name, prior.get(name).clone());
+    for field in ATTRIBUTES_SET_AT_ISSUANCE {
+        planned.set(field, prior.get(field).clone());
     }
     // During a rotation, the CAs that clients must trust change with the cluster.
-    let trusted = planned
+    let trusted_pem = planned
         .get(CERTIFICATE.cluster().certificate_authorities().client().trusted())
         .clone();
-    if !trusted.is_null() {
-        planned.set(CERTIFICATE.ca_pem(), trusted);
+    if !trusted_pem.is_null() {
+        planned.set(CERTIFICATE.ca_pem(), trusted_pem);
     }
     planned
 }
@@ -86,7 +86,7 @@ fn client_ca_certificate(block: &Value) -> &Value {
 fn needs_different_certificate(prior: &Value, planned: &Value) -> bool {
     let arguments = [CERTIFICATE.common_name(), CERTIFICATE.lifetime()];
     prior.is_null()
-        || arguments.iter().any(|name| prior.get(name) != planned.get(name))
+        || arguments.iter().any(|field| prior.get(field) != planned.get(field))
         || client_ca_certificate(prior) != client_ca_certificate(planned)
 }
 
@@ -96,18 +96,18 @@ fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool 
     if needs_different_certificate(prior, planned) {
         return true;
     }
-    let end = prior
+    let expiry = prior
         .known(CERTIFICATE.expires_at())
         .and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    let (Some(end), Ok(before)) = (end, settings::renew_before(planned)) else {
+    let (Some(expiry), Ok(renew_before)) = (expiry, settings::renew_before(planned)) else {
         return true;
     };
     // A certificate that expires with its CA gains nothing by being issued again.
     let ca = client_ca_certificate(planned)
         .as_str()
         .and_then(|text| parse(text).ok());
-    let last = ca.is_some_and(|ca| end >= ca.not_after);
-    end <= now || (end - before <= now && !last)
+    let expires_with_ca = ca.is_some_and(|ca| expiry >= ca.not_after);
+    expiry <= now || (expiry - renew_before <= now && !expires_with_ca)
 }
 
 #[async_trait]
@@ -132,11 +132,11 @@ impl Resource for ClientCertificateResource {
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         // The refresh decides, because the plan must not read the clock: Terraform repeats it at the apply, perhaps
         // hours later, and expects the same result.
-        let due = is_issuance_due(&request.state, &request.state, clock::now());
+        let is_due = is_issuance_due(&request.state, &request.state, clock::now());
         ReadResponse {
             state: request.state,
             private: PrivateState::default()
-                .with_flag_set_to(due, PrivateFlag::CertificateRenewalDue)
+                .with_flag_set_to(is_due, PrivateFlag::CertificateRenewalDue)
                 .encode(),
             diagnostics: Diagnostics::new(),
         }
@@ -151,8 +151,8 @@ impl Resource for ClientCertificateResource {
             || renews_earlier
             || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue)
         {
-            for name in ATTRIBUTES_SET_AT_ISSUANCE {
-                planned.set(name, Value::Unknown);
+            for field in ATTRIBUTES_SET_AT_ISSUANCE {
+                planned.set(field, Value::Unknown);
             }
         } else {
             planned = with_prior_certificate(prior, planned);

@@ -28,6 +28,7 @@ pub(super) fn plan_advertise_to_clients(
             },
         );
     }
+
     let kind: AdvertisedClientUrlKind = from_value(planned.get(field)).ok()?;
     let topology = topology?;
     if kind == AdvertisedClientUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {

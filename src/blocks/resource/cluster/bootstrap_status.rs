@@ -19,23 +19,24 @@ impl ClusterResource {
     pub(super) async fn is_bootstrapped_for_plan(&self, prior: &Value, planned: &Value) -> Option<bool> {
         match bootstrapped_per_state_or_refresh(&self.connections, prior, CLUSTER.token()) {
             None if plan_depends_on_bootstrap(prior, planned) => {
-                let before = PriorCluster {
+                let prior_cluster = PriorCluster {
                     cluster: decode_without_cas(prior).ok()?,
                     topology: model::topology(prior, &Path::root(), &mut Diagnostics::new())?,
                     bootstrap_phase: phase_from_state(prior),
                 };
-                before.query_is_bootstrapped(&self.connections).await
+                prior_cluster.query_is_bootstrapped(&self.connections).await
             }
-            observed => observed,
+            bootstrapped => bootstrapped,
         }
     }
 
     /// Refuses a new cluster that has the token of a cluster whose data is lost. It would have the same IDs, and
     /// neither clients nor old members could distinguish the two.
     pub(super) fn check_lost_clusters_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
-        match prior.is_null() && refresh_found_all_data_lost(&self.connections, planned, CLUSTER.token()) {
-            true => Diagnostic::from(ClusterRefusal::LostClusterTokenReused).into(),
-            false => Diagnostics::new(),
+        if prior.is_null() && refresh_found_all_data_lost(&self.connections, planned, CLUSTER.token()) {
+            Diagnostic::from(ClusterRefusal::LostClusterTokenReused).into()
+        } else {
+            Diagnostics::new()
         }
     }
 }
@@ -43,7 +44,7 @@ impl ClusterResource {
 /// Whether the plan changes an attribute whose handling depends on whether the cluster is bootstrapped, such as its
 /// name, token or servers.
 pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool {
-    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    let changes = |field: &Field| prior.get(field) != planned.get(field);
     [
         CLUSTER.name().untyped(),
         CLUSTER.token().untyped(),
@@ -53,7 +54,7 @@ pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool 
         CLUSTER.restore().untyped(),
     ]
     .iter()
-    .any(changed)
+    .any(changes)
 }
 
 /// Decodes the cluster in the prior state. `None` if there is no prior state.

@@ -17,18 +17,24 @@ pub(super) async fn advance_ca_rotation_if_step_done(
     cluster: &ClusterModel,
     state: &mut Value,
 ) {
-    let Some(step) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
+    let Some(phase) = state.known(CLUSTER.rotation()).map(str::to_owned) else {
         return;
     };
     let Ok(cas) = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null()) else {
         return;
     };
-    let observed = certificates::observe_certificates(connections, cluster).await;
-    let all = |done: &dyn Fn(&ObservedCertificates) -> bool| observed.values().all(|one| one.as_ref().is_ok_and(done));
-    let next = match step.as_str() {
-        ROTATION_PHASE_TRUSTING_BOTH_CAS if all(&|one| one.runs_with_cas(&cas)) => ROTATION_PHASE_BOTH_CAS_TRUSTED,
-        ROTATION_PHASE_REISSUING_CERTS if all(&|one| one.are_all_signed_by(&cas)) => ROTATION_PHASE_CERTS_REISSUED,
+    let observations = certificates::observe_certificates(connections, cluster).await;
+    let all_servers = |is_done: &dyn Fn(&ObservedCertificates) -> bool| {
+        observations.values().all(|server| server.as_ref().is_ok_and(is_done))
+    };
+    let next_phase = match phase.as_str() {
+        ROTATION_PHASE_TRUSTING_BOTH_CAS if all_servers(&|server| server.runs_with_cas(&cas)) => {
+            ROTATION_PHASE_BOTH_CAS_TRUSTED
+        }
+        ROTATION_PHASE_REISSUING_CERTS if all_servers(&|server| server.are_all_signed_by(&cas)) => {
+            ROTATION_PHASE_CERTS_REISSUED
+        }
         _ => return,
     };
-    state.set(CLUSTER.rotation(), next);
+    state.set(CLUSTER.rotation(), next_phase);
 }

@@ -7,14 +7,13 @@ use time::OffsetDateTime;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::config::declare::object;
-use crate::config::field::Field;
 use crate::config::model::ca_checks::{self, CA_STATE_AND_CONFIG_FIELDS};
 use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired, count_certificates, parse};
 use crate::input::normalize_whitespace;
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
 
 /// The value of `rotation` while the members are being restarted to trust both the old and the new CA.
@@ -39,101 +38,116 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
     diagnostics.append(ca_checks::check_cas(prior, planned, now));
     let mut prior = prior.clone();
     repair_damaged_ca_pems_in_state(&mut prior);
-    let before = prior.get(CLUSTER.certificate_authorities());
-    if before.is_null() {
-        let first = |given: &Value| match given {
-            Value::String(certificate) => {
-                ca_value_without_next_ca(normalize_whitespace(certificate).into(), Value::Null)
-            }
+    if prior.get(CLUSTER.certificate_authorities()).is_null() {
+        planned.set(CLUSTER.certificate_authorities(), first_cas(&tls));
+        planned.set(CLUSTER.rotation(), Value::Null);
+    } else {
+        diagnostics.append(plan_rotation(&prior, planned, &tls, now));
+    }
+}
+
+/// The CAs of a new cluster: those that `tls` gives, and unknown ones where the apply generates them.
+fn first_cas(tls: &Value) -> Value {
+    Value::from_fields(CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
+        let ca = match tls.get(attribute) {
+            Value::String(pem) => ca_value_without_next_ca(normalize_whitespace(pem).into(), Value::Null),
             _ => Value::Unknown,
         };
-        let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| (kind, first(tls.get(attribute))));
-        planned.set(CLUSTER.certificate_authorities(), Value::from_fields(cas));
-        planned.set(CLUSTER.rotation(), Value::Null);
-        return;
-    }
-    let ended = |kind| has_expired(before.get(kind), now);
-    let rotation = match prior.known(CLUSTER.rotation()) {
-        // Members reject the certificates of an expired CA already, so there is nothing to wait for.
-        Some(ROTATION_PHASE_TRUSTING_BOTH_CAS)
-            if CA_STATE_AND_CONFIG_FIELDS
-                .iter()
-                .any(|(kind, _)| ended(*kind) && !has_no_next_ca(before.get(kind))) =>
-        {
-            Some(ROTATION_PHASE_BOTH_CAS_TRUSTED)
-        }
-        rotation => rotation,
-    };
-    let asked = tls.get(TLS.ca_rotation()) != prior.get(CLUSTER.tls().ca_rotation());
+        (kind, ca)
+    }))
+}
+
+/// Plans the CAs of a cluster that already has some, and returns the warnings about their rotation.
+fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDateTime) -> Diagnostics {
+    let prior_cas = prior.get(CLUSTER.certificate_authorities());
+    let prior_tls = prior.get(CLUSTER.tls());
+    let phase = effective_rotation_phase(prior, now);
+    let is_requested = tls.get(TLS.ca_rotation()) != prior_tls.get(TLS.ca_rotation());
     let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
-        let before = before.get(kind);
-        let after = match rotation {
+        let prior_ca = prior_cas.get(kind);
+        let ca = match phase {
             None => {
-                let after = begin_rotation_if_needed(
-                    before,
-                    prior.get(CLUSTER.tls()).get(attribute),
-                    tls.get(attribute),
-                    asked,
-                );
-                if ended(kind) { rotate_in_one_step(after) } else { after }
+                let ca = begin_rotation_if_needed(prior_ca, prior_tls.get(attribute), tls.get(attribute), is_requested);
+                if has_expired(prior_ca, now) {
+                    rotate_in_one_step(ca)
+                } else {
+                    ca
+                }
             }
-            Some(ROTATION_PHASE_BOTH_CAS_TRUSTED) => promote_next_ca(before),
+            Some(ROTATION_PHASE_BOTH_CAS_TRUSTED) => promote_next_ca(prior_ca),
             Some(ROTATION_PHASE_CERTS_REISSUED) => ca_value_without_next_ca(
-                before.get(CA.certificate()).clone(),
-                before.get(CA.private_key()).clone(),
+                prior_ca.get(CA.certificate()).clone(),
+                prior_ca.get(CA.private_key()).clone(),
             ),
-            Some(_) => before.clone(),
+            Some(_) => prior_ca.clone(),
         };
-        (kind, after)
+        (kind, ca)
     });
-    let begins = || cas.iter().any(|(_, after)| !has_no_next_ca(after));
-    let restarts_all = cas
-        .iter()
-        .any(|(kind, after)| ended(*kind) && after != before.get(kind));
-    let given = CA_STATE_AND_CONFIG_FIELDS
+
+    let has_unknown_ca = CA_STATE_AND_CONFIG_FIELDS
         .iter()
         .any(|(_, attribute)| tls.get(attribute).is_unknown());
-    let rotation = match rotation {
-        None if given => Value::Unknown,
-        None if begins() => ROTATION_PHASE_TRUSTING_BOTH_CAS.into(),
+    let next_phase = match phase {
+        None if has_unknown_ca => Value::Unknown,
+        None if cas.iter().any(|(_, ca)| has_next_ca(ca)) => ROTATION_PHASE_TRUSTING_BOTH_CAS.into(),
         None | Some(ROTATION_PHASE_CERTS_REISSUED) => Value::Null,
         Some(ROTATION_PHASE_BOTH_CAS_TRUSTED) => ROTATION_PHASE_REISSUING_CERTS.into(),
-        Some(other) => other.into(),
+        Some(unfinished_phase) => unfinished_phase.into(),
     };
-    if restarts_all {
-        diagnostics.push(Warning::AllMembersRestartAtOnce.into());
+
+    let mut warnings = Diagnostics::new();
+    let replaces_expired_ca = cas
+        .iter()
+        .any(|(kind, ca)| has_expired(prior_cas.get(kind), now) && ca != prior_cas.get(kind));
+    if replaces_expired_ca {
+        warnings.push(Warning::AllMembersRestartAtOnce.into());
     }
-    let step = match rotation.as_str() {
-        Some(step) => Some(if step == ROTATION_PHASE_REISSUING_CERTS { 2 } else { 1 }),
-        None => (prior.known(CLUSTER.rotation()) == Some(ROTATION_PHASE_CERTS_REISSUED)).then_some(3),
-    };
-    diagnostics.extend(step.map(|step| {
-        Warning::CaRotationInProgress {
-            rotation_step_number: step,
-        }
-        .into()
-    }));
+    warnings.extend(rotation_step_warning(phase, next_phase.as_str()));
+
     planned.set(CLUSTER.certificate_authorities(), Value::from_fields(cas));
-    planned.set(CLUSTER.rotation(), rotation);
+    planned.set(CLUSTER.rotation(), next_phase);
+    warnings
+}
+
+/// The state's `rotation`. The first step counts as complete if it replaces an expired CA: members reject that CA's
+/// certificates already, so there is nothing to wait for.
+fn effective_rotation_phase(prior: &Value, now: OffsetDateTime) -> Option<&str> {
+    let phase = prior.known(CLUSTER.rotation())?;
+    let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, _)| prior.get(CLUSTER.certificate_authorities()).get(kind));
+    if phase == ROTATION_PHASE_TRUSTING_BOTH_CAS && cas.iter().any(|ca| has_expired(ca, now) && has_next_ca(ca)) {
+        return Some(ROTATION_PHASE_BOTH_CAS_TRUSTED);
+    }
+    Some(phase)
+}
+
+/// Says which of the three steps of a rotation leads from `phase` to `next_phase`, if any.
+fn rotation_step_warning(phase: Option<&str>, next_phase: Option<&str>) -> Option<Diagnostic> {
+    let rotation_step_number = match next_phase {
+        Some(ROTATION_PHASE_REISSUING_CERTS) => 2,
+        Some(_) => 1,
+        None if phase == Some(ROTATION_PHASE_CERTS_REISSUED) => 3,
+        None => return None,
+    };
+    Some(Warning::CaRotationInProgress { rotation_step_number }.into())
 }
 
 /// Repairs CA certificates in a state that have U+FFFD where their files had carriage returns. No member can read such
 /// a certificate, so a rotation to it is set back to its first step.
 pub(super) fn repair_damaged_ca_pems_in_state(state: &mut Value) {
     for (kind, _) in CA_STATE_AND_CONFIG_FIELDS {
-        let mut all = state.get(CLUSTER.certificate_authorities()).clone();
-        let mut ca = all.get(kind).clone();
-        for text in [CA.certificate(), CA.trusted(), CA.next_certificate()] {
-            let damaged = ca
-                .known(text)
+        let mut cas = state.get(CLUSTER.certificate_authorities()).clone();
+        let mut ca = cas.get(kind).clone();
+        for field in [CA.certificate(), CA.trusted(), CA.next_certificate()] {
+            let damaged_pem = ca
+                .known(field)
                 .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
-            if let Some(repaired) = damaged.map(normalize_whitespace) {
-                ca.set(text, repaired);
+            if let Some(repaired_pem) = damaged_pem.map(normalize_whitespace) {
+                ca.set(field, repaired_pem);
             }
         }
-        if ca != *all.get(kind) {
-            all.set(kind, ca);
-            state.set(CLUSTER.certificate_authorities(), all);
+        if ca != *cas.get(kind) {
+            cas.set(kind, ca);
+            state.set(CLUSTER.certificate_authorities(), cas);
             if state.known(CLUSTER.rotation()) == Some(ROTATION_PHASE_BOTH_CAS_TRUSTED) {
                 state.set(CLUSTER.rotation(), ROTATION_PHASE_TRUSTING_BOTH_CAS);
             }
@@ -151,35 +165,40 @@ fn ca_value_without_next_ca(certificate: Value, private_key: Value) -> Value {
     })
 }
 
-/// Plans the first step of a rotation for the CA `before`, if the configuration gives a different certificate or
+/// Plans the first step of a rotation for `prior_ca`, if the configuration gives a different certificate or
 /// requests a rotation. Otherwise returns the CA unchanged.
-fn begin_rotation_if_needed(before: &Value, given_before: &Value, given: &Value, asked: bool) -> Value {
-    let mut after = before.clone();
-    match given {
-        Value::String(certificate) if is_same_certificate(before.known(CA.certificate()), certificate) => {}
+fn begin_rotation_if_needed(
+    prior_ca: &Value,
+    prior_configured_pem: &Value,
+    configured_pem: &Value,
+    is_requested: bool,
+) -> Value {
+    let mut ca = prior_ca.clone();
+    match configured_pem {
+        Value::String(certificate) if is_same_certificate(prior_ca.known(CA.certificate()), certificate) => {}
         Value::String(certificate) => {
             let certificate = &normalize_whitespace(certificate);
-            after.set(CA.next_certificate(), certificate.as_str());
-            after.set(
+            ca.set(CA.next_certificate(), certificate.as_str());
+            ca.set(
                 CA.trusted(),
-                old_and_new_ca_bundle(before.known(CA.certificate()).unwrap_or_default(), certificate),
+                old_and_new_ca_bundle(prior_ca.known(CA.certificate()).unwrap_or_default(), certificate),
             );
         }
         // The cluster generated this CA and keeps it. That also holds if an import found only its certificate.
-        Value::Null if given_before.is_null() && !asked => {}
+        Value::Null if prior_configured_pem.is_null() && !is_requested => {}
         // The apply generates the new CA.
         _ => {
-            after.set(CA.next_certificate(), Value::Unknown);
-            after.set(CA.next_private_key(), Value::Unknown);
-            after.set(CA.trusted(), Value::Unknown);
+            ca.set(CA.next_certificate(), Value::Unknown);
+            ca.set(CA.next_private_key(), Value::Unknown);
+            ca.set(CA.trusted(), Value::Unknown);
         }
     }
-    after
+    ca
 }
 
-/// Whether a CA has no successor in `next_certificate`.
-fn has_no_next_ca(ca: &Value) -> bool {
-    ca.get(CA.next_certificate()).is_null()
+/// Whether a CA has a successor in `next_certificate`.
+fn has_next_ca(ca: &Value) -> bool {
+    !ca.get(CA.next_certificate()).is_null()
 }
 
 fn has_expired(ca: &Value, now: OffsetDateTime) -> bool {
@@ -188,41 +207,41 @@ fn has_expired(ca: &Value, now: OffsetDateTime) -> bool {
 }
 
 /// Replaces an expired CA with its planned successor immediately, instead of in three steps.
-fn rotate_in_one_step(after: Value) -> Value {
-    match after.get(CA.next_certificate()) {
-        Value::Null => after,
+fn rotate_in_one_step(ca: Value) -> Value {
+    match ca.get(CA.next_certificate()) {
+        Value::Null => ca,
         Value::Unknown => Value::Unknown,
-        next => ca_value_without_next_ca(next.clone(), after.get(CA.next_private_key()).clone()),
+        next_certificate => ca_value_without_next_ca(next_certificate.clone(), ca.get(CA.next_private_key()).clone()),
     }
 }
 
 /// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
 /// ending.
-fn is_same_certificate(before: Option<&str>, given: &str) -> bool {
+fn is_same_certificate(prior_pem: Option<&str>, configured_pem: &str) -> bool {
     let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
-    let one = count_certificates(given) < 2;
-    before.is_some_and(|before| {
-        normalize_whitespace(before) == normalize_whitespace(given)
-            || (one && fingerprint(before).is_some_and(|of| Some(of) == fingerprint(given)))
+    let is_single = count_certificates(configured_pem) < 2;
+    prior_pem.is_some_and(|prior_pem| {
+        normalize_whitespace(prior_pem) == normalize_whitespace(configured_pem)
+            || (is_single && fingerprint(prior_pem).is_some_and(|digest| Some(digest) == fingerprint(configured_pem)))
     })
 }
 
 /// The second step of a rotation: makes the next CA the issuing one. Both CAs stay trusted.
-fn promote_next_ca(before: &Value) -> Value {
-    let mut after = before.clone();
-    if !before.get(CA.next_certificate()).is_null() {
-        after.set(CA.certificate(), before.get(CA.next_certificate()).clone());
-        after.set(CA.private_key(), before.get(CA.next_private_key()).clone());
-        after.set(CA.next_certificate(), Value::Null);
-        after.set(CA.next_private_key(), Value::Null);
+fn promote_next_ca(prior_ca: &Value) -> Value {
+    let mut ca = prior_ca.clone();
+    if has_next_ca(prior_ca) {
+        ca.set(CA.certificate(), prior_ca.get(CA.next_certificate()).clone());
+        ca.set(CA.private_key(), prior_ca.get(CA.next_private_key()).clone());
+        ca.set(CA.next_certificate(), Value::Null);
+        ca.set(CA.next_private_key(), Value::Null);
     }
-    after
+    ca
 }
 
 /// Concatenates the old and the new CA certificate. This text stays the same from the first step of a rotation to the
 /// last, since any change would restart etcd.
-fn old_and_new_ca_bundle(before: &str, after: &str) -> String {
-    format!("{}\n{}\n", before.trim_end(), after.trim_end())
+fn old_and_new_ca_bundle(old_pem: &str, new_pem: &str) -> String {
+    format!("{}\n{}\n", old_pem.trim_end(), new_pem.trim_end())
 }
 
 /// Generates the CAs that the plan left unknown, and writes them into `planned`.
@@ -230,17 +249,16 @@ fn old_and_new_ca_bundle(before: &str, after: &str) -> String {
 /// # Errors
 ///
 /// If there is no randomness, or a certificate can't be read.
-pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> Result<(), String> {
+pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> anyhow::Result<()> {
     if planned.get(CLUSTER.certificate_authorities()).is_null() {
         return Ok(());
     }
-    let peer = generate_ca_if_unknown(planned, CA_STATE_AND_CONFIG_FIELDS[0], CaPurpose::Peers, name)?;
-    let client = generate_ca_if_unknown(planned, CA_STATE_AND_CONFIG_FIELDS[1], CaPurpose::Clients, name)?;
+    let peer = generate_ca_if_unknown(planned, CaPurpose::Peers, name)?;
+    let client = generate_ca_if_unknown(planned, CaPurpose::Clients, name)?;
     let rotates = peer.next_certificate.is_some() || client.next_certificate.is_some();
-    let value = |ca: &CaModel| to_value(ca).map_err(|error| error.to_string());
     let cas = object!(CLUSTER_CAS {
-        peer: value(&peer)?,
-        client: value(&client)?
+        peer: to_value(&peer)?,
+        client: to_value(&client)?
     });
     planned.set(CLUSTER.certificate_authorities(), cas);
     if planned.get(CLUSTER.rotation()).is_unknown() {
@@ -249,21 +267,20 @@ pub(super) fn generate_unknown_cas(planned: &mut Value, name: &ClusterName) -> R
     Ok(())
 }
 
-fn generate_ca_if_unknown(
-    planned: &Value,
-    (kind, attribute): (Field<CaModel>, Field<String>),
-    purpose: CaPurpose,
-    name: &ClusterName,
-) -> Result<CaModel, String> {
-    let value = planned.get(CLUSTER.certificate_authorities()).get(kind);
-    let made = || match planned.get(CLUSTER.tls()).known(attribute) {
-        Some(given) => Ok((normalize_whitespace(given), None)),
-        None => Ca::generate(name, purpose, clock::now())
-            .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned())))
-            .map_err(|error| error.to_string()),
+fn generate_ca_if_unknown(planned: &Value, purpose: CaPurpose, name: &ClusterName) -> anyhow::Result<CaModel> {
+    let [peer_fields, client_fields] = CA_STATE_AND_CONFIG_FIELDS;
+    let (kind, attribute) = match purpose {
+        CaPurpose::Peers => peer_fields,
+        CaPurpose::Clients => client_fields,
     };
-    if value.is_unknown() {
-        let (certificate, private_key) = made()?;
+    let planned_ca = planned.get(CLUSTER.certificate_authorities()).get(kind);
+    let configured_or_new_ca = || match planned.get(CLUSTER.tls()).known(attribute) {
+        Some(configured_pem) => Ok((normalize_whitespace(configured_pem), None)),
+        None => Ca::generate(name, purpose, clock::now())
+            .map(|ca| (ca.cert_pem().to_owned(), Some(ca.key_pem().expose().to_owned()))),
+    };
+    if planned_ca.is_unknown() {
+        let (certificate, private_key) = configured_or_new_ca()?;
         return Ok(CaModel {
             trusted: Some(certificate.clone()),
             certificate,
@@ -271,20 +288,21 @@ fn generate_ca_if_unknown(
             ..CaModel::default()
         });
     }
-    let known: CaModel = from_value(&value.unknown_as_null()).map_err(|error| error.to_string())?;
-    if !value.get(CA.next_certificate()).is_unknown() {
-        return Ok(known);
+
+    let current_ca: CaModel = from_value(&planned_ca.unknown_as_null())?;
+    if !planned_ca.get(CA.next_certificate()).is_unknown() {
+        return Ok(current_ca);
     }
-    let (next, next_private_key) = made()?;
-    if next == known.certificate {
-        let trusted = Some(next);
-        return Ok(CaModel { trusted, ..known });
+    let (next_certificate, next_private_key) = configured_or_new_ca()?;
+    if next_certificate == current_ca.certificate {
+        let trusted = Some(next_certificate);
+        return Ok(CaModel { trusted, ..current_ca });
     }
     Ok(CaModel {
-        trusted: Some(old_and_new_ca_bundle(&known.certificate, &next)),
-        next_certificate: Some(next),
+        trusted: Some(old_and_new_ca_bundle(&current_ca.certificate, &next_certificate)),
+        next_certificate: Some(next_certificate),
         next_private_key,
-        ..known
+        ..current_ca
     })
 }
 

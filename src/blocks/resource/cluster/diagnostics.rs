@@ -32,83 +32,79 @@ use crate::plugin::path::Path;
 /// The errors and warnings for the outcome of a cluster's create or update. For servers that are removed, see
 /// [`cleanup_diagnostics`].
 pub(super) fn reconcile_diagnostics(
-    change: &ClusterBackend<'_>,
-    done: &ReconcileClusterOutcome<BootstrapSnapshot>,
+    backend: &ClusterBackend<'_>,
+    outcome: &ReconcileClusterOutcome<BootstrapSnapshot>,
 ) -> Diagnostics {
-    let cluster = &change.cluster.name;
+    let cluster = &backend.cluster.name;
     let mut diagnostics: Diagnostics =
-        moved_aside_data_warning(Distribution::Etcd, cluster, &done.moved_aside_data_dirs)
+        moved_aside_data_warning(Distribution::Etcd, cluster, &outcome.moved_aside_data_dirs)
             .into_iter()
             .collect();
-    match &done.error {
-        None
-        | Some(ReconcileClusterError::PreflightFailed | ReconcileClusterError::ReplacedMachineMembersNotRemoved(_)) => {
-        }
-        Some(ReconcileClusterError::SnapshotUnusable(why)) => diagnostics.push(unusable_snapshot_error(why)),
-        Some(ReconcileClusterError::AddressesLeadToWrongMachines(wrong)) => {
-            diagnostics.push(match other_cluster_tokens(wrong) {
-                Some(tokens) => other_cluster_files_error(change.topology.cluster_name(), &tokens),
-                None => machine_identity::cloned_machines_error(
-                    cluster,
-                    wrong,
-                    &manual_cleanup_command(change.topology.cluster_name()),
-                )
-                .unwrap_or_else(|| {
-                    machine_identity::wrong_machine_at_address_error(cluster, wrong, &change.cluster.servers)
-                }),
-            })
-        }
-        Some(
-            loop_error @ (ReconcileClusterError::NewPeerAddressUnreachable(_)
-            | ReconcileClusterError::NotListeningOnNewAddress(_)
-            | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_)),
-        ) => {
-            let servers = change
-                .prior_cluster()
-                .map(|before| (&before.cluster.servers, &change.cluster.servers));
-            diagnostics.extend(servers.and_then(|servers| {
-                address_change_refusals::address_change_refusal((Distribution::Etcd, cluster), loop_error, servers)
-            }));
-        }
-        Some(ReconcileClusterError::BootstrapRefused(reasons)) => {
-            diagnostics.append(bootstrap_refusal_errors(
-                change.topology.cluster_name(),
-                &change.cluster.servers,
-                reasons,
-            ));
-        }
-        Some(ReconcileClusterError::ServerRemovalRefused(refused)) => {
-            let refusal = change
-                .prior_cluster()
-                .and_then(|before| server_removal_error(before, change.topology, refused));
-            diagnostics.extend(refusal);
-        }
-    }
-    if let Some(loop_error) = &done.error {
-        diagnostics = diagnostics.with_default_code(loop_error.into());
+    if let Some(loop_error) = &outcome.error {
+        diagnostics.append(loop_errors(backend, loop_error).with_default_code(loop_error.into()));
     }
     diagnostics.append(preflight_diagnostics::report_to_diagnostics(
         cluster,
-        &done.preflight_report,
+        &outcome.preflight_report,
     ));
-    for (name, why) in &done.failed_snapshot_uploads {
-        let text = format!(
-            "The snapshot could not be copied to the server: {why}. The cluster was not restored. Correct the cause, and apply again."
+
+    for (name, reason) in &outcome.failed_snapshot_uploads {
+        let detail = format!(
+            "The snapshot could not be copied to the server: {reason}. The cluster was not restored. Correct the cause, and apply again."
         );
         diagnostics
-            .push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_attribute_path(name)));
+            .push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(server_attribute_path(name)));
     }
     diagnostics.extend(
-        done.unreachable_servers
+        outcome
+            .unreachable_servers
             .iter()
             .map(|(name, failure)| server_not_updated_warning(name, failure)),
     );
-    for (name, ServerFailure { message, .. }) in &done.write_failures_by_server {
-        let text = format!("The peer addresses could not be written to the server: {message}");
+
+    for (name, ServerFailure { message, .. }) in &outcome.write_failures_by_server {
+        let detail = format!("The peer addresses could not be written to the server: {message}");
         diagnostics
-            .push(Diagnostic::error(format!("Server {name} is not ready"), text).at(server_attribute_path(name)));
+            .push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(server_attribute_path(name)));
     }
     diagnostics
+}
+
+/// Renders the error that ended the cluster loop. A failed preflight has its own report.
+fn loop_errors(backend: &ClusterBackend<'_>, error: &ReconcileClusterError) -> Diagnostics {
+    let ClusterBackend { cluster, topology, .. } = backend;
+    let diagnostic = match error {
+        ReconcileClusterError::BootstrapRefused(refusals) => {
+            return bootstrap_refusal_errors(topology.cluster_name(), &cluster.servers, refusals);
+        }
+        ReconcileClusterError::PreflightFailed | ReconcileClusterError::ReplacedMachineMembersNotRemoved(_) => None,
+        ReconcileClusterError::SnapshotUnusable(reason) => Some(unusable_snapshot_error(reason)),
+        ReconcileClusterError::AddressesLeadToWrongMachines(errors) => Some(wrong_machines_error(backend, errors)),
+        ReconcileClusterError::NewPeerAddressUnreachable(_)
+        | ReconcileClusterError::NotListeningOnNewAddress(_)
+        | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_) => backend.prior_cluster().and_then(|prior| {
+            address_change_refusals::address_change_refusal(
+                Distribution::Etcd,
+                &cluster.name,
+                error,
+                &prior.cluster.servers,
+                &cluster.servers,
+            )
+        }),
+        ReconcileClusterError::ServerRemovalRefused(refusals) => backend
+            .prior_cluster()
+            .and_then(|prior| server_removal_error(prior, topology, refusals)),
+    };
+    diagnostic.into_iter().collect()
+}
+
+fn wrong_machines_error(backend: &ClusterBackend<'_>, errors: &BTreeMap<String, Vec<WrongMachineError>>) -> Diagnostic {
+    let ClusterBackend { cluster, topology, .. } = backend;
+    if let Some(tokens) = other_cluster_tokens(errors) {
+        return other_cluster_files_error(topology.cluster_name(), &tokens);
+    }
+    machine_identity::cloned_machines_error(&cluster.name, errors, &manual_cleanup_command(topology.cluster_name()))
+        .unwrap_or_else(|| machine_identity::wrong_machine_at_address_error(&cluster.name, errors, &cluster.servers))
 }
 
 fn manual_cleanup_command(cluster: &ClusterName) -> String {
@@ -120,25 +116,25 @@ fn server_attribute_path(server: &str) -> Path {
     CLUSTER.servers().entry_path(server)
 }
 
-fn server_not_updated_warning(server: &str, ServerFailure { cause, message: why }: &ServerFailure) -> Diagnostic {
+fn server_not_updated_warning(server: &str, failure: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost may or may not have run.
-    let may_have_been_written = matches!(cause, FailureCause::ConnectionLost);
+    let may_have_been_written = matches!(failure.cause, FailureCause::ConnectionLost);
     Warning::PeerAddressesNotWritten {
         server,
         may_have_been_written,
-        reason: why,
+        reason: &failure.message,
     }
     .into()
 }
 
 /// Each server's name with the token of the other cluster that it belongs to. `None` if any of the servers has a
 /// different or a further location error.
-fn other_cluster_tokens(wrong: &BTreeMap<String, Vec<WrongMachineError>>) -> Option<Vec<(&str, &str)>> {
-    let each = wrong.iter().map(|(name, wrong)| match wrong.as_slice() {
+fn other_cluster_tokens(errors: &BTreeMap<String, Vec<WrongMachineError>>) -> Option<Vec<(&str, &str)>> {
+    let tokens = errors.iter().map(|(name, errors)| match errors.as_slice() {
         [WrongMachineError::BelongsToOtherCluster(token)] => Some((name.as_str(), token.as_str())),
         _ => None,
     });
-    each.collect()
+    tokens.collect()
 }
 
 /// One error for all servers that are to be added to the cluster, but have the files of another cluster with the same
@@ -169,13 +165,14 @@ fn bootstrap_refusal_errors(
     reasons: &BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let is_there = |reason: &bootstrap::BootstrapRefusal| {
+    let shows_existing_cluster = |reason: &bootstrap::BootstrapRefusal| {
         matches!(
             reason,
             bootstrap::BootstrapRefusal::BelongsToOtherCluster(_) | bootstrap::BootstrapRefusal::HasMemberData(_)
         )
     };
-    let mut is_there = reasons.values().flatten().any(is_there);
+    // Only the first error gets the advice.
+    let mut needs_advice = reasons.values().flatten().any(shows_existing_cluster);
     for (server, reasons) in reasons {
         let mut detail = String::new();
         for reason in reasons {
@@ -184,19 +181,19 @@ fn bootstrap_refusal_errors(
         detail.push_str(
             "A cluster is bootstrapped on all of its servers or on none, so this step changed nothing on any server.",
         );
-        if std::mem::take(&mut is_there) {
+        if std::mem::take(&mut needs_advice) {
             detail.push_str(&keep_existing_cluster_advice(
                 Distribution::Etcd,
                 cluster.as_str(),
                 servers,
             ));
         }
-        let at = CLUSTER.servers().entry_path(server);
-        let at = match reasons.first() {
-            Some(bootstrap::BootstrapRefusal::PortInUse(..)) => at.join(SERVER.peer_port()),
-            _ => at,
+        let path = CLUSTER.servers().entry_path(server);
+        let path = match reasons.first() {
+            Some(bootstrap::BootstrapRefusal::PortInUse(..)) => path.join(SERVER.peer_port()),
+            _ => path,
         };
-        let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(at);
+        let error = Diagnostic::error(format!("Cluster {cluster} can't be bootstrapped"), detail).at(path);
         diagnostics.push(error.with_default_code(reasons.first().map(Into::into)));
     }
     diagnostics
@@ -205,35 +202,36 @@ fn bootstrap_refusal_errors(
 /// One error for all servers that can't be removed from `servers`, with the steps to resolve it. `None` if no removal
 /// was refused.
 fn server_removal_error(
-    before: &PriorCluster,
-    now: &Topology,
-    refused: &BTreeMap<String, server_removal::ServerRemovalRefusal>,
+    prior: &PriorCluster,
+    topology: &Topology,
+    refusals: &BTreeMap<String, server_removal::ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
-    let (first, reason) = refused.first_key_value()?;
-    let cluster = &before.cluster.name;
+    let (first_server, reason) = refusals.first_key_value()?;
+    let cluster = &prior.cluster.name;
     let mut detail = String::from("This step changed nothing on any server.\n\n");
-    for (name, refusal) in refused {
+    for (name, refusal) in refusals {
         let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }
+
     let _ = write!(
         detail,
         "\nA member has to leave the cluster before its server is removed. If this apply was limited to the cluster, apply again \
          without `-target`. If the members have `create_before_destroy`, remove the member in one \
-         apply, and its server in the next.\n\nIf the member is no longer in any Terraform state, put server {first} back \
+         apply, and its server in the next.\n\nIf the member is no longer in any Terraform state, put server {first_server} back \
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
-    let listed = refused.iter().find_map(|(name, refusal)| match refusal {
+    let listed_member = refusals.iter().find_map(|(name, refusal)| match refusal {
         server_removal::ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
         _ => None,
     });
-    let other = now
+    let staying_server = topology
         .servers()
         .iter()
-        .find(|(name, _)| before.cluster.servers.contains_key(name.as_str()));
-    if let (Some((name, id)), Some((other, place))) = (listed, other) {
-        let endpoint = SocketAddr::new(place.loopback_address(), place.client_port);
-        let scheme = now.scheme();
-        let certificates = if before.cluster.tls_enabled() {
+        .find(|(name, _)| prior.cluster.servers.contains_key(name.as_str()));
+    if let (Some((name, id)), Some((staying_server, server))) = (listed_member, staying_server) {
+        let endpoint = SocketAddr::new(server.loopback_address(), server.client_port);
+        let scheme = topology.scheme();
+        let tls_flags = if prior.cluster.tls_enabled() {
             format!(
                 " --cacert=/etc/etcd/{cluster}/pki/client-ca.crt --cert=/etc/etcd/{cluster}/pki/operator.crt \
                  --key=/etc/etcd/{cluster}/pki/operator.key"
@@ -244,8 +242,8 @@ fn server_removal_error(
         let program = manual_commands::print_exec_start_after_argument("run", &format!("etcd-{cluster}.service"));
         let _ = write!(
             detail,
-            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  $(dirname $({program}))/etcdctl \
-             --endpoints={scheme}://{endpoint}{certificates} member remove {id:x}\nThen apply again. That apply stops what is left of the member on \
+            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {staying_server}:\n  $(dirname $({program}))/etcdctl \
+             --endpoints={scheme}://{endpoint}{tls_flags} member remove {id:x}\nThen apply again. That apply stops what is left of the member on \
              {name}, and keeps its data there."
         );
     } else {
@@ -255,8 +253,9 @@ fn server_removal_error(
              list which members still have a vote."
         );
     }
-    let summary = match refused.len() {
-        1 => format!("The member of server {first} has not left the cluster"),
+
+    let summary = match refusals.len() {
+        1 => format!("The member of server {first_server} has not left the cluster"),
         _ => "Members must leave the cluster before their servers are removed".to_owned(),
     };
     let error = Diagnostic::error(summary, detail).at(CLUSTER.servers());
@@ -266,45 +265,46 @@ fn server_removal_error(
 /// The errors and warnings from the cleanup of the servers that are removed from the cluster named `cluster`.
 pub(super) fn cleanup_diagnostics<'a>(
     cluster: &str,
-    left: impl IntoIterator<Item = &'a (String, CleanupOutcome)>,
+    cleanups: impl IntoIterator<Item = &'a (String, CleanupOutcome)>,
 ) -> Diagnostics {
-    let reported = left.into_iter().map(|(server, left)| match left {
-        CleanupOutcome::Ran(found) => cleanup_report_diagnostics(server, found),
-        CleanupOutcome::Unreachable(reason) => Diagnostic::from(Warning::ServerNotCleanedUp {
-            cluster,
-            server,
-            reason,
+    cleanups
+        .into_iter()
+        .flat_map(|(server, outcome)| match outcome {
+            CleanupOutcome::Ran(report) => cleanup_report_diagnostics(server, report),
+            CleanupOutcome::Unreachable(reason) => Diagnostic::from(Warning::ServerNotCleanedUp {
+                cluster,
+                server,
+                reason,
+            })
+            .into(),
+            CleanupOutcome::Failed(reason) => {
+                let summary = format!("Server {server} could not be cleaned up");
+                Diagnostic::error(summary, reason.as_str())
+                    .at(server_attribute_path(server))
+                    .into()
+            }
+            CleanupOutcome::Skipped(reason) => cleanup_skipped_error(server, reason).into(),
         })
-        .into(),
-        CleanupOutcome::Failed(why) => {
-            let summary = format!("Server {server} could not be cleaned up");
-            Diagnostic::error(summary, why.as_str())
-                .at(server_attribute_path(server))
-                .into()
-        }
-        CleanupOutcome::Skipped(why) => cleanup_skipped_error(server, why).into(),
-    });
-    let mut diagnostics = Diagnostics::new();
-    reported.for_each(|reported| diagnostics.append(reported));
-    diagnostics
+        .collect()
 }
 
-fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Diagnostics {
+fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let mounted = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "This step changed nothing there.");
-    if cleared.blocked_by_running_member {
+    let mounts_message =
+        mounts::blocking_mounts_message(server, &report.blocking_mounts, "This step changed nothing there.");
+    if report.blocked_by_running_member {
         diagnostics.push(ClusterRefusal::RemovedServerStillInUse { server }.into());
-    } else if let Some(directory) = &cleared.blocking_member_data_dir {
+    } else if let Some(directory) = &report.blocking_member_data_dir {
         diagnostics.push(ClusterRefusal::RemovedServerStillHoldsData { server, directory }.into());
-    } else if let Some(detail) = mounted {
+    } else if let Some(detail) = mounts_message {
         let error = Diagnostic::error(format!("Server {server} could not be cleaned up"), detail);
         diagnostics.push(mounts::with_blocking_mounts_error_code(
             error.at(server_attribute_path(server)),
         ));
-    } else if let Some(point) = &cleared.unmounted_data_mount_point {
-        diagnostics.push(mounts::unmounted_disk_error(server, point).at(server_attribute_path(server)));
+    } else if let Some(mount_point) = &report.unmounted_data_mount_point {
+        diagnostics.push(mounts::unmounted_disk_error(server, mount_point).at(server_attribute_path(server)));
     }
-    if let Some(other_cluster_token) = &cleared.other_cluster_token {
+    if let Some(other_cluster_token) = &report.other_cluster_token {
         diagnostics.push(
             Warning::ServerOfAnotherCluster {
                 server,
@@ -313,7 +313,7 @@ fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Diagnost
             .into(),
         );
     }
-    if let Some(other_member_name) = &cleared.other_servers_member_name {
+    if let Some(other_member_name) = &report.other_servers_member_name {
         diagnostics.push(
             Warning::ServerOfAnotherMember {
                 server,
@@ -322,17 +322,17 @@ fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Diagnost
             .into(),
         );
     }
-    if let Some(directory) = &cleared.preserved_data_path {
+    if let Some(directory) = &report.preserved_data_path {
         diagnostics.push(Warning::MemberDataKeptOnServer { server, directory }.into());
     }
     diagnostics
 }
 
-fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
+fn cleanup_skipped_error(name: &str, reason: &CleanupSkipReason) -> Diagnostic {
     let detail = format!(
-        "The leftover files of a member on the server were not touched: {why}. Server {name} stays in the state. Apply again."
+        "The leftover files of a member on the server were not touched: {reason}. Server {name} stays in the state. Apply again."
     );
     Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(CLUSTER.servers())
-        .with_default_code(Some(why.into()))
+        .with_default_code(Some(reason.into()))
 }

@@ -14,20 +14,27 @@ fn servers_reachable_from_network<'t>(
     topology: &'t Topology,
     network: Option<&NetworkName>,
 ) -> Vec<(&'t Server, IpOrDnsName)> {
-    let address = |server: &'t Server| match network == Some(&server.network) {
-        true => Some((server, server.private_address.into())),
-        false => Some((server, server.public_address.clone().filter(|_| !server.outbound_only)?)),
+    let address = |server: &'t Server| {
+        if network == Some(&server.network) {
+            Some((server, server.private_address.into()))
+        } else {
+            Some((server, server.public_address.clone().filter(|_| !server.outbound_only)?))
+        }
     };
     topology.servers().values().filter_map(address).collect()
 }
 
-/// The client URLs for a client in `network`. The list is limited to the servers in the networks `near`, if every
-/// quorum includes one of those servers.
-fn client_urls(topology: &Topology, network: Option<&NetworkName>, near: &[Value]) -> Value {
+/// The client URLs for a client in `network`. The list is limited to the servers in the networks `near_networks`, if
+/// every quorum includes one of those servers.
+fn client_urls(topology: &Topology, network: Option<&NetworkName>, near_networks: &[Value]) -> Value {
     let mut servers = servers_reachable_from_network(topology, network);
-    let is_near = |server: &Server| near.iter().any(|name| name.as_str() == Some(server.network.as_str()));
-    let kept = servers.iter().filter(|(server, _)| is_near(server)).count();
-    if group_overlaps_every_quorum(kept, topology.servers().len()) {
+    let is_near = |server: &Server| {
+        near_networks
+            .iter()
+            .any(|name| name.as_str() == Some(server.network.as_str()))
+    };
+    let near_count = servers.iter().filter(|(server, _)| is_near(server)).count();
+    if group_overlaps_every_quorum(near_count, topology.servers().len()) {
         servers.retain(|(server, _)| is_near(server));
     }
     let url = |(server, address): (&Server, IpOrDnsName)| {
@@ -54,10 +61,13 @@ fn client_hosts_file_lines(topology: &Topology, network: Option<&NetworkName>) -
         .into()
 }
 
-fn value_per_network(topology: &Topology, of: impl Fn(Option<&NetworkName>) -> Value) -> BTreeMap<String, Value> {
+fn value_per_network(
+    topology: &Topology,
+    value_for: impl Fn(Option<&NetworkName>) -> Value,
+) -> BTreeMap<String, Value> {
     let networks = topology.servers().values().map(|server| &server.network);
     networks
-        .map(|network| (network.to_string(), of(Some(network))))
+        .map(|network| (network.to_string(), value_for(Some(network))))
         .collect()
 }
 
@@ -73,7 +83,7 @@ fn endpoints_value(topology: &Topology) -> Value {
 /// Sets `endpoints` and `near_endpoints` in a plan or state. Both are unknown while the topology is unknown.
 pub(super) fn set_endpoint_attributes(block: &mut Value, topology: Option<&Topology>) {
     let networks = block.get(CLUSTER.leader_networks());
-    let near = topology.filter(|_| networks.is_wholly_known()).map(|topology| {
+    let near_endpoints = topology.filter(|_| networks.is_wholly_known()).map(|topology| {
         let urls =
             |network: Option<&NetworkName>| client_urls(topology, network, networks.as_list().unwrap_or_default());
         object!(NEAR_ENDPOINTS {
@@ -81,7 +91,7 @@ pub(super) fn set_endpoint_attributes(block: &mut Value, topology: Option<&Topol
             by_network: value_per_network(topology, urls)
         })
     });
-    block.set(CLUSTER.near_endpoints(), near.unwrap_or(Value::Unknown));
+    block.set(CLUSTER.near_endpoints(), near_endpoints.unwrap_or(Value::Unknown));
     block.set(CLUSTER.endpoints(), topology.map_or(Value::Unknown, endpoints_value));
 }
 

@@ -40,18 +40,19 @@ impl ClusterResource {
     }
 
     async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
-        let given = import_id::parse_cluster_import(request, "etcd_cluster")?;
-        let found = read_cluster(&self.connections, &given).await?;
-        let mut diagnostics = adoption_warnings(&found);
-        let mut state = found.cluster_attributes;
+        let target = import_id::parse_cluster_import(request, "etcd_cluster")?;
+        let imported_cluster = read_cluster(&self.connections, &target).await?;
+        let mut diagnostics = adoption_warnings(&imported_cluster);
+        let mut state = imported_cluster.cluster_attributes;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
             diagnostics.append(import_error("etcd_cluster", "These servers can't form a cluster."));
             return Err(diagnostics);
         };
-        state.set(CLUSTER.id(), given.cluster_name.as_str());
+        state.set(CLUSTER.id(), target.cluster_name.as_str());
         state.set(CLUSTER.members(), planned_attributes::members_attribute(&topology));
-        let is_adopted = given.pre_adoption_service.is_some();
+
+        let is_adopted = target.pre_adoption_service.is_some();
         // A running cluster was bootstrapped, wherever its data is. For any other cluster, the read that follows checks
         // the servers.
         state.set(
@@ -62,10 +63,11 @@ impl ClusterResource {
                 Value::Null
             },
         );
-        let keys = self.connections.ca_keys(&given.cluster_name);
-        let secured = !state.get(CLUSTER.certificate_authorities()).is_null();
-        if secured && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
-            let cluster = given.cluster_name.as_str();
+
+        let keys = self.connections.ca_keys(&target.cluster_name);
+        let uses_tls = !state.get(CLUSTER.certificate_authorities()).is_null();
+        if uses_tls && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
+            let cluster = target.cluster_name.as_str();
             diagnostics.push(Warning::CaKeysUnknown { cluster, is_adopted }.into());
         }
         Ok((state, diagnostics))
@@ -74,21 +76,23 @@ impl ClusterResource {
 
 /// The warnings for the import of a cluster that the provider did not create: options that differ or are dropped,
 /// certificate names that are lost, and client URLs that change.
-fn adoption_warnings(found: &ImportedCluster) -> Diagnostics {
-    let names = sorted_union_across_members(&found.members, |member| &member.server_cert_names_to_be_dropped);
-    let options = sorted_union_across_members(&found.members, |member| &member.options_not_needed_in_config);
-    let urls = found
+fn adoption_warnings(imported_cluster: &ImportedCluster) -> Diagnostics {
+    let names = sorted_union_across_members(&imported_cluster.members, |member| {
+        &member.server_cert_names_to_be_dropped
+    });
+    let options = sorted_union_across_members(&imported_cluster.members, |member| &member.options_not_needed_in_config);
+    let urls = imported_cluster
         .members
         .values()
         .filter_map(|member| member.comma_separated_client_urls.as_deref());
-    let lines = differing_option_lines(&found.members);
+    let lines = differing_option_lines(&imported_cluster.members);
     let warnings = [
         (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer {
             differing_option_lines: lines,
         }),
         (!names.is_empty()).then_some(Warning::ServerCertificateNamesDropped { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
-        found
+        imported_cluster
             .has_unsupported_client_urls
             .then(|| Warning::AdvertisedUrlsChange {
                 current_urls: urls.collect(),
@@ -122,6 +126,6 @@ fn sorted_union_across_members(
     members: &BTreeMap<String, ImportedMember>,
     list: fn(&ImportedMember) -> &Vec<String>,
 ) -> Vec<&str> {
-    let all: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
-    all.into_iter().collect()
+    let union: BTreeSet<&str> = members.values().flat_map(list).map(String::as_str).collect();
+    union.into_iter().collect()
 }

@@ -16,11 +16,10 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
 fn trusted_ca_digests(block: &Value) -> BTreeSet<String> {
-    let both = from_value::<ClusterCas>(&block.get(CLUSTER.certificate_authorities()).unknown_as_null());
-    both.map_or_else(
-        |_| BTreeSet::new(),
-        |both| &ca_digests(both.peer.trusted_certificates_pem()) | &ca_digests(both.client.trusted_certificates_pem()),
-    )
+    let Ok(cas) = from_value::<ClusterCas>(&block.get(CLUSTER.certificate_authorities()).unknown_as_null()) else {
+        return BTreeSet::new();
+    };
+    &ca_digests(cas.peer.trusted_certificates_pem()) | &ca_digests(cas.client.trusted_certificates_pem())
 }
 
 pub(super) fn refuse_if_state_is_outdated(
@@ -30,10 +29,10 @@ pub(super) fn refuse_if_state_is_outdated(
 ) -> Option<Diagnostic> {
     let session = connections.cluster_session(prior.known(CLUSTER.token())?);
     // For a server that moves, the refresh observed the previous address.
-    let mut shown = session.cluster_observations.tokens_and_cas_by_server();
-    let moved = servers_needing_preflight(prior, planned).unwrap_or_default();
-    shown.retain(|name, _| !moved.contains(name));
-    let known = TokensAndCasInStateOrConfig {
+    let mut on_servers = session.cluster_observations.tokens_and_cas_by_server();
+    let moved_servers = servers_needing_preflight(prior, planned).unwrap_or_default();
+    on_servers.retain(|name, _| !moved_servers.contains(name));
+    let in_state_or_config = TokensAndCasInStateOrConfig {
         tokens: [prior, planned]
             .into_iter()
             .filter_map(|block| block.known(CLUSTER.token()))
@@ -41,11 +40,11 @@ pub(super) fn refuse_if_state_is_outdated(
             .collect(),
         cas: &trusted_ca_digests(prior) | &trusted_ca_digests(planned),
     };
-    let found = match find_outdated_state_evidence(&known, &shown)? {
+    let refusal = match find_outdated_state_evidence(&in_state_or_config, &on_servers)? {
         OutdatedStateEvidence::ServersWithUnknownToken(servers) => {
             OutdatedStateRefusal::ServersWithUnknownToken(servers)
         }
         OutdatedStateEvidence::ServersWithOnlyUnknownCas(servers) => OutdatedStateRefusal::CasNotInState(servers),
     };
-    Some(found.into_diagnostic(prior.known(CLUSTER.name())?))
+    Some(refusal.into_diagnostic(prior.known(CLUSTER.name())?))
 }

@@ -11,14 +11,14 @@ use crate::plugin::value::Value;
 pub(super) fn newly_public_ports_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let public_port =
         |server: &Value| (!server.get(SERVER.public_address()).is_null()).then(|| server.known(SERVER.peer_port()));
-    let opened = planned.known(CLUSTER.servers())?.iter().filter_map(|(name, server)| {
-        let before = public_port(prior.get(CLUSTER.servers()).entry(name));
-        let port = public_port(server).filter(|port| before != Some(*port))?;
+    let opened_ports = planned.known(CLUSTER.servers())?.iter().filter_map(|(name, server)| {
+        let prior_port = public_port(prior.get(CLUSTER.servers()).entry(name));
+        let port = public_port(server).filter(|port| prior_port != Some(*port))?;
         let port = port.map_or_else(|| "its peer port".to_owned(), |port| format!("port {port}"));
         let address = server.known(SERVER.public_address()).unwrap_or("its public address");
         Some(format!("{name} ({address}, {port})"))
     });
-    let server_and_address_descriptions: Vec<String> = opened.collect();
+    let server_and_address_descriptions: Vec<String> = opened_ports.collect();
     (!server_and_address_descriptions.is_empty()).then(|| {
         Warning::PlaintextPortOpens {
             server_and_address_descriptions,

@@ -1,10 +1,7 @@
 //! The steps of a cluster's plan: its intent, its values, the checks that apply to that intent, and the notes for the
 //! plans that follow.
 
-use std::future::ready;
-
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 
 use super::refusals::ClusterRefusal;
 use super::{
@@ -32,16 +29,6 @@ use crate::plugin::block::{PlanRequest, PlanResponse};
 use crate::plugin::diagnostics::{Diagnostics, Severity};
 use crate::plugin::value::Value;
 
-const ALL_RUN_INTENTS: &[RunIntent] = &[
-    Bootstrap,
-    RestoreFromSnapshot,
-    UpdateExisting,
-    AdoptExistingMembers,
-    RecoverFromQuorumLoss,
-    RollBackToSnapshot,
-    MayReplaceClusterWithoutData,
-    Destroy,
-];
 const INTENTS_FOR_BOOTSTRAPPED_CLUSTER: &[RunIntent] = &[
     UpdateExisting,
     AdoptExistingMembers,
@@ -76,34 +63,37 @@ impl ClusterResource {
         let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior_state, bootstrapped);
         let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);
 
-        let (mut planned, mut of_values) =
+        let (mut planned, mut value_diagnostics) =
             planned_attributes::plan_computed_attributes(prior_state, request.planned, config, bootstrapped);
-        let (mut snapshot, starts_over) = restore_plan::plan_restore(
+        let mut restore = restore_plan::plan_restore(
             &self.connections,
             intent,
             prior_with_bootstrap_status,
             &mut planned,
-            &mut of_values,
+            &mut value_diagnostics,
         )
         .await;
-        let (recovery, of_recovery) = recovery::plan_recovery(prior_state, &mut planned, config);
-        of_values.append(of_recovery);
+        let (recovery, recovery_diagnostics) = recovery::plan_recovery(prior_state, &mut planned, config);
+        value_diagnostics.append(recovery_diagnostics);
         if intent != Destroy {
             match snapshot_rollback::plan_rollback(&self.connections, prior_state, &mut planned).await {
-                Ok(Some((restore, warnings))) => {
-                    snapshot = Some(restore);
-                    of_values.append(warnings);
+                Ok(Some((snapshot, warnings))) => {
+                    restore.snapshot = Some(snapshot);
+                    value_diagnostics.append(warnings);
                 }
                 Ok(None) => {}
-                Err(why_not) => of_values.push(why_not),
+                Err(error) => value_diagnostics.push(error),
             }
         }
         if recovery.is_none() {
             planned_attributes::make_stale_bootstrap_phase_unknown(prior_state, &mut planned, bootstrapped);
         }
+
         let mut requires_replace =
             planned_attributes::paths_requiring_replacement(prior_state, &planned, config, recovery.is_some());
-        requires_replace.extend(starts_over.then(|| CLUSTER.restore().to_path()));
+        if restore.replaces_cluster {
+            requires_replace.push(CLUSTER.restore().to_path());
+        }
 
         let plan = PlanToCheck {
             intent,
@@ -118,8 +108,8 @@ impl ClusterResource {
             prior_with_bootstrap_status,
             &planned,
         );
-        let diagnostics = self.run_plan_checks(&plan, of_values, conflicts).await;
-        self.record_plan_in_session(&plan, snapshot, recovery.as_ref());
+        let diagnostics = self.run_plan_checks(&plan, value_diagnostics, conflicts).await;
+        self.record_plan_in_session(&plan, restore.snapshot, recovery.as_ref());
         PlanResponse {
             requires_replace,
             planned,
@@ -133,34 +123,34 @@ impl ClusterResource {
 
     fn decide_run_intent(&self, prior: &Value, planned: &Value, bootstrapped: Option<bool>) -> RunIntent {
         let recovery = recovery::pending_recovery(prior, planned);
-        let asked = RequestedOperations {
+        let operations = RequestedOperations {
             destroy: terraform_command::is_destroy(),
             new_recovery: recovery.is_some(),
             rollback_to_snapshot: recovery.is_some_and(|recovery| recovery.is_rollback()),
             restore_from_snapshot: !planned.get(CLUSTER.restore()).is_null(),
         };
-        let is_untouched = |token| {
-            let shown = self
+        let no_server_has_token = |token| {
+            let servers = self
                 .connections
                 .cluster_session(token)
                 .cluster_observations
                 .tokens_and_cas_by_server();
-            !shown.is_empty() && shown.values().all(|server| server.token.is_none())
+            !servers.is_empty() && servers.values().all(|server| server.token.is_none())
         };
-        let cluster = if bootstrapped == Some(false) {
+        let existence = if bootstrapped == Some(false) {
             ClusterExistence::NotBootstrapped
         } else if refresh_found_all_data_lost(&self.connections, prior, CLUSTER.token()) {
             ClusterExistence::AllDataLost
         } else if prior
             .known(CLUSTER.adopted_from())
             .and(prior.known(CLUSTER.token()))
-            .is_some_and(is_untouched)
+            .is_some_and(no_server_has_token)
         {
             ClusterExistence::RunByForeignService
         } else {
             ClusterExistence::Bootstrapped
         };
-        RunIntent::decide(asked, cluster)
+        RunIntent::decide(operations, existence)
     }
 
     /// Runs the checks that apply to the plan's intent, and collects their diagnostics. No check changes the plan or
@@ -168,7 +158,7 @@ impl ClusterResource {
     async fn run_plan_checks(
         &self,
         plan: &PlanToCheck<'_>,
-        of_values: Diagnostics,
+        value_diagnostics: Diagnostics,
         conflicts: Diagnostics,
     ) -> Diagnostics {
         let &PlanToCheck {
@@ -188,34 +178,61 @@ impl ClusterResource {
             && prior_state.known(CLUSTER.token()).is_some_and(is_rolling_back)
         {
             // An error in `recovery` itself says how to write it.
-            let mut errors: Diagnostics = of_values
+            let mut errors: Diagnostics = value_diagnostics
                 .into_iter()
-                .filter(|found| found.severity == Severity::Error)
+                .filter(|diagnostic| diagnostic.severity == Severity::Error)
                 .collect();
             errors.push(ClusterRefusal::RollbackUnfinished.into());
             return errors;
         }
-        #[rustfmt::skip]
-        let checks: [(&[RunIntent], BoxFuture<'_, Diagnostics>); 11] = [
-            (ALL_RUN_INTENTS,              ready(of_values).boxed()),
-            (INTENTS_FOR_BOOTSTRAPPED_CLUSTER,          async { planned_attributes::check_cluster_identity_unchanged(prior_state, planned_state, intent == MayReplaceClusterWithoutData) }.boxed()),
-            (INTENTS_THAT_KEEP_DATA,       self.check_machine_replacement_keeps_quorum(prior_state, planned_state).boxed()),
-            (&[UpdateExisting],        async { cluster_shrink_warnings::warn_if_cluster_shrinks_before_joins(prior_state, planned_state).into_iter().collect() }.boxed()),
-            (NEW_CLUSTER_INTENTS,              async { self.check_lost_clusters_token_not_reused(prior_state, planned_state) }.boxed()),
-            (ALL_RUN_INTENTS,              async { self.check_ca_keys(planned_state) }.boxed()),
-            (ALL_RUN_INTENTS,              async { self.check_ssh_logins(prior_state, planned_state) }.boxed()),
-            (ALL_RUN_INTENTS,              async { ssh_links::check_plan_keeps_ssh_access(connections, prior_state, planned_state) }.boxed()),
-            (&[UpdateExisting, AdoptExistingMembers], async { outdated_state::refuse_if_state_is_outdated(connections, prior_state, planned_state).into_iter().collect() }.boxed()),
-            (ALL_RUN_INTENTS,              ready(conflicts).boxed()),
-            (INTENTS_FOR_BOOTSTRAPPED_CLUSTER,          async { renamed_servers::refuse_name_moved_to_used_machine(connections, prior_with_bootstrap_status, planned_state).await.into_iter().collect() }.boxed()),
-        ];
-        let mut findings = Diagnostics::new();
-        for (intents, check) in checks {
-            if intents.contains(&intent) {
-                findings.append(check.await);
-            }
+
+        let is_bootstrapped = INTENTS_FOR_BOOTSTRAPPED_CLUSTER.contains(&intent);
+        let mut diagnostics = value_diagnostics;
+        if is_bootstrapped {
+            let data_is_lost = intent == MayReplaceClusterWithoutData;
+            diagnostics.append(planned_attributes::check_cluster_identity_unchanged(
+                prior_state,
+                planned_state,
+                data_is_lost,
+            ));
         }
-        findings
+        if INTENTS_THAT_KEEP_DATA.contains(&intent) {
+            let check = self.check_machine_replacement_keeps_quorum(prior_state, planned_state);
+            diagnostics.append(check.boxed().await);
+        }
+        if intent == UpdateExisting {
+            diagnostics.extend(cluster_shrink_warnings::warn_if_cluster_shrinks_before_joins(
+                prior_state,
+                planned_state,
+            ));
+        }
+        if NEW_CLUSTER_INTENTS.contains(&intent) {
+            diagnostics.append(self.check_lost_clusters_token_not_reused(prior_state, planned_state));
+        }
+        diagnostics.append(self.check_ca_keys(planned_state));
+        diagnostics.append(self.check_ssh_logins(prior_state, planned_state));
+        diagnostics.append(ssh_links::check_plan_keeps_ssh_access(
+            connections,
+            prior_state,
+            planned_state,
+        ));
+        if matches!(intent, UpdateExisting | AdoptExistingMembers) {
+            diagnostics.extend(outdated_state::refuse_if_state_is_outdated(
+                connections,
+                prior_state,
+                planned_state,
+            ));
+        }
+        diagnostics.append(conflicts);
+        if is_bootstrapped {
+            let check = renamed_servers::refuse_name_moved_to_used_machine(
+                connections,
+                prior_with_bootstrap_status,
+                planned_state,
+            );
+            diagnostics.extend(check.boxed().await);
+        }
+        diagnostics
     }
 
     /// Records the cluster's plan for the refreshes and plans that follow it: those of its members, and of its keys,

@@ -7,7 +7,10 @@ use serde_json::Value as Json;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use super::{advertise_to_clients, certificate_authorities, failure_domains, preflight_measurements, recovery};
+use super::{
+    advertise_to_clients, certificate_authorities, endpoints, failure_domains, plaintext_ports_warning,
+    preflight_measurements, recovery,
+};
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED};
@@ -48,8 +51,8 @@ fn member_entry_value(topology: &Topology, server: &ServerName) -> Value {
 /// Formats the addresses that a server uses for its peers as one line, so that a plan has only one such line for each
 /// server.
 pub fn format_peer_addresses(addresses: impl IntoIterator<Item = (impl fmt::Display, impl fmt::Display)>) -> String {
-    let each = addresses.into_iter().map(|(name, address)| format!("{name} {address}"));
-    each.collect::<Vec<_>>().join(", ")
+    let entries = addresses.into_iter().map(|(name, address)| format!("{name} {address}"));
+    entries.collect::<Vec<_>>().join(", ")
 }
 
 /// Upgrades a state of schema version 0: adds `peers` to each element of `members`, derived from its `addresses`.
@@ -88,46 +91,13 @@ pub fn plan_computed_attributes(
     let name = planned.get(CLUSTER.name()).clone();
     planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
-    planned.set(
-        CLUSTER.members(),
-        topology.as_ref().map_or(Value::Unknown, members_attribute),
-    );
-    super::endpoints::set_endpoint_attributes(&mut planned, topology.as_ref());
-    let domains = topology
-        .as_ref()
-        .map_or(Value::Unknown, failure_domains::failure_domains_value);
-    planned.set(CLUSTER.failure_domains(), domains);
-    planned.set(
-        CLUSTER.links(),
-        topology
-            .as_ref()
-            .map_or(Value::Unknown, ssh_links::links_attribute_value),
-    );
+    set_topology_attributes(&mut planned, topology.as_ref());
+
     if let Some(topology) = &topology {
-        for warning in topology.failure_domains().warnings {
-            diagnostics.push(failure_domain_warning(&warning).at(CLUSTER.servers()));
-        }
-        let named = planned.known(CLUSTER.leader_networks()).unwrap_or_default();
-        for network in named.iter().filter_map(Value::as_str) {
-            if topology
-                .servers()
-                .values()
-                .all(|server| server.network.as_str() != network)
-            {
-                diagnostics.push(Warning::LeaderNetworkUnknown { network }.into());
-            }
-        }
+        diagnostics.append(topology_warnings(&planned, topology));
     }
-    let tls = planned.get(CLUSTER.tls());
-    if tls != prior.get(CLUSTER.tls()) && tls.as_map().is_some_and(|all| all.values().all(Value::is_null)) {
-        diagnostics.push(Warning::TlsBlockEmpty.into());
-    }
-    if planned.known(CLUSTER.tls().enabled()) == Some(false) {
-        diagnostics.push(Warning::ClusterWithoutTls.into());
-        diagnostics.extend(super::plaintext_ports_warning::newly_public_ports_warning(
-            prior, &planned,
-        ));
-    }
+    diagnostics.append(tls_warnings(prior, &planned));
+
     diagnostics.extend(advertise_to_clients::plan_advertise_to_clients(
         prior,
         &mut planned,
@@ -137,10 +107,53 @@ pub fn plan_computed_attributes(
     certificate_authorities::plan_cas(prior, &mut planned, &mut diagnostics);
     plan_bootstrap_attributes(prior, &mut planned, bootstrapped, &mut diagnostics);
     preflight_measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
-    if let Some(diagnostic) = validate_raft_timing(config) {
-        diagnostics.push(diagnostic);
-    }
+    diagnostics.extend(validate_raft_timing(config));
     (planned, diagnostics)
+}
+
+/// Sets the attributes that follow from the topology. They are unknown without one.
+pub(super) fn set_topology_attributes(block: &mut Value, topology: Option<&Topology>) {
+    let derive = |value_of: fn(&Topology) -> Value| topology.map_or(Value::Unknown, value_of);
+    block.set(CLUSTER.members(), derive(members_attribute));
+    block.set(
+        CLUSTER.failure_domains(),
+        derive(failure_domains::failure_domains_value),
+    );
+    block.set(CLUSTER.links(), derive(ssh_links::links_attribute_value));
+    endpoints::set_endpoint_attributes(block, topology);
+}
+
+/// The warnings about failure domains, and about `leader_networks` that have no server.
+fn topology_warnings(planned: &Value, topology: &Topology) -> Diagnostics {
+    let mut warnings = Diagnostics::new();
+    for warning in topology.failure_domains().warnings {
+        warnings.push(failure_domain_warning(&warning).at(CLUSTER.servers()));
+    }
+
+    let servers = topology.servers();
+    let leader_networks = planned.known(CLUSTER.leader_networks()).unwrap_or_default();
+    for network in leader_networks.iter().filter_map(Value::as_str) {
+        if servers.values().all(|server| server.network.as_str() != network) {
+            warnings.push(Warning::LeaderNetworkUnknown { network }.into());
+        }
+    }
+    warnings
+}
+
+fn tls_warnings(prior: &Value, planned: &Value) -> Diagnostics {
+    let mut warnings = Diagnostics::new();
+    let tls = planned.get(CLUSTER.tls());
+    let sets_nothing = tls
+        .as_map()
+        .is_some_and(|settings| settings.values().all(Value::is_null));
+    if sets_nothing && tls != prior.get(CLUSTER.tls()) {
+        warnings.push(Warning::TlsBlockEmpty.into());
+    }
+    if planned.known(CLUSTER.tls().enabled()) == Some(false) {
+        warnings.push(Warning::ClusterWithoutTls.into());
+        warnings.extend(plaintext_ports_warning::newly_public_ports_warning(prior, planned));
+    }
+    warnings
 }
 
 fn plan_bootstrap_attributes(
@@ -149,59 +162,47 @@ fn plan_bootstrap_attributes(
     bootstrapped: Option<bool>,
     diagnostics: &mut Diagnostics,
 ) {
-    let servers = planned.known(CLUSTER.servers());
-    let names = servers.map(|servers| {
-        servers
-            .keys()
-            .map(|name| Value::from(name.as_str()))
-            .collect::<Vec<_>>()
-    });
-    let names = names.map_or(Value::Unknown, Value::List);
+    let server_names = |block: &Value| Some(Vec::from_iter(block.known(CLUSTER.servers())?.keys().cloned()));
+    let prior_servers = server_names(prior);
+    let planned_servers = server_names(planned);
+
     planned.set(CLUSTER.adopted_from(), prior.get(CLUSTER.adopted_from()).clone());
     if prior.is_null() {
-        planned.set(CLUSTER.founders(), names);
+        let founders = planned_servers.map(|names| names.into_iter().map(Value::from).collect());
+        planned.set(CLUSTER.founders(), founders.map_or(Value::Unknown, Value::List));
         planned.set(CLUSTER.founding(), PHASE_PERMITS_ISSUED);
         return;
     }
-    let before = prior
-        .known(CLUSTER.servers())
-        .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
-    let after = planned
-        .known(CLUSTER.servers())
-        .map(|servers| servers.keys().cloned().collect::<Vec<_>>());
+
     // If in doubt, treat the cluster as bootstrapped.
     if bootstrapped != Some(false) {
         // Terraform destroys before it creates, so the last old member would be gone before the first new one comes.
-        if let (Some(before), Some(after)) = (&before, &after)
-            && !before.iter().any(|name| after.contains(name))
+        if let (Some(prior_servers), Some(planned_servers)) = (&prior_servers, &planned_servers)
+            && !prior_servers.iter().any(|name| planned_servers.contains(name))
             && !recovery::pending_recovery(prior, planned).is_some_and(|recovery| recovery.is_rollback())
         {
             let reuses_machines_under_new_names = renames_a_machine(prior, planned);
             diagnostics.push(
                 ClusterRefusal::ClusterAllServersChanged {
-                    old_servers: before,
+                    old_servers: prior_servers,
                     reuses_machines_under_new_names,
                 }
                 .into(),
             );
         }
     }
-    if bootstrapped != Some(true) && before != after {
+    if bootstrapped != Some(true) && prior_servers != planned_servers {
         // Only the servers show whether the cluster has been bootstrapped since, or gets permits for other initial
         // members.
         planned.set(CLUSTER.founders(), Value::Unknown);
         planned.set(CLUSTER.founding(), Value::Unknown);
     } else {
         planned.set(CLUSTER.founders(), prior.get(CLUSTER.founders()).clone());
-        let state = prior.known(CLUSTER.founding());
-        planned.set(
-            CLUSTER.founding(),
-            if state == Some(PHASE_NEEDS_NEW_PERMITS) {
-                PHASE_PERMITS_ISSUED
-            } else {
-                state.unwrap_or(PHASE_PERMITS_ISSUED)
-            },
-        );
+        let phase = match prior.known(CLUSTER.founding()) {
+            None | Some(PHASE_NEEDS_NEW_PERMITS) => PHASE_PERMITS_ISSUED,
+            Some(phase) => phase,
+        };
+        planned.set(CLUSTER.founding(), phase);
     }
 }
 
@@ -209,9 +210,9 @@ fn plan_bootstrap_attributes(
 /// depends on it. Terraform plans again at the apply, in a process that has not refreshed and may not see the
 /// bootstrap.
 pub fn make_stale_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, bootstrapped: Option<bool>) {
-    let before = prior.known(CLUSTER.founding());
+    let prior_phase = prior.known(CLUSTER.founding());
     if bootstrapped == Some(true)
-        && before.is_some_and(|before| before != PHASE_BOOTSTRAPPED)
+        && prior_phase.is_some_and(|prior_phase| prior_phase != PHASE_BOOTSTRAPPED)
         && super::bootstrap_status::plan_depends_on_bootstrap(prior, planned)
     {
         planned.set(CLUSTER.founding(), Value::Unknown);
@@ -219,19 +220,19 @@ pub fn make_stale_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, bo
 }
 
 /// Refuses a change of the cluster's name, token, domain or `tls.enabled`, which would bootstrap a new cluster on
-/// servers with the old cluster's data. The token may change in a recovery, or if the cluster's data is `lost`.
-pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, lost: bool) -> Diagnostics {
-    let tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
-    let text = |block: &Value, name: Field<String>| block.known(name).map(str::to_owned);
-    let changed = |name: Field<String>| text(planned, name).is_some() && text(planned, name) != text(prior, name);
+/// servers with the old cluster's data. The token may change in a recovery, or if the cluster's data is lost.
+pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, data_is_lost: bool) -> Diagnostics {
+    let uses_tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
+    let text = |block: &Value, field: Field<String>| block.known(field).map(str::to_owned);
+    let changes = |field: Field<String>| text(planned, field).is_some() && text(planned, field) != text(prior, field);
     // A recovery changes the token.
     let recovers = recovery::pending_recovery(prior, planned).is_some();
     let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
         .into_iter()
-        .filter(|name| changed(*name) && !((recovers || lost) && *name == CLUSTER.token()))
+        .filter(|field| changes(*field) && !((recovers || data_is_lost) && *field == CLUSTER.token()))
         .map(Field::untyped)
         .collect();
-    if tls(prior) != tls(planned) {
+    if uses_tls(prior) != uses_tls(planned) {
         attributes.push(CLUSTER.tls().enabled().untyped());
     }
     let refuse = |attribute: Field| {
@@ -244,8 +245,8 @@ pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, l
 /// An error if etcd would reject the configured `heartbeat_interval` or `election_timeout`. etcd refuses to start with
 /// an election timeout below five heartbeats or above 50 s (etcd `embed/config.go`).
 pub fn validate_raft_timing(config: &Value) -> Option<Diagnostic> {
-    let longest = i64::from(raft_timing::MAX_ELECTION_TIMEOUT_MS);
-    let beats = i64::from(raft_timing::MIN_HEARTBEATS_PER_ELECTION_TIMEOUT);
+    let max_ms = i64::from(raft_timing::MAX_ELECTION_TIMEOUT_MS);
+    let min_heartbeats = i64::from(raft_timing::MIN_HEARTBEATS_PER_ELECTION_TIMEOUT);
     // An unset attribute follows from the other one, within the limits that etcd accepts.
     let (heartbeat, election) = match (
         config.get(CLUSTER.heartbeat_interval()),
@@ -256,60 +257,61 @@ pub fn validate_raft_timing(config: &Value) -> Option<Diagnostic> {
         (Value::Number(_), _) if config.known(CLUSTER.heartbeat_interval()).is_none() => {
             return Some(invalid_milliseconds_error(
                 CLUSTER.heartbeat_interval(),
-                longest / beats,
+                max_ms / min_heartbeats,
             ));
         }
         (_, Value::Number(_)) if config.known(CLUSTER.election_timeout()).is_none() => {
-            return Some(invalid_milliseconds_error(CLUSTER.election_timeout(), longest));
+            return Some(invalid_milliseconds_error(CLUSTER.election_timeout(), max_ms));
         }
-        (Value::Null, election) => ((election.as_i64()? / beats).max(1), election.as_i64()?),
-        (heartbeat, Value::Null) => (heartbeat.as_i64()?, longest),
+        (Value::Null, election) => ((election.as_i64()? / min_heartbeats).max(1), election.as_i64()?),
+        (heartbeat, Value::Null) => (heartbeat.as_i64()?, max_ms),
         (heartbeat, election) => (heartbeat.as_i64()?, election.as_i64()?),
     };
-    let problem = if heartbeat < 1 {
+
+    let (attribute, detail) = if heartbeat < 1 {
         (
             CLUSTER.heartbeat_interval(),
             format!("{heartbeat} ms is too short: heartbeat_interval has to be at least 1."),
         )
-    } else if heartbeat > longest / beats {
+    } else if heartbeat > max_ms / min_heartbeats {
         let text = format!(
             "{heartbeat} ms is too long: heartbeat_interval has to be at most {}.",
-            longest / beats
+            max_ms / min_heartbeats
         );
         (CLUSTER.heartbeat_interval(), text)
-    } else if election < beats * heartbeat {
-        let min = beats * heartbeat;
+    } else if election < min_heartbeats * heartbeat {
+        let min = min_heartbeats * heartbeat;
         let text = format!(
             "{election} ms is too short for a heartbeat_interval of {heartbeat} ms: etcd requires at least {min}. A good value is ten times the \
              longest round trip between members."
         );
         (CLUSTER.election_timeout(), text)
-    } else if election > longest {
+    } else if election > max_ms {
         (
             CLUSTER.election_timeout(),
-            format!("{election} ms is too long: etcd accepts at most {longest}."),
+            format!("{election} ms is too long: etcd accepts at most {max_ms}."),
         )
     } else {
         return None;
     };
-    Some(Diagnostic::error(format!("Invalid {}", problem.0), problem.1).at(problem.0))
+    Some(Diagnostic::error(format!("Invalid {attribute}"), detail).at(attribute))
 }
 
-fn invalid_milliseconds_error(attribute: Field<i64>, longest: i64) -> Diagnostic {
-    let text = format!("The value has to be a whole number of ms, at most {longest}.");
-    Diagnostic::error(format!("Invalid {attribute}"), text).at(attribute)
+fn invalid_milliseconds_error(attribute: Field<i64>, max_ms: i64) -> Diagnostic {
+    let detail = format!("The value has to be a whole number of ms, at most {max_ms}.");
+    Diagnostic::error(format!("Invalid {attribute}"), detail).at(attribute)
 }
 
 /// The changed attributes that force a replacement of the cluster: `tls.enabled`, and `token` unless the plan
 /// `recovers` the cluster. Peer URLs contain the scheme and are the members' identity, so TLS can't be switched on an
 /// existing cluster.
 pub(super) fn paths_requiring_replacement(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
-    let enabled = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
+    let uses_tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let mut paths = Vec::new();
     if prior.is_null() {
         return paths;
     }
-    if enabled(prior) != enabled(config) {
+    if uses_tls(prior) != uses_tls(config) {
         paths.push(CLUSTER.tls().enabled().to_path());
     }
     if prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()) && !recovers {

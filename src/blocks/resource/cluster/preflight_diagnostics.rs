@@ -18,6 +18,7 @@ pub(super) fn report_to_diagnostics(cluster: &str, report: &PreflightReport) -> 
             .with_default_code(Some(ReconcileClusterError::PreflightFailed.into()))
             .into();
     }
+
     let mut diagnostics = Diagnostics::new();
     let messages: Vec<String> = report
         .text_messages_with_severity(Severity::Warning)
@@ -54,6 +55,7 @@ fn error_detail(report: &PreflightReport) -> String {
              to the private_address within their network, and to the public_address from other networks.\n"
         );
     }
+
     for firewall in &report.suspect_firewalls {
         let _ = write!(text, "\n{firewall}");
     }

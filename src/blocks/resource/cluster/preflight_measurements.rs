@@ -12,11 +12,14 @@ use crate::config::model::preflight::{PreflightModel, servers_needing_preflight}
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
 use crate::core::membership::leadership;
-use crate::core::membership::preflight::{DialOutcome, PreflightMeasurements, packet_loss_percent};
+use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest, PreflightMeasurements, packet_loss_percent};
 use crate::core::topology::{RaftTiming, Server, Topology, raft_timing};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Number, Value};
+
+/// The minimum that etcd's authors recommend.
+const MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT: f64 = 10.0;
 
 const RAFT_TIMING_ATTRIBUTES: [Field<i64>; 2] = [CLUSTER.heartbeat_interval(), CLUSTER.election_timeout()];
 
@@ -30,16 +33,21 @@ pub(super) fn plan_measurements(
     diagnostics: &mut Diagnostics,
 ) {
     let checks = PreflightModel::from_cluster(planned);
-    let fresh = servers_needing_preflight(prior, planned);
-    let alone = planned
+    let servers_to_check = servers_needing_preflight(prior, planned);
+    let is_single_server = planned
         .known(CLUSTER.servers())
         .is_some_and(|servers| servers.len() < 2);
-    let dials = checks.tests_peer_ports() && !alone && fresh.as_ref().is_none_or(|fresh| !fresh.is_empty());
+    let tests_peer_ports = checks.tests_peer_ports()
+        && !is_single_server
+        && servers_to_check
+            .as_ref()
+            .is_none_or(|servers_to_check| !servers_to_check.is_empty());
+
     match topology {
-        Some(topology) if !dials => {
+        Some(topology) if !tests_peer_ports => {
             let pairs = still_valid_measured_pairs(prior, topology);
-            let before = prior.known(CLUSTER.measured().links()).unwrap_or_default();
-            if pairs == before {
+            let prior_pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
+            if pairs == prior_pairs {
                 // `measured` stays exactly as it is. The source addresses may change, since the configuration may have
                 // gained one of them.
                 let sources = if pairs.is_empty() {
@@ -54,66 +62,79 @@ pub(super) fn plan_measurements(
             }
         }
         _ => {
-            let growing = topology
-                .zip(fresh.as_ref())
-                .and_then(|(topology, fresh)| plan_measured_when_adding_servers(prior, topology, fresh));
-            planned.set(CLUSTER.measured(), growing.unwrap_or(Value::Unknown));
+            let measured = topology
+                .zip(servers_to_check.as_ref())
+                .and_then(|(topology, servers_to_check)| {
+                    plan_measured_when_adding_servers(prior, topology, servers_to_check)
+                });
+            planned.set(CLUSTER.measured(), measured.unwrap_or(Value::Unknown));
             planned.set(CLUSTER.source_addresses(), Value::Unknown);
         }
     }
+
+    let measures_round_trips = tests_peer_ports && checks.measures_round_trips();
+    plan_raft_timing(prior, planned, config, measures_round_trips, diagnostics);
+}
+
+/// Plans `heartbeat_interval` and `election_timeout`. New round trips change them only for a new cluster or network.
+fn plan_raft_timing(
+    prior: &Value,
+    planned: &mut Value,
+    config: &Value,
+    measures_round_trips: bool,
+    diagnostics: &mut Diagnostics,
+) {
     let new_networks = new_networks(prior, planned);
-    let before = prior_raft_timing(prior);
-    let measures = dials
-        && checks.measures_round_trips()
-        && (before.is_none() || new_networks.as_ref().is_none_or(|new| !new.is_empty()));
-    let open = RAFT_TIMING_ATTRIBUTES.map(|name| config.get(name).is_null());
-    if measures && before.is_some() && open.contains(&true) {
-        let new = new_networks.map(|new| new.into_iter().collect::<Vec<_>>().join(", "));
-        diagnostics.push(Warning::RaftTimingMayChange { new_networks: new }.into());
-    }
-    for (name, open) in RAFT_TIMING_ATTRIBUTES.into_iter().zip(open) {
-        if open && measures {
-            planned.set(name, Value::Unknown);
+    let prior_timing = prior_raft_timing(prior);
+    let longest_ms = max_round_trip_ms(prior.known(CLUSTER.measured().links()).unwrap_or_default());
+    let may_add_network = new_networks.as_ref().is_none_or(|networks| !networks.is_empty());
+
+    if measures_round_trips && (prior_timing.is_none() || may_add_network) {
+        let mut unset_fields = RAFT_TIMING_ATTRIBUTES.to_vec();
+        unset_fields.retain(|field| config.get(field).is_null());
+        if prior_timing.is_some() && !unset_fields.is_empty() {
+            let new_networks = new_networks.map(|networks| Vec::from_iter(networks).join(", "));
+            diagnostics.push(Warning::RaftTimingMayChange { new_networks }.into());
         }
+        for field in unset_fields {
+            planned.set(field, Value::Unknown);
+        }
+    } else {
+        let timing = raft_timing_for_unset_attributes(prior, config, longest_ms);
+        set_raft_timing(planned, timing, config);
     }
-    let longest = max_round_trip_ms(prior.known(CLUSTER.measured().links()).unwrap_or_default());
-    if !measures {
-        set_raft_timing(
-            planned,
-            raft_timing_for_unset_attributes(prior, config, longest),
-            config,
-        );
-    }
-    let lowered = config.known(CLUSTER.election_timeout()).filter(|chosen| {
-        *chosen < i64::from(raft_timing::MIN_ELECTION_TIMEOUT_MS)
-            && before.is_some_and(|before| *chosen < i64::from(before.election_timeout_ms))
+
+    let too_short_ms = config.known(CLUSTER.election_timeout()).filter(|timeout_ms| {
+        *timeout_ms < i64::from(raft_timing::MIN_ELECTION_TIMEOUT_MS)
+            && prior_timing.is_some_and(|prior_timing| *timeout_ms < i64::from(prior_timing.election_timeout_ms))
     });
-    match lowered {
+    match too_short_ms {
         Some(configured_ms) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into()),
-        None => diagnostics.extend(short_election_timeout_warning(config, longest)),
+        None => diagnostics.extend(short_election_timeout_warning(config, longest_ms)),
     }
 }
 
 /// The values for `heartbeat_interval` and `election_timeout` where the configuration does not set them. The state's
 /// timing is kept, unless it may follow from a short timeout that is no longer configured.
-fn raft_timing_for_unset_attributes(prior: &Value, config: &Value, longest: Option<f64>) -> RaftTiming {
-    let rule = RaftTiming::for_longest_round_trip(longest.unwrap_or(0.0));
-    let Some(before) = prior_raft_timing(prior) else {
+fn raft_timing_for_unset_attributes(prior: &Value, config: &Value, longest_ms: Option<f64>) -> RaftTiming {
+    let derived_timing = RaftTiming::for_longest_round_trip(longest_ms.unwrap_or(0.0));
+    let Some(prior_timing) = prior_raft_timing(prior) else {
         return raft_timing::ETCD_DEFAULT_TIMING;
     };
     // An adopted cluster has its own timing.
-    let min = match prior.get(CLUSTER.adopted_from()).is_null() {
-        true => raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms,
-        false => raft_timing::MIN_ELECTION_TIMEOUT_MS,
+    let min_timeout_ms = if prior.get(CLUSTER.adopted_from()).is_null() {
+        raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms
+    } else {
+        raft_timing::MIN_ELECTION_TIMEOUT_MS
     };
     let timeout_changes = match config.known(CLUSTER.election_timeout()) {
-        Some(chosen) => chosen != i64::from(before.election_timeout_ms),
-        None => before.election_timeout_ms < min,
+        Some(timeout_ms) => timeout_ms != i64::from(prior_timing.election_timeout_ms),
+        None => prior_timing.election_timeout_ms < min_timeout_ms,
     };
     if timeout_changes {
-        before.max_per_field(rule)
+        prior_timing.max_per_field(derived_timing)
     } else {
-        before
+        prior_timing
     }
 }
 
@@ -121,9 +142,11 @@ fn raft_timing_for_unset_attributes(prior: &Value, config: &Value, longest: Opti
 /// minimum.
 fn short_election_timeout_warning(config: &Value, longest_round_trip_ms: Option<f64>) -> Option<Diagnostic> {
     let configured_ms = config.known(CLUSTER.election_timeout())?;
-    let min = (10.0 * longest_round_trip_ms.unwrap_or(0.0)).max(raft_timing::MIN_ELECTION_TIMEOUT_MS.into());
+    let min_timeout_ms = (MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT * longest_round_trip_ms.unwrap_or(0.0))
+        .max(raft_timing::MIN_ELECTION_TIMEOUT_MS.into());
     let advised_ms = RaftTiming::for_longest_round_trip(longest_round_trip_ms.unwrap_or(0.0)).election_timeout_ms;
-    let is_short = f64::from(u32::try_from(configured_ms).ok()?) < min && configured_ms < i64::from(advised_ms);
+    let is_short =
+        f64::from(u32::try_from(configured_ms).ok()?) < min_timeout_ms && configured_ms < i64::from(advised_ms);
     is_short.then(|| {
         Warning::ElectionTimeoutShort {
             longest_round_trip_ms,
@@ -136,14 +159,18 @@ fn short_election_timeout_warning(config: &Value, longest_round_trip_ms: Option<
 
 /// The planned `measured` if the plan only adds servers, and else `None`. The old pairs keep their positions, and each
 /// new pair is one unknown element, since Terraform would print every old value of a list that is unknown as a whole.
-fn plan_measured_when_adding_servers(prior: &Value, topology: &Topology, fresh: &BTreeSet<String>) -> Option<Value> {
-    let old = prior.known(CLUSTER.servers())?;
-    let kept = still_valid_measured_pairs(prior, topology);
-    let is_growth = fresh.iter().all(|name| !old.contains_key(name));
-    if !is_growth || kept.is_empty() || kept != prior.known(CLUSTER.measured().links())? {
+fn plan_measured_when_adding_servers(
+    prior: &Value,
+    topology: &Topology,
+    servers_to_check: &BTreeSet<String>,
+) -> Option<Value> {
+    let prior_servers = prior.known(CLUSTER.servers())?;
+    let kept_pairs = still_valid_measured_pairs(prior, topology);
+    let is_growth = servers_to_check.iter().all(|name| !prior_servers.contains_key(name));
+    if !is_growth || kept_pairs.is_empty() || kept_pairs != prior.known(CLUSTER.measured().links())? {
         return None;
     }
-    let links: Vec<Value> = kept
+    let links: Vec<Value> = kept_pairs
         .into_iter()
         .chain(server_pairs_with_new_server(prior, topology).map(|_| Value::Unknown))
         .collect();
@@ -167,27 +194,27 @@ fn is_pair_from_to(pair: &Value, from: &str, to: &str) -> bool {
 }
 
 fn prior_raft_timing(prior: &Value) -> Option<RaftTiming> {
-    let number = |name: Field<i64>| u32::try_from(prior.known(name)?).ok();
+    let number = |field: Field<i64>| u32::try_from(prior.known(field)?).ok();
     Some(RaftTiming {
         heartbeat_interval_ms: number(CLUSTER.heartbeat_interval())?,
         election_timeout_ms: number(CLUSTER.election_timeout())?,
     })
 }
 
-/// Sets `heartbeat_interval` and `election_timeout` in the plan: to the configured values, and to `computed` where the
-/// configuration has none.
-fn set_raft_timing(planned: &mut Value, computed: RaftTiming, config: &Value) {
-    let values = RAFT_TIMING_ATTRIBUTES.map(|name| config.get(name));
+/// Sets `heartbeat_interval` and `election_timeout` in the plan: to the configured values, and to `default_timing`
+/// where the configuration has none.
+fn set_raft_timing(planned: &mut Value, default_timing: RaftTiming, config: &Value) {
+    let values = RAFT_TIMING_ATTRIBUTES.map(|field| config.get(field));
     if values.iter().any(|value| value.is_unknown()) {
-        for (name, value) in RAFT_TIMING_ATTRIBUTES.into_iter().zip(values) {
+        for (field, value) in RAFT_TIMING_ATTRIBUTES.into_iter().zip(values) {
             if value.is_null() {
-                planned.set(name, Value::Unknown);
+                planned.set(field, Value::Unknown);
             }
         }
         return;
     }
     let [heartbeat, election] = values.map(|value| value.as_i64().and_then(|ms| u32::try_from(ms).ok()));
-    let timing = computed.with_overrides(heartbeat, election);
+    let timing = default_timing.with_overrides(heartbeat, election);
     planned.set(CLUSTER.heartbeat_interval(), i64::from(timing.heartbeat_interval_ms));
     planned.set(CLUSTER.election_timeout(), i64::from(timing.election_timeout_ms));
 }
@@ -200,19 +227,19 @@ fn new_networks(prior: &Value, planned: &Value) -> Option<BTreeSet<String>> {
             .map(|server| server.known(SERVER.network()).map(str::to_owned))
             .collect()
     };
-    let before = networks(prior).unwrap_or_default();
-    Some(networks(planned)?.difference(&before).cloned().collect())
+    let prior_networks = networks(prior).unwrap_or_default();
+    Some(networks(planned)?.difference(&prior_networks).cloned().collect())
 }
 
 /// The measured pairs of the prior state whose servers still exist in `topology`, and still dial the same address.
 fn still_valid_measured_pairs(prior: &Value, topology: &Topology) -> Vec<Value> {
     let pairs = prior.known(CLUSTER.measured().links()).unwrap_or_default();
     let is_unchanged = |pair: &&Value| {
-        let (from, to) = (pair.known(MEASURED_PAIR.from()), pair.known(MEASURED_PAIR.to()));
-        let dials = from
-            .zip(to)
+        let endpoint = pair
+            .known(MEASURED_PAIR.from())
+            .zip(pair.known(MEASURED_PAIR.to()))
             .and_then(|(from, to)| topology.peer_endpoint_dialed_from(from, to).ok());
-        dials.is_some_and(|address| pair.known(MEASURED_PAIR.address()) == Some(address.to_string().as_str()))
+        endpoint.is_some_and(|address| pair.known(MEASURED_PAIR.address()) == Some(address.to_string().as_str()))
     };
     pairs.iter().filter(is_unchanged).cloned().collect()
 }
@@ -241,25 +268,32 @@ fn set_measured_attributes(block: &mut Value, pairs: Vec<Value>, topology: &Topo
 /// Derives `measured.majority_round_trip_ms`, each server's round trip to a majority, from the measured pairs. A server
 /// gets no entry if one of its pairs was not measured, as in an imported cluster.
 pub(super) fn set_majority_round_trips(block: &mut Value, topology: &Topology) {
-    let (Some(pairs), servers) = (round_trips_ms_by_server_pair(block), topology.servers()) else {
+    let Some(pairs) = round_trips_ms_by_server_pair(block) else {
         return;
     };
-    let between = |one: &Server, other: &Server| {
-        let both =
-            [(one, other), (other, one)].map(|(from, to)| pairs.get(&(from.name.to_string(), to.name.to_string())));
-        both.into_iter().flatten().map(|ms| ms.round() as u32).max()
+    let servers = topology.servers();
+    let round_trip_between = |server: &Server, other: &Server| {
+        let directions = [(server, other), (other, server)]
+            .map(|(from, to)| pairs.get(&(from.name.to_string(), to.name.to_string())));
+        directions.into_iter().flatten().map(|ms| ms.round() as u32).max()
     };
-    let each = servers.values().filter_map(|own| {
+    let entries = servers.values().filter_map(|server| {
         // No preflight measures the path through a relay, and the relay itself is nearer.
-        let is_relayed = |other: &Server| own.outbound_only && other.outbound_only && own.network != other.network;
+        let is_relayed =
+            |other: &Server| server.outbound_only && other.outbound_only && server.network != other.network;
         let others = servers
             .values()
-            .filter(|other| other.name != own.name && !is_relayed(other));
-        let round_trips = others.map(|other| between(own, other)).collect::<Option<_>>()?;
+            .filter(|other| other.name != server.name && !is_relayed(other));
+        let round_trips = others
+            .map(|other| round_trip_between(server, other))
+            .collect::<Option<_>>()?;
         let ms = leadership::round_trip_to_majority(servers.len(), round_trips)?;
-        Some((own.name.to_string(), Value::from(i64::from(ms))))
+        Some((server.name.to_string(), Value::from(i64::from(ms))))
     });
-    block.set(CLUSTER.measured().majority_round_trip_ms(), Value::Map(each.collect()));
+    block.set(
+        CLUSTER.measured().majority_round_trip_ms(),
+        Value::Map(entries.collect()),
+    );
 }
 
 /// The longest round trip between two servers that the state's `measured` records. `None` if nothing was measured.
@@ -298,18 +332,18 @@ pub(super) fn record_round_trips_and_leader_preference(connections: &Connections
 /// The round trips in the state's `measured`, in ms, by the names of the dialing and the dialed server.
 fn round_trips_ms_by_server_pair(state: &Value) -> Option<BTreeMap<(String, String), f64>> {
     let pairs = state.known(CLUSTER.measured().links())?;
-    let each = pairs.iter().filter_map(|pair| {
-        let end = |name: Field<String>| pair.known(name).map(str::to_owned);
+    let entries = pairs.iter().filter_map(|pair| {
+        let end = |field: Field<String>| pair.known(field).map(str::to_owned);
         Some((
             (end(MEASURED_PAIR.from())?, end(MEASURED_PAIR.to())?),
             pair_round_trip_ms(pair)?,
         ))
     });
-    Some(each.collect())
+    Some(entries.collect())
 }
 
 fn unconfigured_source_addresses(pairs: &[Value], topology: &Topology) -> Value {
-    let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut sources_by_server: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for pair in pairs {
         let (Some(from), Some(source)) = (
             pair.known(MEASURED_PAIR.from()),
@@ -317,31 +351,37 @@ fn unconfigured_source_addresses(pairs: &[Value], topology: &Topology) -> Value 
         ) else {
             continue;
         };
-        let known = topology.find_server(from).is_ok_and(|(_, server)| {
-            let mut own = server.egress_addresses.clone();
-            own.push(server.private_address);
-            own.extend(server.public_ip());
+        let is_configured = topology.find_server(from).is_ok_and(|(_, server)| {
+            let mut addresses = server.egress_addresses.clone();
+            addresses.push(server.private_address);
+            addresses.extend(server.public_ip());
             // The address behind a DNS name changes, so it is not recorded.
-            server.public_dns_name().is_some() || own.iter().any(|address| address.to_canonical().to_string() == source)
+            server.public_dns_name().is_some()
+                || addresses
+                    .iter()
+                    .any(|address| address.to_canonical().to_string() == source)
         });
-        if !known {
-            all.entry(from.to_owned()).or_default().insert(source.to_owned());
+        if !is_configured {
+            sources_by_server
+                .entry(from.to_owned())
+                .or_default()
+                .insert(source.to_owned());
         }
     }
-    let all = all
+    let sources_by_server = sources_by_server
         .into_iter()
         .map(|(server, sources)| (server, Value::List(sources.into_iter().map(Value::from).collect())));
-    Value::Map(all.collect())
+    Value::Map(sources_by_server.collect())
 }
 
-fn unmeasured_pair_value(topology: &Topology, (from, to): (&str, &str)) -> Value {
+fn unmeasured_pair_value(topology: &Topology, from: &str, to: &str) -> Value {
     object!(MEASURED_PAIR {
         from,
         to,
         address: topology
             .peer_endpoint_dialed_from(from, to)
             .ok()
-            .map(|place| place.to_string()),
+            .map(|endpoint| endpoint.to_string()),
         source_address: Value::Null,
         round_trip_ms: Value::Null,
         loss_percent: Value::Null
@@ -353,65 +393,75 @@ fn unmeasured_pair_value(topology: &Topology, (from, to): (&str, &str)) -> Value
 pub(super) fn write_preflight_results(
     state: &mut Value,
     prior: &Value,
-    findings: &PreflightMeasurements,
+    measurements: &PreflightMeasurements,
     topology: &Topology,
     config: &Value,
 ) -> Diagnostics {
-    let mut diagnostics = Diagnostics::new();
-    let mut all = still_valid_measured_pairs(prior, topology);
-    let found: Vec<Value> = findings.pairs.iter().filter_map(measured_pair_value).collect();
-    let measured = |(from, to)| found.iter().find(|pair| is_pair_from_to(pair, from, to));
-    if state
-        .known(CLUSTER.measured().links())
-        .is_some_and(|links| links.iter().any(Value::is_unknown))
-    {
+    let pairs = pairs_after_preflight(prior, state, measurements, topology);
+    let longest_ms = max_round_trip_ms(&pairs);
+    if !state.get(CLUSTER.measured()).is_wholly_known() || !state.get(CLUSTER.source_addresses()).is_wholly_known() {
+        set_measured_attributes(state, pairs, topology);
+    }
+
+    let derived_timing = RaftTiming::for_longest_round_trip(longest_ms.unwrap_or(0.0));
+    let prior_timing = prior_raft_timing(prior);
+    if RAFT_TIMING_ATTRIBUTES.iter().any(|field| state.get(field).is_unknown()) {
+        set_raft_timing(
+            state,
+            prior_timing.map_or(derived_timing, |prior_timing| {
+                prior_timing.max_per_field(derived_timing)
+            }),
+            config,
+        );
+    }
+
+    if measurements.pairs.is_empty() {
+        return Diagnostics::new();
+    }
+    short_election_timeout_warning(config, longest_ms).into_iter().collect()
+}
+
+/// Merges the pairs that the preflight has measured with those of the prior state.
+fn pairs_after_preflight(
+    prior: &Value,
+    planned: &Value,
+    measurements: &PreflightMeasurements,
+    topology: &Topology,
+) -> Vec<Value> {
+    let mut pairs = still_valid_measured_pairs(prior, topology);
+    let new_pairs: Vec<Value> = measurements.pairs.iter().filter_map(measured_pair_value).collect();
+    let planned_pairs = planned.known(CLUSTER.measured().links()).unwrap_or_default();
+    if planned_pairs.iter().any(Value::is_unknown) {
         // A plan that adds servers has promised the old pairs unchanged, and one element for each new pair.
-        let new = server_pairs_with_new_server(prior, topology);
-        all.extend(new.map(|ends| {
-            measured(ends)
-                .cloned()
-                .unwrap_or_else(|| unmeasured_pair_value(topology, ends))
-        }));
+        for (from, to) in server_pairs_with_new_server(prior, topology) {
+            let pair = new_pairs.iter().find(|pair| is_pair_from_to(pair, from, to)).cloned();
+            pairs.push(pair.unwrap_or_else(|| unmeasured_pair_value(topology, from, to)));
+        }
     } else {
         let ends =
             |pair: &Value| [MEASURED_PAIR.from(), MEASURED_PAIR.to()].map(|end| pair.known(end).map(str::to_owned));
-        all.retain(|one| !found.iter().any(|other| ends(one) == ends(other)));
-        all.extend(found.iter().cloned());
-        all.sort_by_key(ends);
+        pairs.retain(|pair| !new_pairs.iter().any(|new_pair| ends(pair) == ends(new_pair)));
+        pairs.extend(new_pairs);
+        pairs.sort_by_key(ends);
     }
-    let longest = max_round_trip_ms(&all);
-    if [CLUSTER.measured().untyped(), CLUSTER.source_addresses().untyped()]
-        .iter()
-        .any(|name| !state.get(name).is_wholly_known())
-    {
-        set_measured_attributes(state, all, topology);
-    }
-    let rule = RaftTiming::for_longest_round_trip(longest.unwrap_or(0.0));
-    let before = prior_raft_timing(prior);
-    if RAFT_TIMING_ATTRIBUTES.iter().any(|name| state.get(name).is_unknown()) {
-        set_raft_timing(state, before.map_or(rule, |before| before.max_per_field(rule)), config);
-    }
-    if !findings.pairs.is_empty() {
-        diagnostics.extend(short_election_timeout_warning(config, longest));
-    }
-    diagnostics
+    pairs
 }
 
-fn measured_pair_value(pair: &crate::core::membership::preflight::PeerPortDialTest) -> Option<Value> {
-    let DialOutcome::Open(trip) = &pair.outcome else {
+fn measured_pair_value(pair: &PeerPortDialTest) -> Option<Value> {
+    let DialOutcome::Open(connection) = &pair.outcome else {
         return None;
     };
-    let number = |number: f64| Value::from((number * 10.0).round() / 10.0);
-    let loss = trip
+    let round_to_tenth = |number: f64| Value::from((number * 10.0).round() / 10.0);
+    let loss = connection
         .packets_sent_and_lost
         .and_then(|(sent, lost)| packet_loss_percent(lost, sent));
     Some(object!(MEASURED_PAIR {
         from: pair.from.as_str(),
         to: pair.to.as_str(),
         address: pair.dialed_endpoint.to_string(),
-        source_address: trip.source_address.map(|source| source.to_string()),
-        round_trip_ms: trip.round_trip_ms.map(number),
-        loss_percent: loss.map(number)
+        source_address: connection.source_address.map(|source| source.to_string()),
+        round_trip_ms: connection.round_trip_ms.map(round_to_tenth),
+        loss_percent: loss.map(round_to_tenth)
     }))
 }
 

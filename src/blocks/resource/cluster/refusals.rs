@@ -84,7 +84,7 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
         let code: &'static str = (&refusal).into();
         let error = match refusal {
             ClusterRefusal::ClusterAllServersChanged { old_servers, reuses_machines_under_new_names } => {
-                let way = if reuses_machines_under_new_names {
+                let advice = if reuses_machines_under_new_names {
                     "This plan renames machines that stay. Rename one server in each apply, while the other servers keep their names. If the cluster \
                      has only one server, add a second server first."
                 } else {
@@ -92,16 +92,16 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 };
                 let detail = format!(
                     "The plan removes all current servers of the cluster: {}. No member would be left to pass the data to the new members, so the \
-                     cluster would be lost. This step changed nothing. {way}",
+                     cluster would be lost. This step changed nothing. {advice}",
                     old_servers.join(", ")
                 );
                 Diagnostic::error("A cluster can't change all its servers at once", detail).at(CLUSTER.servers())
             }
-            ClusterRefusal::ClusterIdentityChanged { attribute, old_value: before } => {
-                let before = before.map_or_else(String::new, |before| format!(" ({before:?})"));
+            ClusterRefusal::ClusterIdentityChanged { attribute, old_value } => {
+                let old_value = old_value.map_or_else(String::new, |old_value| format!(" ({old_value:?})"));
                 let detail = format!(
                     "The configuration changes {attribute}, but the members of the cluster are running and hold data. A different {attribute} would make it a \
-                     different, empty cluster. This step changed nothing. Set {attribute} back to its previous value{before}. To run a second cluster, add another \
+                     different, empty cluster. This step changed nothing. Set {attribute} back to its previous value{old_value}. To run a second cluster, add another \
                      etcd_cluster, with its own name, servers and ports."
                 );
                 Diagnostic::error("The identity of a running cluster can't be changed", detail).at(attribute)
@@ -114,12 +114,12 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 Diagnostic::error(summary, detail).at(CLUSTER.restore())
             }
             ClusterRefusal::AdvertisedPublicWithoutTls { setting_came_from_import } => {
-                let now = match setting_came_from_import {
+                let import_note = match setting_came_from_import {
                     true => "The members advertise their public addresses to clients now. ",
                     false => "",
                 };
                 let detail = format!(
-                    "{now}Without TLS, the provider has members listen for clients only on their private address. This step changed nothing. Give your \
+                    "{import_note}Without TLS, the provider has members listen for clients only on their private address. This step changed nothing. Give your \
                      clients the private addresses, and set `advertise_to_clients = \"private_addresses\"` in the etcd_cluster. If the servers are \
                      in several networks, set `\"names\"`, and give clients that follow the member list the lines of `endpoints.hosts_by_network`."
                 );

@@ -9,7 +9,6 @@ use futures::future::join_all;
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::server_scripts::observe;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
-use crate::config::model::cluster::ClusterModel;
 use crate::config::model::renamed_servers::{names_moved_to_other_servers_machines, planned_server_models};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::server_location::WrongMachineError;
@@ -28,48 +27,45 @@ pub async fn refuse_name_moved_to_used_machine(
     prior: &Value,
     planned: &Value,
 ) -> Option<Diagnostic> {
-    let shifted = names_moved_to_other_servers_machines(prior, planned);
-    if shifted.is_empty() {
+    let moved_names = names_moved_to_other_servers_machines(prior, planned);
+    if moved_names.is_empty() {
         return None;
     }
     if prior.known(CLUSTER.founding()) != Some(PHASE_BOOTSTRAPPED) {
         return None;
     }
-    let before = super::bootstrap_status::decode_prior_state(prior).ok()??;
-    let asked = shifted.into_iter().map(|(name, other)| {
-        let before = &before;
+
+    let prior_cluster = super::bootstrap_status::decode_prior_state(prior).ok()??;
+    let queries = moved_names.into_iter().map(|(name, previous_name)| {
+        let prior_cluster = &prior_cluster;
         async move {
-            let member = member_name_on_machine(connections, &before.cluster, before, &other).await?;
-            (member == other).then(|| (name, vec![WrongMachineError::HoldsOtherServersMember(other)]))
+            let member = member_name_on_machine(connections, prior_cluster, &previous_name).await?;
+            (member == previous_name).then(|| (name, vec![WrongMachineError::HoldsOtherServersMember(previous_name)]))
         }
     });
-    let wrong: BTreeMap<String, Vec<WrongMachineError>> = join_all(asked).await.into_iter().flatten().collect();
-    if wrong.is_empty() {
+    let errors: BTreeMap<String, Vec<WrongMachineError>> = join_all(queries).await.into_iter().flatten().collect();
+    if errors.is_empty() {
         return None;
     }
     Some(machine_identity::wrong_machine_at_address_error(
-        &before.cluster.name,
-        &wrong,
+        &prior_cluster.cluster.name,
+        &errors,
         &planned_server_models(planned),
     ))
 }
 
 /// The name of the member on the machine that the prior state has for the server `name`. `None` if the machine is
 /// unreachable or has no member.
-async fn member_name_on_machine(
-    connections: &Connections,
-    cluster: &ClusterModel,
-    before: &PriorCluster,
-    name: &str,
-) -> Option<String> {
+async fn member_name_on_machine(connections: &Connections, prior_cluster: &PriorCluster, name: &str) -> Option<String> {
+    let cluster = &prior_cluster.cluster;
     let host = connections
         .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, ConnectMode::FailFast)
         .await
         .ok()?;
-    let mut observed = observe(&host, &before.topology, name, None)
+    let mut observation = observe(&host, &prior_cluster.topology, name, None)
         .await
         .ok()?
         .to_decision_input();
-    observed.mark_as_other_cluster_unless_token_is(cluster.token());
-    observed.machine.installed_member_name
+    observation.mark_as_other_cluster_unless_token_is(cluster.token());
+    observation.machine.installed_member_name
 }

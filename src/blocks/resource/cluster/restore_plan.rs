@@ -21,30 +21,37 @@ use crate::plugin::value::{Value, from_value};
 use crate::store::store_selection::Stores;
 
 /// The value of the attribute `restored` for a snapshot: its checksum, revision and size.
-pub(super) fn restored_attribute_value(facts: &SnapshotInfo) -> Value {
+pub(super) fn restored_attribute_value(info: &SnapshotInfo) -> Value {
     object!(RESTORED {
-        sha256: facts.sha256.as_str(),
-        revision: facts.revision,
-        size: i64::try_from(facts.size).unwrap_or(i64::MAX)
+        sha256: info.sha256.as_str(),
+        revision: info.revision,
+        size: i64::try_from(info.size).unwrap_or(i64::MAX)
     })
 }
 
+#[derive(Default)]
+pub(super) struct RestorePlan {
+    /// The snapshot that the members start from.
+    pub snapshot: Option<PlannedRestore>,
+    /// Whether `restore` changes while no server has data yet, so that the bootstrap starts over.
+    pub replaces_cluster: bool,
+}
+
 /// Adds the snapshot's properties to the plan of a new cluster. For an existing cluster, reports that a snapshot has no
-/// effect. Returns the snapshot, and whether the cluster has to be replaced, which is the case if `restore` changes
-/// while no server has data yet.
+/// effect.
 pub(super) async fn plan_restore(
     connections: &Connections,
     intent: RunIntent,
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> (Option<PlannedRestore>, bool) {
-    match prior.is_null() {
-        true => (
-            plan_for_new_cluster(&connections.snapshot_stores(), intent, planned, diagnostics).await,
-            false,
-        ),
-        false => plan_for_existing_cluster(connections, intent, prior, planned, diagnostics),
+) -> RestorePlan {
+    if !prior.is_null() {
+        return plan_for_existing_cluster(connections, intent, prior, planned, diagnostics);
+    }
+    RestorePlan {
+        snapshot: plan_for_new_cluster(&connections.snapshot_stores(), intent, planned, diagnostics).await,
+        replaces_cluster: false,
     }
 }
 
@@ -55,7 +62,7 @@ async fn plan_for_new_cluster(
     diagnostics: &mut Diagnostics,
 ) -> Option<PlannedRestore> {
     let restore = planned.get(CLUSTER.restore()).clone();
-    let unknown_if = |is_open: bool| if is_open { Value::Unknown } else { Value::Null };
+    let unknown_if = |condition: bool| if condition { Value::Unknown } else { Value::Null };
     planned.set(
         CLUSTER.founded_empty_at(),
         unknown_if(restore.is_null() || restore.is_unknown()),
@@ -67,6 +74,7 @@ async fn plan_for_new_cluster(
     {
         diagnostics.push(Warning::RestoreRevisionNotBumped.into());
     }
+
     let model = from_value::<RestoreModel>(&restore).ok()?;
     if intent != RunIntent::RestoreFromSnapshot
         || !restore.is_wholly_known()
@@ -74,31 +82,34 @@ async fn plan_for_new_cluster(
     {
         return None;
     }
-    let fetched = stores.fetch_decrypt_and_verify(&model.snapshot_file).await;
-    let facts = fetched
-        .map_err(|why| diagnostics.push(unusable_snapshot_error(&why.to_string())))
-        .ok()?
-        .snapshot_info;
-    planned.set(CLUSTER.restored(), restored_attribute_value(&facts));
+
+    let info = match stores.fetch_decrypt_and_verify(&model.snapshot_file).await {
+        Ok(snapshot) => snapshot.snapshot_info,
+        Err(error) => {
+            diagnostics.push(unusable_snapshot_error(&error.to_string()));
+            return None;
+        }
+    };
+    planned.set(CLUSTER.restored(), restored_attribute_value(&info));
     if let Some(cluster) = planned.known(CLUSTER.name()) {
-        diagnostics.append(snapshot_warnings(cluster, &model.snapshot_file, &facts));
+        diagnostics.append(snapshot_warnings(cluster, &model.snapshot_file, &info));
     }
     Some(PlannedRestore {
-        size_bytes: facts.size,
-        min_etcd_minor_version: facts.min_etcd_minor_version(),
+        size_bytes: info.size,
+        min_etcd_minor_version: info.min_etcd_minor_version(),
         is_rollback: false,
     })
 }
 
 /// The warnings about a snapshot that a cluster is to start from.
-pub(super) fn snapshot_warnings(cluster: &str, file: &str, facts: &SnapshotInfo) -> Diagnostics {
-    let other = SnapshotName::from_path(file).filter(|name| name.cluster != cluster);
+pub(super) fn snapshot_warnings(cluster: &str, file: &str, info: &SnapshotInfo) -> Diagnostics {
+    let foreign_name = SnapshotName::from_path(file).filter(|name| name.cluster != cluster);
     let warnings = [
-        other.as_ref().map(|name| Warning::SnapshotOfOtherCluster {
+        foreign_name.as_ref().map(|name| Warning::SnapshotOfOtherCluster {
             cluster,
             named: &name.cluster,
         }),
-        facts.has_corrupt_alarm.then_some(Warning::SnapshotHasAlarm { cluster }),
+        info.has_corrupt_alarm.then_some(Warning::SnapshotHasAlarm { cluster }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
@@ -109,36 +120,38 @@ fn plan_for_existing_cluster(
     prior: &Value,
     planned: &mut Value,
     diagnostics: &mut Diagnostics,
-) -> (Option<PlannedRestore>, bool) {
-    for kept in [CLUSTER.restored().untyped(), CLUSTER.founded_empty_at().untyped()] {
-        planned.set(kept, prior.get(kept).clone());
+) -> RestorePlan {
+    for field in [CLUSTER.restored().untyped(), CLUSTER.founded_empty_at().untyped()] {
+        planned.set(field, prior.get(field).clone());
     }
-    let (before, after) = (prior.get(CLUSTER.restore()), planned.get(CLUSTER.restore()));
+    let prior_restore = prior.get(CLUSTER.restore());
+    let planned_restore = planned.get(CLUSTER.restore());
     if prior.known(CLUSTER.founding()) == Some(PHASE_BOOTSTRAPPED) {
         // Terraform plans a replacement as a change first. Only a cluster whose data is lost may be replaced.
         let cluster_data_is_lost = intent == RunIntent::MayReplaceClusterWithoutData;
         let is_replaced = cluster_data_is_lost
             && (terraform_command::has_replace_option_for_cluster()
                 || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
-        if before != after && !after.is_null() && !is_replaced {
+        if prior_restore != planned_restore && !planned_restore.is_null() && !is_replaced {
             diagnostics.push(Warning::RestoreHasNoEffect { cluster_data_is_lost }.into());
         }
-        return (None, false);
+        return RestorePlan::default();
     }
-    if before == after {
+    if prior_restore == planned_restore {
         // Each server has recorded which etcd version its snapshot needs, and checks that.
         let size = prior
             .known(CLUSTER.restored().size())
             .and_then(|size| u64::try_from(size).ok());
-        return (
-            size.map(|size| PlannedRestore {
+        return RestorePlan {
+            snapshot: size.map(|size| PlannedRestore {
                 size_bytes: size,
                 min_etcd_minor_version: None,
                 is_rollback: false,
             }),
-            false,
-        );
+            replaces_cluster: false,
+        };
     }
+
     let has_no_data = connections
         .cluster_session(prior.known(CLUSTER.token()).unwrap_or_default())
         .cluster_observations
@@ -146,7 +159,10 @@ fn plan_for_existing_cluster(
     if !has_no_data {
         diagnostics.push(ClusterRefusal::RestoreChangedAfterBootstrap.into());
     }
-    (None, has_no_data)
+    RestorePlan {
+        snapshot: None,
+        replaces_cluster: has_no_data,
+    }
 }
 
 /// The revision at which a restored cluster began, by its state: the snapshot's revision plus `bump_revision`. `None`
@@ -174,10 +190,10 @@ pub(super) fn record_empty_bootstrap_time(state: &mut Value) {
 }
 
 /// The error for a snapshot that can't be restored, at the attribute `restore.snapshot_file`.
-pub(super) fn unusable_snapshot_error(why: &str) -> Diagnostic {
-    let text = format!("{why}. This step changed nothing on any server.");
-    let code: &'static str = ReconcileClusterError::SnapshotUnusable(why.to_owned()).into();
-    Diagnostic::error("This snapshot can't be restored", text)
+pub(super) fn unusable_snapshot_error(reason: &str) -> Diagnostic {
+    let detail = format!("{reason}. This step changed nothing on any server.");
+    let code: &'static str = ReconcileClusterError::SnapshotUnusable(reason.to_owned()).into();
+    Diagnostic::error("This snapshot can't be restored", detail)
         .at(CLUSTER.restore().snapshot_file())
         .with_default_code(Some(code))
 }

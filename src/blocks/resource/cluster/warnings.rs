@@ -216,12 +216,12 @@ impl From<Warning<'_>> for Diagnostic {
                 configured_ms,
                 advised_ms,
             } => {
-                let measured = longest_round_trip_ms
+                let round_trip_clause = longest_round_trip_ms
                     .map(|ms| format!(", and the longest round trip between two servers is {ms:.0} ms"));
                 let detail = format!(
                     "election_timeout is {configured_ms} milliseconds{}, so members may start needless elections, or keep no leader. Raise it to {advised_ms}. \
                      etcd's authors recommend at least ten round trips.",
-                    measured.unwrap_or_default()
+                    round_trip_clause.unwrap_or_default()
                 );
                 Diagnostic::warning(code, "The election timeout is short for this network", detail)
                     .at(CLUSTER.election_timeout())
@@ -337,16 +337,13 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is recovered"), detail).at(CLUSTER.recovery())
             }
-            Warning::OldMachinesMayFormQuorum {
-                cluster,
-                lost_servers: lost,
-            } => {
-                let who = match lost {
-                    Some(lost) => format!("The lost servers {} are", lost.join(", ")),
+            Warning::OldMachinesMayFormQuorum { cluster, lost_servers } => {
+                let subject = match lost_servers {
+                    Some(lost_servers) => format!("The lost servers {} are", lost_servers.join(", ")),
                     None => "If new machines have taken the names of servers, the old machines may be".to_owned(),
                 };
                 let detail = format!(
-                    "{who} a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
+                    "{subject} a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
                      with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
                      (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
@@ -360,10 +357,10 @@ impl From<Warning<'_>> for Diagnostic {
                 may_have_been_written,
                 reason,
             } => {
-                let are = if may_have_been_written { "may be" } else { "are" };
+                let verb = if may_have_been_written { "may be" } else { "are" };
                 let summary = format!("Server {server} was not reached");
                 let detail = format!(
-                    "The server's /etc/hosts and its member's configuration {are} unchanged, and so {are} the peer addresses that the server uses. A \
+                    "The server's /etc/hosts and its member's configuration {verb} unchanged, and so {verb} the peer addresses that the server uses. A \
                      later apply brings them up to date. If the machine is permanently lost, remove it from the configuration. If a different machine \
                      replaces it, write that machine's addresses into the etcd_server. {reason}"
                 );

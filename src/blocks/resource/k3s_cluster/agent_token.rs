@@ -13,24 +13,22 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let token = config.known(K3S_CLUSTER.agent_token())?;
     let detail = "An agent token that equals the server token gives every agent control of the cluster. Choose a different agent token.";
     ([K3S_CLUSTER.token(), K3S_CLUSTER.token_wo()].into_iter())
-        .any(|other| config.known(other) == Some(token))
+        .any(|field| config.known(field) == Some(token))
         .then(|| Diagnostic::error("Invalid agent_token", detail).at(K3S_CLUSTER.agent_token()))
 }
 
 /// Plans a new `agent_token_id` if the agent token changes, and returns a warning about what the change means for
 /// agents.
 pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagnostic> {
-    let before = prior.get(K3S_CLUSTER.agent_token());
-    let after = planned.get(K3S_CLUSTER.agent_token());
-    let (id, warning) = match (before == after, after.is_null()) {
-        (true, _) => (prior.get(K3S_CLUSTER.agent_token_id()).clone(), None),
-        (false, true) => (Value::Null, Some(Warning::AgentTokenRemoved)),
-        (false, false) => (
-            Value::Unknown,
-            Some(Warning::AgentTokenSet {
-                cluster_is_new: prior.is_null(),
-            }),
-        ),
+    let prior_token = prior.get(K3S_CLUSTER.agent_token());
+    let planned_token = planned.get(K3S_CLUSTER.agent_token());
+    let (id, warning) = if prior_token == planned_token {
+        (prior.get(K3S_CLUSTER.agent_token_id()).clone(), None)
+    } else if planned_token.is_null() {
+        (Value::Null, Some(Warning::AgentTokenRemoved))
+    } else {
+        let cluster_is_new = prior.is_null();
+        (Value::Unknown, Some(Warning::AgentTokenSet { cluster_is_new }))
     };
     planned.set(K3S_CLUSTER.agent_token_id(), id);
     warning.map(Diagnostic::from)

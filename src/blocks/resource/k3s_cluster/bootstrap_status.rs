@@ -16,7 +16,7 @@ impl K3sClusterResource {
             None if plan_depends_on_bootstrap(prior, planned) => {
                 query_is_bootstrapped(&self.connections, &decode_model(prior).ok()?).await
             }
-            observed => observed,
+            bootstrapped => bootstrapped,
         }
     }
 }
@@ -24,7 +24,7 @@ impl K3sClusterResource {
 /// Whether the plan changes an attribute whose handling depends on whether the cluster is bootstrapped: its name,
 /// token, datastore or servers.
 pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool {
-    let changed = |name: &Field| prior.get(name) != planned.get(name);
+    let changes = |field: &Field| prior.get(field) != planned.get(field);
     [
         K3S_CLUSTER.name().untyped(),
         K3S_CLUSTER.token().untyped(),
@@ -32,5 +32,5 @@ pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool 
         K3S_CLUSTER.servers().untyped(),
     ]
     .iter()
-    .any(changed)
+    .any(changes)
 }

@@ -21,37 +21,46 @@ use crate::fleet::ssh_links::FailedSshLink;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-/// The errors of a create or update that was refused before anything was written. `checks` is the last preflight check
-/// that failed.
+/// The errors of a create or update that was refused before anything was written. `failed_check` is the last preflight
+/// check that failed.
 pub(super) fn reconcile_errors(
-    (before, cluster): (&K3sClusterModel, &K3sClusterModel),
-    (loop_error, renewed): (&ReconcileClusterError, &BTreeSet<String>),
-    checks: Option<FailedPreWriteCheck>,
+    prior_cluster: &K3sClusterModel,
+    cluster: &K3sClusterModel,
+    loop_error: &ReconcileClusterError,
+    readdressed_servers: &BTreeSet<String>,
+    failed_check: Option<FailedPreWriteCheck>,
 ) -> Diagnostics {
     let errors: Diagnostics = match loop_error {
-        ReconcileClusterError::AddressesLeadToWrongMachines(wrong) => machine_identity::cloned_machines_error(
+        ReconcileClusterError::AddressesLeadToWrongMachines(wrong_machines) => machine_identity::cloned_machines_error(
             &cluster.name,
-            wrong,
+            wrong_machines,
             &service_units::manual_cleanup_command(&cluster.name),
         )
-        .unwrap_or_else(|| machine_identity::wrong_machine_at_address_error(&cluster.name, wrong, &cluster.servers))
+        .unwrap_or_else(|| {
+            machine_identity::wrong_machine_at_address_error(&cluster.name, wrong_machines, &cluster.servers)
+        })
         .into(),
         ReconcileClusterError::NewPeerAddressUnreachable(_)
         | ReconcileClusterError::NotListeningOnNewAddress(_)
-        | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_) => {
-            let servers = (&before.servers, &cluster.servers);
-            address_change_refusals::address_change_refusal((Distribution::K3s, &cluster.name), loop_error, servers)
+        | ReconcileClusterError::WouldAbandonQuorumOnOldMachines(_) => address_change_refusals::address_change_refusal(
+            Distribution::K3s,
+            &cluster.name,
+            loop_error,
+            &prior_cluster.servers,
+            &cluster.servers,
+        )
+        .into_iter()
+        .collect(),
+        ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_refusal_errors(cluster, refusals),
+        ReconcileClusterError::ServerRemovalRefused(refusals) => {
+            server_removal::server_removal_error(cluster, refusals)
                 .into_iter()
                 .collect()
         }
-        ReconcileClusterError::BootstrapRefused(refusals) => bootstrap_refusal_errors(cluster, refusals),
-        ReconcileClusterError::ServerRemovalRefused(refused) => server_removal::server_removal_error(cluster, refused)
-            .into_iter()
-            .collect(),
-        ReconcileClusterError::ReplacedMachineMembersNotRemoved(why) => {
-            old_members_not_removed_error(renewed, why).into()
+        ReconcileClusterError::ReplacedMachineMembersNotRemoved(error) => {
+            old_members_not_removed_error(readdressed_servers, error).into()
         }
-        ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match checks {
+        ReconcileClusterError::PreflightFailed | ReconcileClusterError::SnapshotUnusable(_) => match failed_check {
             Some(FailedPreWriteCheck::AddressTranslationInUse(service)) => {
                 translation_still_in_use_error(service).into()
             }
@@ -61,7 +70,9 @@ pub(super) fn reconcile_errors(
                 })
                 .into()
             }
-            Some(FailedPreWriteCheck::SshLinksDown(down)) => ssh_links_down_error(&down).into_iter().collect(),
+            Some(FailedPreWriteCheck::SshLinksDown(failed_links)) => {
+                ssh_links_down_error(&failed_links).into_iter().collect()
+            }
             None => Diagnostic::error("The change was refused", "This step changed nothing on any server.").into(),
         },
     };
@@ -70,28 +81,35 @@ pub(super) fn reconcile_errors(
 
 /// The errors and warnings about individual servers after a create or update: data moved aside, skipped or failed
 /// writes, and cleanups.
-pub(super) fn per_server_diagnostics<S>(cluster: &K3sClusterModel, done: &ReconcileClusterOutcome<S>) -> Diagnostics {
-    let at = |name: &str| K3S_CLUSTER.servers().entry_path(name);
-    let mut all: Diagnostics =
-        earlier_cluster_advice::moved_aside_data_warning(Distribution::K3s, &cluster.name, &done.moved_aside_data_dirs)
-            .into_iter()
-            .collect();
-    for (server, failure) in &done.unreachable_servers {
+pub(super) fn per_server_diagnostics<S>(
+    cluster: &K3sClusterModel,
+    outcome: &ReconcileClusterOutcome<S>,
+) -> Diagnostics {
+    let server_path = |name: &str| K3S_CLUSTER.servers().entry_path(name);
+    let mut diagnostics: Diagnostics = earlier_cluster_advice::moved_aside_data_warning(
+        Distribution::K3s,
+        &cluster.name,
+        &outcome.moved_aside_data_dirs,
+    )
+    .into_iter()
+    .collect();
+    for (server, failure) in &outcome.unreachable_servers {
         let reason = &failure.message;
-        all.push(Warning::AddressTranslationNotWritten { server, reason }.into());
+        diagnostics.push(Warning::AddressTranslationNotWritten { server, reason }.into());
     }
-    for (name, failure) in &done.write_failures_by_server {
+
+    for (name, failure) in &outcome.write_failures_by_server {
         let detail = format!(
             "The address translation (nftables) could not be set up on the server: {}",
             failure.message
         );
-        all.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(at(name)));
+        diagnostics.push(Diagnostic::error(format!("Server {name} is not ready"), detail).at(server_path(name)));
     }
-    all.append(server_removal::cleanup_diagnostics(
+    diagnostics.append(server_removal::cleanup_diagnostics(
         cluster,
-        &done.removed_server_cleanup_outcomes,
+        &outcome.removed_server_cleanup_outcomes,
     ));
-    all
+    diagnostics
 }
 
 /// The errors of a refused bootstrap: one for each reason of each server that prevents it.
@@ -100,14 +118,18 @@ fn bootstrap_refusal_errors(
     refusals: &BTreeMap<String, Vec<BootstrapRefusal>>,
 ) -> Diagnostics {
     let name = &cluster.name;
-    let is_there = |refusal: &BootstrapRefusal| matches!(refusal, BootstrapRefusal::K3s(K3sStartRefusal::BelongsToOtherCluster { name: of, .. }) if of == name);
-    let mut is_there = refusals.values().flatten().any(is_there);
-    let all = refusals
+    let shows_existing_cluster = |refusal: &BootstrapRefusal| match refusal {
+        BootstrapRefusal::K3s(K3sStartRefusal::BelongsToOtherCluster { name: other_name, .. }) => other_name == name,
+        _ => false,
+    };
+    // Only the first error gets the advice.
+    let mut needs_advice = refusals.values().flatten().any(shows_existing_cluster);
+    let refusals = refusals
         .iter()
-        .flat_map(|(server, all)| all.iter().map(move |one| (server, one)));
-    let all = all.map(|(server, refusal)| {
+        .flat_map(|(server, refusals)| refusals.iter().map(move |refusal| (server, refusal)));
+    let errors = refusals.map(|(server, refusal)| {
         let mut detail = format!("Server {server} {refusal}.\nThis step changed nothing on any server.");
-        if std::mem::take(&mut is_there) {
+        if std::mem::take(&mut needs_advice) {
             detail.push_str(&earlier_cluster_advice::keep_existing_cluster_advice(
                 Distribution::K3s,
                 name,
@@ -122,12 +144,12 @@ fn bootstrap_refusal_errors(
             .at(K3S_CLUSTER.servers().entry_path(server))
             .with_default_code(Some(code))
     });
-    all.collect()
+    errors.collect()
 }
 
-fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemovalError) -> Diagnostic {
-    let servers = Vec::from_iter(renewed.iter().cloned()).join(", ");
-    let next = match why {
+fn old_members_not_removed_error(readdressed_servers: &BTreeSet<String>, error: &OldMemberRemovalError) -> Diagnostic {
+    let servers = Vec::from_iter(readdressed_servers.iter().cloned()).join(", ");
+    let advice = match error {
         OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. } => format!(
             "Bring the other servers back, run `{}` where k3s is stopped, and apply again. {}",
             manual_commands::start("k3s"),
@@ -137,46 +159,40 @@ fn old_members_not_removed_error(renewed: &BTreeSet<String>, why: &OldMemberRemo
     };
     let detail = format!(
         "These servers are new machines, which get other member addresses: {servers}. The members of their previous machines have to be removed first, \
-         but {}. No address was changed. {next}",
-        why.to_string().trim_end_matches('.')
+         but {}. No address was changed. {advice}",
+        error.to_string().trim_end_matches('.')
     );
     Diagnostic::error("The members of previous machines can't be removed", detail).at(K3S_CLUSTER.servers())
 }
 
-pub(super) fn translation_still_in_use_error(
-    ServiceUsingAddressTranslation {
-        service,
-        running_on_servers: running,
-    }: ServiceUsingAddressTranslation,
-) -> Diagnostic {
-    let service = &service;
+pub(super) fn translation_still_in_use_error(usage: ServiceUsingAddressTranslation) -> Diagnostic {
     K3sClusterRefusal::ServiceStillUsesAddressTranslation {
-        service,
-        servers: running,
+        service: &usage.service,
+        servers: usage.running_on_servers,
     }
     .into()
 }
 
-fn ssh_links_down_error(down: &[FailedSshLink]) -> Option<Diagnostic> {
-    let first = down.first()?;
-    let causes: BTreeSet<String> = down
+fn ssh_links_down_error(failed_links: &[FailedSshLink]) -> Option<Diagnostic> {
+    let first_link = failed_links.first()?;
+    let causes: BTreeSet<String> = failed_links
         .iter()
-        .map(|one| {
-            if !one.may_be_blocked_by_firewall {
+        .map(|link| {
+            if !link.may_be_blocked_by_firewall {
                 return format!(
                     "From {} to {}: {}.\n",
-                    one.outbound_only_server, one.relay_server, one.reason
+                    link.outbound_only_server, link.relay_server, link.reason
                 );
             }
             format!(
                 "Allow TCP from {} to {} port {} ({}).\n",
-                one.outbound_only_server, one.relay_server, one.relay_endpoint.port, one.reason
+                link.outbound_only_server, link.relay_server, link.relay_endpoint.port, link.reason
             )
         })
         .collect();
     let detail = String::from_iter(causes) + "Then apply again. k3s and its addresses were not changed.";
     Some(
         Diagnostic::error("SSH links of outbound_only servers did not come up", detail)
-            .at(K3S_CLUSTER.servers().entry_path(&first.outbound_only_server)),
+            .at(K3S_CLUSTER.servers().entry_path(&first_link.outbound_only_server)),
     )
 }

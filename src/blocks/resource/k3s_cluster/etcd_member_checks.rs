@@ -16,20 +16,20 @@ pub(super) async fn query_members_down(connections: &Connections, state: &Value)
     let Some(PriorK3sCluster { decoded_cluster, .. }) = server_removal::decode_prior_state(state) else {
         return Vec::new();
     };
-    let first = decoded_cluster.cluster.servers.keys().next().map_or("", String::as_str);
-    let tls = borrow_client_certificate(connections, &decoded_cluster.cluster, first).await;
+    let first_server = decoded_cluster.cluster.servers.keys().next().map_or("", String::as_str);
+    let tls = borrow_client_certificate(connections, &decoded_cluster.cluster, first_server).await;
     let etcd_client = decoded_cluster
         .member_address_translation
         .as_ref()
         .zip(tls)
-        .map(|(all, tls)| {
+        .map(|(translation, tls)| {
             EtcdClient::new(
                 connections,
                 &decoded_cluster.embedded_etcd_as_cluster_model,
                 &decoded_cluster.topology,
                 Some(tls),
             )
-            .with_address_translation(all)
+            .with_address_translation(translation)
         });
     observe_member_states(
         etcd_client.as_ref(),
@@ -45,17 +45,17 @@ pub(super) async fn query_members_down(connections: &Connections, state: &Value)
 /// cut them off.
 pub(super) async fn check_no_voter_is_missing_from_state(
     connections: &Connections,
-    before: &PriorK3sCluster,
+    prior: &PriorK3sCluster,
     planned: &DecodedK3sCluster,
 ) -> Option<Diagnostic> {
-    let urls = planned.member_address_translation.as_ref()?.servers_by_peer_url();
-    let survey = before.survey_members(connections, &before.decoded_cluster).await?;
-    let unknown = survey.members.iter().filter(|one| {
-        !one.is_learner
-            && one.has_started()
-            && !survey.servers_by_member_id.contains_key(&one.id)
-            && !one.peer_urls.iter().any(|url| urls.contains_key(url))
+    let planned_urls = planned.member_address_translation.as_ref()?.servers_by_peer_url();
+    let survey = prior.survey_members(connections, &prior.decoded_cluster).await?;
+    let unknown_voters = survey.members.iter().filter(|member| {
+        !member.is_learner
+            && member.has_started()
+            && !survey.servers_by_member_id.contains_key(&member.id)
+            && !member.peer_urls.iter().any(|url| planned_urls.contains_key(url))
     });
-    let names: Vec<String> = unknown.map(|one| one.name.clone()).collect();
+    let names: Vec<String> = unknown_voters.map(|member| member.name.clone()).collect();
     (!names.is_empty()).then(|| OutdatedStateRefusal::VotersNotInState(names).into_diagnostic(&planned.cluster.name))
 }

@@ -30,8 +30,8 @@ impl K3sClusterResource {
     }
 
     async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
-        let given = import_id::parse_cluster_import(request, "etcd_k3s_cluster")?;
-        let mut state = read_cluster(&self.connections, &given).await?.cluster_attributes;
+        let target = import_id::parse_cluster_import(request, "etcd_k3s_cluster")?;
+        let mut state = read_cluster(&self.connections, &target).await?.cluster_attributes;
         let mut diagnostics = Diagnostics::new();
         let addresses = state.get(K3S_CLUSTER.addresses()).clone();
         let Some(decoded) = decode_cluster(&state, &addresses, &mut diagnostics) else {

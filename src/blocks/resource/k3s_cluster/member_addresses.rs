@@ -36,83 +36,100 @@ pub(super) fn addresses_attribute_value(decoded: &DecodedK3sCluster) -> Value {
 
 /// The servers whose private address changes, and that may therefore be new machines. Empty unless the service is k3s
 /// with embedded etcd, since the provider can't see the data of any other service.
-fn servers_with_new_private_address(before: &DecodedK3sCluster, now: &DecodedK3sCluster) -> BTreeSet<String> {
-    let servers = now.topology.servers().iter().filter(|(name, server)| {
-        let previous = before.topology.servers().get(*name);
-        previous.is_some_and(|previous| previous.private_address != server.private_address)
+fn servers_with_new_private_address(
+    old_cluster: &DecodedK3sCluster,
+    new_cluster: &DecodedK3sCluster,
+) -> BTreeSet<String> {
+    let is_k3s =
+        new_cluster.member_address_translation.is_some() && new_cluster.cluster.service_name() == "k3s.service";
+    if !is_k3s {
+        return BTreeSet::new();
+    }
+    let servers = new_cluster.topology.servers().iter().filter(|(name, server)| {
+        let old_server = old_cluster.topology.servers().get(*name);
+        old_server.is_some_and(|old_server| old_server.private_address != server.private_address)
     });
-    let is_k3s = now.member_address_translation.is_some() && now.cluster.service_name() == "k3s.service";
-    servers.filter(|_| is_k3s).map(|(name, _)| name.to_string()).collect()
+    servers.map(|(name, _)| name.to_string()).collect()
 }
 
 /// Makes the addresses and rules unknown that depend on whether moved servers are new machines. Returns an error if a
 /// private address is certain to clash with a member address.
 pub(super) fn plan_member_addresses(
-    before: &DecodedK3sCluster,
-    now: &DecodedK3sCluster,
+    old_cluster: &DecodedK3sCluster,
+    new_cluster: &DecodedK3sCluster,
     planned: &mut Value,
 ) -> Option<Diagnostic> {
-    let moved = servers_with_new_private_address(before, now);
-    if !moved.is_empty() {
-        let stored = member_addresses(before);
-        let mut addresses = addresses_attribute_value(now);
+    let moved_servers = servers_with_new_private_address(old_cluster, new_cluster);
+    if !moved_servers.is_empty() {
+        let old_addresses = member_addresses(old_cluster);
+        let mut addresses = addresses_attribute_value(new_cluster);
         // A new server may get an address that becomes free.
-        for name in now.cluster.servers.keys() {
-            if moved.contains(name) || !stored.contains_key(name) {
+        for name in new_cluster.cluster.servers.keys() {
+            if moved_servers.contains(name) || !old_addresses.contains_key(name) {
                 addresses.set_entry(name, Value::Unknown);
             }
         }
         planned.set(K3S_CLUSTER.addresses(), addresses);
         planned.set(K3S_CLUSTER.rules(), Value::Unknown);
     }
-    private_address_clash_error(before, now, &moved)
+    private_address_clash_error(old_cluster, new_cluster, &moved_servers)
 }
 
 /// Checks which moved servers are new machines. Returns the cluster with its final member addresses, and the servers
-/// that get a new member address. `kept` is the planned cluster with the addresses of the state.
+/// that get a new member address. `planned_cluster` is the planned cluster with the addresses of the state.
 pub(super) async fn resolve_final_member_addresses(
     connections: &Connections,
-    (before, kept): (&DecodedK3sCluster, DecodedK3sCluster),
+    old_cluster: &DecodedK3sCluster,
+    planned_cluster: DecodedK3sCluster,
     planned: &Value,
     timeout: Duration,
 ) -> Result<(DecodedK3sCluster, BTreeSet<String>), Diagnostics> {
-    let moved = servers_with_new_private_address(before, &kept);
-    if moved.is_empty() {
-        return Ok((kept, moved));
+    let moved_servers = servers_with_new_private_address(old_cluster, &planned_cluster);
+    if moved_servers.is_empty() {
+        return Ok((planned_cluster, moved_servers));
     }
-    let stored = member_addresses(before);
-    let reached = kept.observe_member_presence(connections, timeout).await;
-    let staying = retained_member_addresses(&stored, &moved, &reached);
+    let old_addresses = member_addresses(old_cluster);
+    let presence_by_server = planned_cluster.observe_member_presence(connections, timeout).await;
+    let retained_addresses = retained_member_addresses(&old_addresses, &moved_servers, &presence_by_server);
     let mut diagnostics = Diagnostics::new();
-    let now = decode_cluster(planned, &addresses_to_value(&staying), &mut diagnostics).ok_or(diagnostics)?;
+    let new_cluster =
+        decode_cluster(planned, &addresses_to_value(&retained_addresses), &mut diagnostics).ok_or(diagnostics)?;
+
     // A lost cluster has to get into the state with its new machines, since it is replaced from there.
-    let has_live_member = reached.values().any(|one| *one != MemberPresence::Absent);
-    if let Some(refusal) = private_address_clash_error(before, &now, &BTreeSet::new()).filter(|_| has_live_member) {
+    let has_live_member = presence_by_server
+        .values()
+        .any(|presence| *presence != MemberPresence::Absent);
+    if has_live_member && let Some(refusal) = private_address_clash_error(old_cluster, &new_cluster, &BTreeSet::new()) {
         return Err(refusal.into());
     }
-    let addresses = member_addresses(&now);
-    let is_renewed = |name: &String| !staying.contains_key(name) && addresses.get(name) != stored.get(name);
-    let renewed = moved.into_iter().filter(is_renewed).collect();
-    Ok((now, renewed))
+
+    let addresses = member_addresses(&new_cluster);
+    let is_readdressed =
+        |name: &String| !retained_addresses.contains_key(name) && addresses.get(name) != old_addresses.get(name);
+    let readdressed_servers = moved_servers.into_iter().filter(is_readdressed).collect();
+    Ok((new_cluster, readdressed_servers))
 }
 
 /// An error if the change gives a server a private address that is the member address of a neighbor. The servers in
-/// `open` are exempt, since their member addresses may still change.
+/// `exempt_servers` are exempt, since their member addresses may still change.
 fn private_address_clash_error(
-    before: &DecodedK3sCluster,
-    now: &DecodedK3sCluster,
-    open: &BTreeSet<String>,
+    old_cluster: &DecodedK3sCluster,
+    new_cluster: &DecodedK3sCluster,
+    exempt_servers: &BTreeSet<String>,
 ) -> Option<Diagnostic> {
-    let known = before
+    let old_clashes = old_cluster
         .member_address_translation
         .as_ref()?
         .servers_using_a_neighbors_private_ip();
-    let mut all = now
+    let clashes = new_cluster
         .member_address_translation
         .as_ref()?
         .servers_using_a_neighbors_private_ip()
         .into_iter();
-    let (holder, name, address) = all.find(|one| !known.contains(one) && !open.contains(one.0.as_str()))?;
+    let (holder, name, address) = clashes
+        .filter(|clash| !old_clashes.contains(clash))
+        .find(|(holder, ..)| !exempt_servers.contains(holder.as_str()))?;
+
     let holder = holder.as_str();
     let name = name.as_str();
     Some(

@@ -25,53 +25,57 @@ pub(super) fn short_rules_digest(rules: &str) -> String {
 
 /// The digest of the desired nftables rules of each server, by server name.
 pub(super) fn desired_digests(decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
-    let all = decoded.address_translation_for_nft_rules().into_iter().flat_map(|all| {
-        let names = decoded.topology.servers().keys();
-        names.map(move |name| (name.to_string(), short_rules_digest(&all.nft_ruleset(name)).into()))
-    });
-    all.collect()
+    let Some(translation) = decoded.address_translation_for_nft_rules() else {
+        return BTreeMap::new();
+    };
+    let digest = |name| short_rules_digest(&translation.nft_ruleset(name));
+    let names = decoded.topology.servers().keys();
+    names.map(|name| (name.to_string(), digest(name).into())).collect()
 }
 
 /// The planned value of `rules`: the desired digest for each server. With a `datastore`, a digest that changes is
 /// unknown, since only the apply shows whether the server has nftables.
 pub(super) fn planned_digests(prior: &Value, decoded: &DecodedK3sCluster) -> BTreeMap<String, Value> {
-    let mut all = desired_digests(decoded);
-    for (name, desired) in all.iter_mut().filter(|_| decoded.pod_address_translation.is_some()) {
-        let before = prior.get(K3S_CLUSTER.rules()).entry(name);
-        if before != desired {
-            *desired = before
+    let mut digests = desired_digests(decoded);
+    if decoded.pod_address_translation.is_none() {
+        return digests;
+    }
+    for (name, digest) in &mut digests {
+        let prior_digest = prior.get(K3S_CLUSTER.rules()).entry(name);
+        if prior_digest != digest {
+            *digest = prior_digest
                 .as_str()
                 .filter(|text| *text == NFTABLES_UNAVAILABLE_MARKER)
                 .map_or(Value::Unknown, Value::from);
         }
     }
-    all
+    digests
 }
 
 /// The value of `rules` after an apply. Values that the plan knew stay. The others become the desired digest, or
-/// [`NFTABLES_UNAVAILABLE_MARKER`] for the servers in `without`.
+/// [`NFTABLES_UNAVAILABLE_MARKER`] for the servers in `servers_without_rules`.
 pub(super) fn applied_digests(
     planned: &Value,
     decoded: &DecodedK3sCluster,
-    without: &BTreeMap<String, String>,
+    servers_without_rules: &BTreeMap<String, String>,
 ) -> BTreeMap<String, Value> {
-    let mut all = desired_digests(decoded);
-    for (name, value) in &mut all {
+    let mut digests = desired_digests(decoded);
+    for (name, value) in &mut digests {
         match planned.entry(name).as_str() {
-            Some(known) => *value = known.into(),
-            None if without.contains_key(name) => *value = NFTABLES_UNAVAILABLE_MARKER.into(),
+            Some(planned_digest) => *value = planned_digest.into(),
+            None if servers_without_rules.contains_key(name) => *value = NFTABLES_UNAVAILABLE_MARKER.into(),
             None => {}
         }
     }
-    all
+    digests
 }
 
 /// Upgrades a state of schema version 0, which has the full rules, by replacing them with their digests.
 pub(super) fn upgrade_v0_state(mut state: Json) -> Json {
     let rules = state.get_mut("rules").and_then(Json::as_object_mut);
-    for of_server in rules.into_iter().flat_map(|rules| rules.values_mut()) {
-        if let Some(text) = of_server.as_str() {
-            *of_server = short_rules_digest(text).into();
+    for server_rules in rules.into_iter().flat_map(|rules| rules.values_mut()) {
+        if let Some(text) = server_rules.as_str() {
+            *server_rules = short_rules_digest(text).into();
         }
     }
     state

@@ -45,34 +45,37 @@ pub(super) async fn refuse_name_moved_to_used_machine(
     prior: &Value,
     planned: &Value,
 ) -> Option<Diagnostic> {
-    let shifted = renamed_servers::names_moved_to_other_servers_machines(prior, planned);
-    if shifted.is_empty() {
+    let moved_names = renamed_servers::names_moved_to_other_servers_machines(prior, planned);
+    if moved_names.is_empty() {
         return None;
     }
-    let before = decode_prior_state(prior).filter(|before| before.is_bootstrapped)?;
-    let cluster = &before.decoded_cluster.cluster;
-    let mut asked = cluster.servers.clone();
-    asked.retain(|name, _| shifted.values().any(|other| other == name));
-    let observed = run_on_each_server(
+    let prior_cluster = decode_prior_state(prior).filter(|prior_cluster| prior_cluster.is_bootstrapped)?;
+    let cluster = &prior_cluster.decoded_cluster.cluster;
+    let mut servers = cluster.servers.clone();
+    servers.retain(|name, _| moved_names.values().any(|previous_name| previous_name == name));
+
+    let observations = run_on_each_server(
         connections,
-        &asked,
+        &servers,
         CONNECT_TIMEOUT,
         ConnectMode::FailFast,
         |_, host| async move { observe(&host, cluster).await },
     )
     .await;
-    let there = server_locations_and_machines(&before.decoded_cluster, Some(&before), &observed);
-    let wrong = shifted.into_iter().filter(|(_, other)| {
-        let machine = there.get(other).and_then(|server| server.responding_machine.as_ref());
-        machine.is_some_and(|machine| machine.installed_member_name.as_ref() == Some(other))
+    let locations = server_locations_and_machines(&prior_cluster.decoded_cluster, Some(&prior_cluster), &observations);
+    let conflicts = moved_names.into_iter().filter(|(_, previous_name)| {
+        let machine = locations
+            .get(previous_name)
+            .and_then(|server| server.responding_machine.as_ref());
+        machine.is_some_and(|machine| machine.installed_member_name.as_ref() == Some(previous_name))
     });
-    let wrong: BTreeMap<_, _> = wrong
-        .map(|(name, other)| (name, vec![WrongMachineError::HoldsOtherServersMember(other)]))
+    let conflicts: BTreeMap<_, _> = conflicts
+        .map(|(name, previous_name)| (name, vec![WrongMachineError::HoldsOtherServersMember(previous_name)]))
         .collect();
-    (!wrong.is_empty()).then(|| {
+    (!conflicts.is_empty()).then(|| {
         machine_identity::wrong_machine_at_address_error(
             &cluster.name,
-            &wrong,
+            &conflicts,
             &renamed_servers::planned_server_models(planned),
         )
     })
@@ -82,35 +85,36 @@ pub(super) async fn refuse_name_moved_to_used_machine(
 /// was refused.
 pub(super) fn server_removal_error(
     cluster: &K3sClusterModel,
-    refused: &BTreeMap<String, ServerRemovalRefusal>,
+    refusals: &BTreeMap<String, ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
-    let refused: Vec<(&String, &ServerRemovalRefusal)> = refused.iter().collect();
-    let &(first, reason) = refused.first()?;
+    let (first_server, reason) = refusals.first_key_value()?;
     let mut detail = String::from("This step changed nothing on any server.\n\n");
-    for (name, refusal) in &refused {
+    for (name, refusal) in refusals {
         let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
     }
+
     let _ = write!(
         detail,
         "\nk3s has to leave the cluster before its server is removed. If the etcd_k3s_server has `create_before_destroy`, remove it in one apply, \
-         and the server in the next.\n\nIf the etcd_k3s_server is no longer in any Terraform state, put server {first} back into `servers`, add an \
+         and the server in the next.\n\nIf the etcd_k3s_server is no longer in any Terraform state, put server {first_server} back into `servers`, add an \
          etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
     );
-    let listed = refused.iter().find_map(|(name, refusal)| match refusal {
+    let listed_member = refusals.iter().find_map(|(name, refusal)| match refusal {
         ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
         _ => None,
     });
-    if let Some((name, id)) = listed {
+    if let Some((name, id)) = listed_member {
         let etcdctl = Distribution::K3s.etcdctl_command();
-        let other = cluster.servers.keys().next().map_or("another server", String::as_str);
+        let staying_server = cluster.servers.keys().next().map_or("another server", String::as_str);
         let _ = write!(
             detail,
-            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {other}:\n  {etcdctl} member remove {id:x}\nThen \
+            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {staying_server}:\n  {etcdctl} member remove {id:x}\nThen \
              apply again. That apply stops what is left of k3s on {name}, and keeps its data there."
         );
     }
-    let summary = match refused.as_slice() {
-        [(name, _)] => format!("The cluster is still in use on server {name}"),
+
+    let summary = match refusals.len() {
+        1 => format!("The cluster is still in use on server {first_server}"),
         _ => "The cluster is still in use on servers that the plan removes".to_owned(),
     };
     let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
@@ -118,45 +122,45 @@ pub(super) fn server_removal_error(
 }
 
 /// The errors and warnings from the cleanup of the servers that are removed from the cluster.
-pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, left: &[(String, CleanupOutcome)]) -> Diagnostics {
-    let all = left.iter().flat_map(|(name, left)| match left {
-        CleanupOutcome::Ran(cleared) => cleanup_report_diagnostics(name, cleared),
-        CleanupOutcome::Unreachable(why) => vec![not_cleaned_up_warning(cluster, name, why)],
-        CleanupOutcome::Failed(why) => vec![server_error(
+pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, cleanups: &[(String, CleanupOutcome)]) -> Diagnostics {
+    let diagnostics = cleanups.iter().flat_map(|(name, outcome)| match outcome {
+        CleanupOutcome::Ran(report) => cleanup_report_diagnostics(name, report),
+        CleanupOutcome::Unreachable(reason) => vec![not_cleaned_up_warning(cluster, name, reason)],
+        CleanupOutcome::Failed(reason) => vec![server_error(
             name,
             format!("Server {name} could not be cleaned up"),
-            why.clone(),
+            reason.clone(),
         )],
-        CleanupOutcome::Skipped(why) => vec![cleanup_skipped_error(name, why)],
+        CleanupOutcome::Skipped(reason) => vec![cleanup_skipped_error(name, reason)],
     });
-    all.collect()
+    diagnostics.collect()
 }
 
-fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Vec<Diagnostic> {
-    let mut all = Vec::new();
-    if cleared.blocked_by_running_member {
-        all.push(K3sClusterRefusal::RemovedServerStillInUse { server }.into());
+fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Vec<Diagnostic> {
+    let mut diagnostics = Vec::new();
+    if report.blocked_by_running_member {
+        diagnostics.push(K3sClusterRefusal::RemovedServerStillInUse { server }.into());
     }
-    if let Some(detail) = mounts::blocking_mounts_message(server, &cleared.blocking_mounts, "k3s is stopped there.") {
+    if let Some(detail) = mounts::blocking_mounts_message(server, &report.blocking_mounts, "k3s is stopped there.") {
         let summary = format!("Server {server} could not be cleaned up");
-        all.push(mounts::with_blocking_mounts_error_code(server_error(
+        diagnostics.push(mounts::with_blocking_mounts_error_code(server_error(
             server, summary, detail,
         )));
     }
-    all.extend(
-        cleared
+    diagnostics.extend(
+        report
             .unmounted_data_mount_point
             .as_ref()
-            .map(|point| mounts::unmounted_disk_error(server, point)),
+            .map(|mount_point| mounts::unmounted_disk_error(server, mount_point)),
     );
-    if cleared.blocking_member_data_dir.is_some() {
-        all.push(K3sClusterRefusal::RemovedServerStillHoldsData { server }.into());
+    if report.blocking_member_data_dir.is_some() {
+        diagnostics.push(K3sClusterRefusal::RemovedServerStillHoldsData { server }.into());
     }
-    if let Some(path) = &cleared.preserved_data_path {
-        all.push(Warning::K3sDataKeptOnServer { server, path }.into());
+    if let Some(path) = &report.preserved_data_path {
+        diagnostics.push(Warning::K3sDataKeptOnServer { server, path }.into());
     }
-    if let Some(other_cluster_id) = &cleared.other_cluster_token {
-        all.push(
+    if let Some(other_cluster_id) = &report.other_cluster_token {
+        diagnostics.push(
             Warning::ServerOfAnotherCluster {
                 server,
                 other_cluster_id,
@@ -164,20 +168,20 @@ fn cleanup_report_diagnostics(server: &str, cleared: &CleanupReport) -> Vec<Diag
             .into(),
         );
     }
-    all
+    diagnostics
 }
 
 fn server_error(server: &str, summary: String, detail: String) -> Diagnostic {
     Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
 }
 
-fn cleanup_skipped_error(name: &str, why: &CleanupSkipReason) -> Diagnostic {
+fn cleanup_skipped_error(name: &str, reason: &CleanupSkipReason) -> Diagnostic {
     let detail = format!(
-        "The leftover files of k3s on the server were not touched: {why}. Server {name} stays in the state. Apply again."
+        "The leftover files of k3s on the server were not touched: {reason}. Server {name} stays in the state. Apply again."
     );
     Diagnostic::error(format!("Server {name} could not be cleaned up"), detail)
         .at(K3S_CLUSTER.servers())
-        .with_default_code(Some(why.into()))
+        .with_default_code(Some(reason.into()))
 }
 
 fn not_cleaned_up_warning(cluster: &K3sClusterModel, server: &str, reason: &str) -> Diagnostic {

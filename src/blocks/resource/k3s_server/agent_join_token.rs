@@ -7,16 +7,19 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
 
+/// How a token of k3s begins if it has the checksum of the CA.
+const LONG_TOKEN_PREFIX: &str = "K10";
+
 /// The agent token in k3s' long form, which lets an agent verify the servers' CA. The checksum of that CA is taken from
 /// the server token.
-pub(super) fn agent_join_token(observed: &ObservedK3sInstallation) -> Option<String> {
-    let secret = observed.agent_token.as_ref()?.expose();
-    let token = match observed
+pub(super) fn agent_join_token(installation: &ObservedK3sInstallation) -> Option<String> {
+    let secret = installation.agent_token.as_ref()?.expose();
+    let token = match installation
         .join_token
         .as_ref()
         .and_then(|token| token.expose().split_once("::"))
     {
-        Some((checksum, _)) if checksum.starts_with("K10") => format!("{checksum}::node:{secret}"),
+        Some((checksum, _)) if checksum.starts_with(LONG_TOKEN_PREFIX) => format!("{checksum}::node:{secret}"),
         _ => secret.to_owned(),
     };
     as_safe_text(token.as_bytes()).is_ok().then_some(token)
@@ -24,9 +27,9 @@ pub(super) fn agent_join_token(observed: &ObservedK3sInstallation) -> Option<Str
 
 /// Whether the configured agent token differs from the one in the server's state, or is still unknown.
 pub(super) fn agent_token_differs(prior: &Value, config: &Value) -> bool {
-    let desired = config.get(K3S_SERVER.cluster().agent_token());
-    desired.is_unknown()
-        || desired.as_str().map(TokenFingerprint::from_token)
+    let configured_token = config.get(K3S_SERVER.cluster().agent_token());
+    configured_token.is_unknown()
+        || configured_token.as_str().map(TokenFingerprint::from_token)
             != prior
                 .known(K3S_SERVER.agent_join_token())
                 .map(TokenFingerprint::from_token)

@@ -16,10 +16,11 @@ use crate::plugin::path::Path;
 /// The attribute path for a diagnostic about a k3s option: its entry in `config`, or `config` itself if the option is
 /// not set there.
 pub(super) fn option_attribute_path(config: Option<&BTreeMap<String, String>>, option: &str) -> Path {
-    let at = K3S_SERVER.config().to_path();
-    match config.is_some_and(|config| config.contains_key(option)) {
-        true => at.key(option),
-        false => at,
+    let path = K3S_SERVER.config().to_path();
+    if config.is_some_and(|config| config.contains_key(option)) {
+        path.key(option)
+    } else {
+        path
     }
 }
 
@@ -27,31 +28,31 @@ pub(super) fn option_attribute_path(config: Option<&BTreeMap<String, String>>, o
 /// cluster.
 pub(super) fn check_cluster_wide_options(
     connections: &Connections,
-    before: Option<&DecodedK3sServer>,
-    now: &DecodedK3sServer,
+    prior: Option<&DecodedK3sServer>,
+    planned: &DecodedK3sServer,
 ) -> Diagnostics {
-    let own = parse_cluster_wide_options(&now.config_file_text);
-    let others = connections.record_k3s_options_and_get_other_servers(
-        &cluster_key_across_plans(&now.server.cluster),
-        &now.server.server,
-        &own,
+    let planned_options = parse_cluster_wide_options(&planned.config_file_text);
+    let options_by_server = connections.record_k3s_options_and_get_other_servers(
+        &cluster_key_across_plans(&planned.server.cluster),
+        &planned.server.server,
+        &planned_options,
     );
     compare_cluster_wide_options(
-        &now.server.server,
-        now.server.config.as_ref(),
-        &own,
-        before
-            .map(|before| parse_cluster_wide_options(&before.config_file_text))
+        &planned.server.server,
+        planned.server.config.as_ref(),
+        &planned_options,
+        prior
+            .map(|prior| parse_cluster_wide_options(&prior.config_file_text))
             .as_ref(),
-        &others,
+        &options_by_server,
     )
 }
 
 /// A key that identifies the cluster across the plans of its servers, even before it has an ID.
 fn cluster_key_across_plans(cluster: &K3sClusterModel) -> String {
     let addresses = cluster.servers.values().map(|server| {
-        let public = server.public_address.as_deref().unwrap_or_default();
-        format!("{}|{public}", server.private_address)
+        let public_address = server.public_address.as_deref().unwrap_or_default();
+        format!("{}|{public_address}", server.private_address)
     });
     match cluster.id() {
         "" => format!("{} {}", cluster.name, addresses.collect::<Vec<_>>().join(" ")),
@@ -62,55 +63,61 @@ fn cluster_key_across_plans(cluster: &K3sClusterModel) -> String {
 fn compare_cluster_wide_options(
     server: &str,
     config: Option<&BTreeMap<String, String>>,
-    own: &ClusterWideOptions,
-    before: Option<&ClusterWideOptions>,
-    others: &BTreeMap<String, ClusterWideOptions>,
+    planned_options: &ClusterWideOptions,
+    prior_options: Option<&ClusterWideOptions>,
+    options_by_server: &BTreeMap<String, ClusterWideOptions>,
 ) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    let at = |difference: &OptionDifference| option_attribute_path(config, difference.option);
-    for one in before
-        .map(|before| own.changes_to_immutable_options(before))
+    let path_of = |difference: &OptionDifference| option_attribute_path(config, difference.option);
+    for difference in prior_options
+        .map(|prior_options| planned_options.changes_to_immutable_options(prior_options))
         .into_iter()
         .flatten()
     {
         let refusal = K3sServerRefusal::ImmutableOptionChanged {
             server,
-            difference: &one,
+            difference: &difference,
         };
-        diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
+        diagnostics.push(Diagnostic::from(refusal).at(path_of(&difference)));
     }
-    if let Some((other, differences)) = others
+    if let Some((other_server, differences)) = options_by_server
         .iter()
-        .map(|(other, theirs)| (other, own.differences(theirs)))
+        .map(|(other_server, other_options)| (other_server, planned_options.differences(other_options)))
         .find(|(_, differences)| !differences.is_empty())
     {
-        for one in differences {
+        for difference in differences {
             let refusal = K3sServerRefusal::ClusterWideOptionsDiffer {
                 server,
-                other_server: other,
-                difference: &one,
+                other_server,
+                difference: &difference,
             };
-            diagnostics.push(Diagnostic::from(refusal).at(at(&one)));
+            diagnostics.push(Diagnostic::from(refusal).at(path_of(&difference)));
         }
     }
-    for one in before.map(|before| own.differences(before)).into_iter().flatten() {
-        let warning = match one.option {
+
+    for difference in prior_options
+        .map(|prior_options| planned_options.differences(prior_options))
+        .into_iter()
+        .flatten()
+    {
+        let warning = match difference.option {
             "flannel-backend" => Warning::FlannelBackendChanged {
                 server,
-                difference: &one,
+                difference: &difference,
             },
-            "secrets-encryption" if one.own_value == "false" => Warning::SecretsEncryptionDisabled {
+            "secrets-encryption" if difference.own_value == "false" => Warning::SecretsEncryptionDisabled {
                 server,
-                difference: &one,
+                difference: &difference,
             },
             _ => continue,
         };
-        diagnostics.push(Diagnostic::from(warning).at(at(&one)));
+        diagnostics.push(Diagnostic::from(warning).at(path_of(&difference)));
     }
-    let is_open = |options: &ClusterWideOptions| {
+
+    let is_unencrypted = |options: &ClusterWideOptions| {
         options.has_value("flannel-backend", "vxlan") && options.has_value("flannel-external-ip", "true")
     };
-    if is_open(own) && !before.is_some_and(is_open) {
+    if is_unencrypted(planned_options) && !prior_options.is_some_and(is_unencrypted) {
         diagnostics
             .push(Diagnostic::from(Warning::FlannelUnencrypted).at(option_attribute_path(config, "flannel-backend")));
     }

@@ -12,13 +12,14 @@ use crate::fleet::servers::mounts;
 use crate::plugin::diagnostics::Diagnostic;
 
 pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
-    let at = match error {
+    let path = match error {
         K3sApplyError::BinaryInstallFailed { .. }
         | K3sApplyError::VersionChangeRefused { .. }
         | K3sApplyError::VersionSkew { .. } => K3S_SERVER.install().to_path(),
-        K3sApplyError::ClusterWideOptionsDiffer { differences, .. } => {
-            option_attribute_path(server.config.as_ref(), differences.first().map_or("", |one| one.option))
-        }
+        K3sApplyError::ClusterWideOptionsDiffer { differences, .. } => option_attribute_path(
+            server.config.as_ref(),
+            differences.first().map_or("", |difference| difference.option),
+        ),
         _ => K3S_SERVER.server().to_path(),
     };
     let name = &server.server;
@@ -35,14 +36,14 @@ pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyEr
         _ => format!("k3s on server {name} is not up"),
     };
     Diagnostic::error(summary, error.to_string())
-        .at(at)
+        .at(path)
         .with_default_code(Some(error.code()))
 }
 
-pub(super) fn removal_diagnostic(model: &K3sServerModel, departed: RemovalOutcome) -> Option<Diagnostic> {
+pub(super) fn removal_diagnostic(model: &K3sServerModel, outcome: RemovalOutcome) -> Option<Diagnostic> {
     let server = &model.server;
     let cluster = &model.cluster;
-    match departed {
+    match outcome {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::LastMemberStoppedWithDataKept => None,
         RemovalOutcome::ServerUnreachable { error, .. } => {
             let cleanup_command = service_units::manual_cleanup_command(&cluster.name);

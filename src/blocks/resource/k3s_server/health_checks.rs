@@ -14,6 +14,7 @@ use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
 use crate::core::membership::k3s::versions::minor_versions_if_irreversible_upgrade;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::preconnect::FirstRefreshResponses;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::host::Host;
@@ -28,162 +29,180 @@ impl K3sServerResource {
         state: &mut Value,
         decoded: &DecodedK3sServer,
         host: &Host,
-        observed: &ObservedK3sInstallation,
+        installation: &ObservedK3sInstallation,
     ) -> Diagnostics {
-        let mut diagnostics: Diagnostics = writable_binary_warning(decoded, observed).into_iter().collect();
-        let encrypts = observed.config_file_contents.as_deref().map(parse_cluster_wide_options);
-        if observed.encryption_config_lacks_key
-            && encrypts.is_some_and(|options| options.has_value("secrets-encryption", "true"))
-            && self
-                .connections
-                .cluster_session(decoded.server.cluster.id())
-                .once_per_run
-                .mark_reported_if_first_in_run("no encryption key")
-        {
-            let server = &decoded.server.server;
-            diagnostics.push(Warning::SecretsNotEncrypted { server }.into());
-        }
-        let Some(all) = &decoded.address_translation else {
+        let mut diagnostics: Diagnostics = writable_binary_warning(decoded, installation).into_iter().collect();
+        diagnostics.extend(self.unencrypted_secrets_warning(decoded, installation));
+
+        let Some(translation) = &decoded.address_translation else {
             return diagnostics;
         };
-        let tls = match observed.is_running() {
-            true => read_client_certificate(host).await,
-            false => {
-                borrow_client_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await
-            }
+        let tls = if installation.is_running() {
+            read_client_certificate(host).await
+        } else {
+            borrow_client_certificate(&self.connections, &decoded.server.cluster, &decoded.server.server).await
         };
         let Some(tls) = tls else {
             return diagnostics;
         };
+
         let etcd_client = EtcdClient::new(
             &self.connections,
             &decoded.embedded_etcd_as_cluster_model,
             &decoded.topology,
             Some(tls),
         )
-        .with_address_translation(all);
-        let of_cluster = cluster_health_checks(
+        .with_address_translation(translation);
+        let checks = cluster_health_checks(
             &self.connections,
             (&decoded.embedded_etcd_as_cluster_model, &decoded.server.cluster.name),
             &etcd_client,
         );
         let server = &decoded.server.server;
-        diagnostics.extend(
-            observed
-                .runs_without_wal
-                .then(|| MemberWarning::MemberRunsWithDeletedWal { server }.into()),
-        );
-        if observed.is_crash_looping {
-            diagnostics.push(of_cluster.crash_loop_warning(host, server).await);
+        if installation.runs_without_wal {
+            diagnostics.push(MemberWarning::MemberRunsWithDeletedWal { server }.into());
         }
-        if observed.is_running() && !observed.expired_certificates.is_empty() {
+        if installation.is_crash_looping {
+            diagnostics.push(checks.crash_loop_warning(host, server).await);
+        }
+        if installation.is_running() && !installation.expired_certificates.is_empty() {
             // With expired certificates, no client can find out whether there is a quorum.
             if ServiceState::Running.is_service_attribute_of(state) {
                 ServiceState::CertificatesExpired.set_as_service_attribute_of(state);
             }
-            diagnostics.extend(of_cluster.expired_certificates_warning(server, &observed.expired_certificates));
+            diagnostics.extend(checks.expired_certificates_warning(server, &installation.expired_certificates));
             return diagnostics;
         }
-        let responded = async {
-            let api = etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
-            FirstRefreshResponses::query(
-                &self
-                    .connections
-                    .cluster_session(decoded.embedded_etcd_as_cluster_model.token()),
-                api,
-                ETCD_QUERY_TIMEOUT,
-            )
-            .await
-        };
-        let responded = match observed.is_running() {
-            true => responded.await,
-            false => None,
-        };
-        let mut damage = None;
-        match responded {
-            Some(FirstRefreshResponses {
-                api,
-                status,
-                members,
-                write_probe,
-            }) => {
-                damage = detect_copied_data(server, status.member_id, &etcd_client.servers_by_member_id(&members));
-                if status.is_learner && ServiceState::Running.is_service_attribute_of(state) {
-                    ServiceState::RunningAsLearner.set_as_service_attribute_of(state);
-                }
-                diagnostics.append(of_cluster.warnings_from_member_status(server, &api, &status).await);
-                diagnostics.extend(of_cluster.members_not_in_config_warning(&members));
-                diagnostics.extend(of_cluster.split_brain_warning(&api, &members).await);
-                diagnostics.extend(of_cluster.stalled_writes_warning(write_probe, &status, &members).await);
-            }
-            None => {
-                if !observed.is_running() && observed.member_id_in_data.is_some() {
-                    let survey = of_cluster.survey_allowing_for_election(server, None).await;
-                    damage = survey
-                        .and_then(|survey| survey.detect_own_data_damage((server, false), observed.member_id_in_data));
-                }
-                diagnostics.extend(of_cluster.check_quorum().await);
-            }
-        }
-        if let Some(damage) = damage {
-            if matches!(damage, DataDamage::CopiedFromOtherServer { .. }) {
-                ServiceState::HasCopyOfOtherMembersData.set_as_service_attribute_of(state);
-            }
-            let repair_advice = of_cluster.data_repair_advice(server, &damage).await;
-            diagnostics.push(Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into());
-        }
+        diagnostics.append(check_member(&checks, server, installation, state).await);
         diagnostics
+    }
+
+    /// Warns once for each cluster if `secrets-encryption` is on, but the server has no key.
+    fn unencrypted_secrets_warning(
+        &self,
+        decoded: &DecodedK3sServer,
+        installation: &ObservedK3sInstallation,
+    ) -> Option<Diagnostic> {
+        let options = parse_cluster_wide_options(installation.config_file_contents.as_deref()?);
+        if !installation.encryption_config_lacks_key || !options.has_value("secrets-encryption", "true") {
+            return None;
+        }
+        let K3sServerModel { cluster, server, .. } = &decoded.server;
+        let session = self.connections.cluster_session(cluster.id());
+        let is_first_report = session.once_per_run.mark_reported_if_first_in_run("no encryption key");
+        is_first_report.then(|| Warning::SecretsNotEncrypted { server }.into())
     }
 }
 
-/// Returns whether k3s has to restart because its option `flannel-iface` changes, and the warning about that option, if
-/// any.
-pub(super) fn flannel_restart_need_and_warning(
+async fn query_member(checks: &ClusterHealthChecks<'_>, server: &str) -> Option<FirstRefreshResponses> {
+    let api = checks.etcd_client.member_api(server, ETCD_QUERY_TIMEOUT).await.ok()?;
+    let session = checks.connections.cluster_session(checks.cluster.token());
+    FirstRefreshResponses::query(&session, api, ETCD_QUERY_TIMEOUT).await
+}
+
+/// The warnings that follow from etcd's responses. Sets `service` in `state` for a learner, and for copied data.
+async fn check_member(
+    checks: &ClusterHealthChecks<'_>,
+    server: &str,
+    installation: &ObservedK3sInstallation,
+    state: &mut Value,
+) -> Diagnostics {
+    let responses = if installation.is_running() {
+        query_member(checks, server).await
+    } else {
+        None
+    };
+
+    let mut diagnostics = Diagnostics::new();
+    let mut damage = None;
+    match responses {
+        Some(FirstRefreshResponses {
+            api,
+            status,
+            members,
+            write_probe,
+        }) => {
+            damage = detect_copied_data(
+                server,
+                status.member_id,
+                &checks.etcd_client.servers_by_member_id(&members),
+            );
+            if status.is_learner && ServiceState::Running.is_service_attribute_of(state) {
+                ServiceState::RunningAsLearner.set_as_service_attribute_of(state);
+            }
+            diagnostics.append(checks.warnings_from_member_status(server, &api, &status).await);
+            diagnostics.extend(checks.members_not_in_config_warning(&members));
+            diagnostics.extend(checks.split_brain_warning(&api, &members).await);
+            diagnostics.extend(checks.stalled_writes_warning(write_probe, &status, &members).await);
+        }
+        None => {
+            if !installation.is_running() && installation.member_id_in_data.is_some() {
+                let survey = checks.survey_allowing_for_election(server, None).await;
+                damage = survey
+                    .and_then(|survey| survey.detect_own_data_damage((server, false), installation.member_id_in_data));
+            }
+            diagnostics.extend(checks.check_quorum().await);
+        }
+    }
+    if let Some(damage) = damage {
+        if matches!(damage, DataDamage::CopiedFromOtherServer { .. }) {
+            ServiceState::HasCopyOfOtherMembersData.set_as_service_attribute_of(state);
+        }
+        let repair_advice = checks.data_repair_advice(server, &damage).await;
+        diagnostics.push(Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into());
+    }
+    diagnostics
+}
+
+/// Whether k3s has to restart because its option `flannel-iface` changes. Adds the warning about that option, if any.
+pub(super) fn flannel_needs_restart(
     decoded: &DecodedK3sServer,
-    observed: &ObservedK3sInstallation,
-) -> (bool, Option<Diagnostic>) {
+    installation: &ObservedK3sInstallation,
+    diagnostics: &mut Diagnostics,
+) -> bool {
     let server = &decoded.server.server;
-    let interfaces = &observed.network_interfaces;
-    let configuration = observed
+    let interfaces = &installation.network_interfaces;
+    let configuration = installation
         .config_file_contents
         .as_deref()
         .unwrap_or(&decoded.config_file_text);
-    let desired = flannel::flannel_iface_to_write(&decoded.server, configuration, interfaces);
-    if observed.is_running() && desired != interfaces.flannel_iface_set_by_provider.as_deref() {
+    let desired_interface = flannel::flannel_iface_to_write(&decoded.server, configuration, interfaces);
+    if installation.is_running() && desired_interface != interfaces.flannel_iface_set_by_provider.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
-        return (
-            true,
-            Some(Warning::RestartsForDerivedOptions { server, options }.into()),
-        );
+        diagnostics.push(Warning::RestartsForDerivedOptions { server, options }.into());
+        return true;
     }
-    let unset = flannel::needed_flannel_iface(&decoded.server, configuration, interfaces).filter(|_| desired.is_none());
-    (
-        false,
-        unset.map(|interface| Warning::FlannelOnPublicInterface { server, interface }.into()),
-    )
+    if desired_interface.is_none()
+        && let Some(interface) = flannel::needed_flannel_iface(&decoded.server, configuration, interfaces)
+    {
+        diagnostics.push(Warning::FlannelOnPublicInterface { server, interface }.into());
+    }
+    false
 }
 
 /// A warning if certificates of k3s expire soon. Expired etcd certificates have a separate warning.
 pub(super) fn certificate_expiry_warning(
     decoded: &DecodedK3sServer,
-    observed: &ObservedK3sInstallation,
+    installation: &ObservedK3sInstallation,
 ) -> Option<Diagnostic> {
-    let expiring = observed
-        .expiring_certificates
-        .filter(|_| observed.is_running() && observed.expired_certificates.is_empty())?;
+    if !installation.is_running() || !installation.expired_certificates.is_empty() {
+        return None;
+    }
+    let certificates = installation.expiring_certificates?;
     let server = &decoded.server.server;
-    let expiry_date = OffsetDateTime::from_unix_timestamp(expiring.earliest_expiry)
+    let expiry_date = OffsetDateTime::from_unix_timestamp(certificates.earliest_expiry)
         .ok()?
         .date();
-    Some(match expiring.restart_did_not_renew && !observed.restart_pending {
-        true => Warning::CertificatesNotRenewed { server, expiry_date }.into(),
-        false => Warning::CertificatesExpireSoon { server, expiry_date }.into(),
+    Some(if certificates.restart_did_not_renew && !installation.restart_pending {
+        Warning::CertificatesNotRenewed { server, expiry_date }.into()
+    } else {
+        Warning::CertificatesExpireSoon { server, expiry_date }.into()
     })
 }
 
 /// A warning if a user other than root can change the k3s binary, which root runs.
-fn writable_binary_warning(decoded: &DecodedK3sServer, observed: &ObservedK3sInstallation) -> Option<Diagnostic> {
-    let writable_path = observed.binary_path_writable_by_non_root.as_ref()?;
+fn writable_binary_warning(decoded: &DecodedK3sServer, installation: &ObservedK3sInstallation) -> Option<Diagnostic> {
+    let writable_path = installation.binary_path_writable_by_non_root.as_ref()?;
     let server = &decoded.server.server;
     Some(Warning::BinaryWritableByOthers { server, writable_path }.into())
 }

@@ -26,11 +26,12 @@ fn keeps_data_on_destroy(planned: &Value) -> bool {
 /// Adds a flag to the private state of a create if `on_destroy` is `keep_data`. A replacement then keeps the volumes if
 /// either the state or the configuration has `keep_data`.
 pub(super) fn with_keep_data_flag(prior: &Value, planned: &Value, private: Vec<u8>) -> Vec<u8> {
-    match prior.is_null() && keeps_data_on_destroy(planned) {
-        true => PrivateState::decode(&private)
+    if prior.is_null() && keeps_data_on_destroy(planned) {
+        PrivateState::decode(&private)
             .with_flag(PrivateFlag::K3sReplacementKeepsData)
-            .encode(),
-        false => private,
+            .encode()
+    } else {
+        private
     }
 }
 

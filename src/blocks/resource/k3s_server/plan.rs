@@ -1,4 +1,4 @@
-//! The plan of a k3s server.
+//! The planned values of a k3s server, and the restarts that they cause.
 
 use super::refusals::K3sServerRefusal;
 use super::warnings::Warning;
@@ -14,73 +14,45 @@ use crate::plugin::value::Value;
 pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     ServiceState::Running.set_as_service_attribute_of(&mut planned);
-    let known =
+    let inputs_are_known =
         planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
-    let decoded = if known && planned.known(K3S_SERVER.server()).is_some() {
+    let decoded = if inputs_are_known && planned.known(K3S_SERVER.server()).is_some() {
         decode_server(&planned, &mut diagnostics)
     } else {
         None
     };
-    let (binary, checksum) = decoded
-        .as_ref()
-        .and_then(|decoded| binary::desired_path_and_checksum(&decoded.server))
-        .unzip();
-    planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
-    let text = |value: &Value| value.as_str().map(install::with_v_prefix);
-    let version = planned.get(K3S_SERVER.version()).clone();
-    if text(&version).is_some() && text(&version) == text(prior.get(K3S_SERVER.version())) {
-        planned.set(K3S_SERVER.version(), prior.get(K3S_SERVER.version()).clone());
-    }
-    let same =
-        planned.get(K3S_SERVER.binary()) == prior.get(K3S_SERVER.binary()) && !prior.get(K3S_SERVER.binary()).is_null();
-    planned.set(
-        K3S_SERVER.binary_sha256(),
-        match checksum.flatten() {
-            // An earlier version of the provider wrote a state without the checksum. The next refresh fills it in.
-            _ if same && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
-            Some(checksum) => checksum.into(),
-            // The checksum is kept unless a restart is pending, which may accept a replaced binary.
-            None if same && !ServiceState::RestartPending.is_service_attribute_of(prior) => {
-                prior.get(K3S_SERVER.binary_sha256()).clone()
-            }
-            None => Value::Unknown,
-        },
-    );
-    planned.set(
-        K3S_SERVER.running_version(),
-        match version {
-            Value::Null if same => prior.get(K3S_SERVER.running_version()).clone(),
-            Value::Null => Value::Unknown,
-            version => text(&version).map_or(Value::Unknown, Value::from),
-        },
-    );
+
+    plan_binary(prior, &mut planned, decoded.as_ref());
     planned.set(K3S_SERVER.member_address(), planned_member_address(prior, &planned));
     match decoded {
         Some(decoded) => {
             let server = &decoded.server.server;
             let cluster = &decoded.server.cluster.name;
             // The ID is unknown until k3s runs, so its users wait for k3s.
-            match prior.is_null() {
-                true => planned.set(K3S_SERVER.id(), Value::Unknown),
-                false => planned.set(K3S_SERVER.id(), format!("{cluster}/{server}")),
+            if prior.is_null() {
+                planned.set(K3S_SERVER.id(), Value::Unknown);
+            } else {
+                planned.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
             }
             let address = planned.get(K3S_SERVER.member_address());
-            match address.is_unknown() || planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
-                true => planned.set(K3S_SERVER.configuration(), Value::Unknown),
-                false => planned.set(K3S_SERVER.configuration(), decoded.config_file_text),
+            if address.is_unknown() || planned.get(K3S_SERVER.cluster().agent_token_id()).is_unknown() {
+                planned.set(K3S_SERVER.configuration(), Value::Unknown);
+            } else {
+                planned.set(K3S_SERVER.configuration(), decoded.config_file_text);
             }
             planned.set(K3S_SERVER.private_url(), decoded.private_api_url.as_str());
             planned.set(K3S_SERVER.url(), decoded.api_url.as_str());
         }
         None => {
-            for name in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
-                planned.set(name, Value::Unknown);
+            for field in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
+                planned.set(field, Value::Unknown);
             }
         }
     }
     if planned.get(K3S_SERVER.join_token()).is_null() {
         planned.set(K3S_SERVER.join_token(), Value::Unknown);
     }
+
     // A replaced cluster has new CAs.
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
     if planned.get(K3S_SERVER.kubeconfig()).is_null()
@@ -90,6 +62,40 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
         planned.set(K3S_SERVER.kubeconfig(), Value::Unknown);
     }
     (planned, diagnostics)
+}
+
+/// Plans `binary`, `binary_sha256` and `running_version`. A `version` that only changes its spelling stays.
+fn plan_binary(prior: &Value, planned: &mut Value, decoded: Option<&DecodedK3sServer>) {
+    let (binary, checksum) = decoded
+        .and_then(|decoded| binary::desired_path_and_checksum(&decoded.server))
+        .unzip();
+    planned.set(K3S_SERVER.binary(), binary.map_or(Value::Unknown, Value::from));
+    let normalize = |value: &Value| value.as_str().map(install::with_v_prefix);
+    let version = planned.get(K3S_SERVER.version()).clone();
+    if normalize(&version).is_some() && normalize(&version) == normalize(prior.get(K3S_SERVER.version())) {
+        planned.set(K3S_SERVER.version(), prior.get(K3S_SERVER.version()).clone());
+    }
+
+    let keeps_binary =
+        planned.get(K3S_SERVER.binary()) == prior.get(K3S_SERVER.binary()) && !prior.get(K3S_SERVER.binary()).is_null();
+    let checksum = match checksum.flatten() {
+        // An earlier version of the provider wrote a state without the checksum. The next refresh fills it in.
+        _ if keeps_binary && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
+        Some(checksum) => checksum.into(),
+        // The checksum is kept unless a restart is pending, which may accept a replaced binary.
+        None if keeps_binary && !ServiceState::RestartPending.is_service_attribute_of(prior) => {
+            prior.get(K3S_SERVER.binary_sha256()).clone()
+        }
+        None => Value::Unknown,
+    };
+    planned.set(K3S_SERVER.binary_sha256(), checksum);
+
+    let running_version = match version {
+        Value::Null if keeps_binary => prior.get(K3S_SERVER.running_version()).clone(),
+        Value::Null => Value::Unknown,
+        version => normalize(&version).map_or(Value::Unknown, Value::from),
+    };
+    planned.set(K3S_SERVER.running_version(), running_version);
 }
 
 /// The value of this server's entry in the cluster's `servers`.
@@ -102,7 +108,7 @@ fn own_server_entry(block: &Value) -> &Value {
 fn kubernetes_api_address(block: &Value) -> &Value {
     match own_server_entry(block).get(SERVER.public_address()) {
         Value::Null => own_server_entry(block).get(SERVER.private_address()),
-        public => public,
+        public_address => public_address,
     }
 }
 
@@ -125,8 +131,11 @@ fn planned_member_address(prior: &Value, planned: &Value) -> Value {
 }
 
 pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart {
-    let [before, after] =
-        [prior, planned].map(|block| block.known(K3S_SERVER.restart_triggers()).filter(|all| !all.is_empty()));
+    let [before, after] = [prior, planned].map(|block| {
+        block
+            .known(K3S_SERVER.restart_triggers())
+            .filter(|triggers| !triggers.is_empty())
+    });
     if !prior.is_null() && before != after {
         PlannedRestart::ByRestartTriggers
     } else if ServiceState::RestartPending.is_service_attribute_of(prior) {
@@ -138,11 +147,11 @@ pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart 
 
 /// An error if `cluster-cidr` or `service-cidr` has both an IPv4 and an IPv6 range, unless the prior state has the same
 /// value.
-pub(super) fn dual_stack_error(before: Option<&DecodedK3sServer>, now: &DecodedK3sServer) -> Option<Diagnostic> {
-    let of = |decoded: &DecodedK3sServer, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
+pub(super) fn dual_stack_error(prior: Option<&DecodedK3sServer>, planned: &DecodedK3sServer) -> Option<Diagnostic> {
+    let option_value = |decoded: &DecodedK3sServer, option: &str| decoded.server.config.as_ref()?.get(option).cloned();
     let option = ["cluster-cidr", "service-cidr"].into_iter().find(|option| {
-        let ranges = of(now, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
-        ranges.is_some() && before.is_none_or(|before| of(before, option) != ranges)
+        let ranges = option_value(planned, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
+        ranges.is_some() && prior.is_none_or(|prior| option_value(prior, option) != ranges)
     })?;
     Some(K3sServerRefusal::DualStackUnsupported { option }.into())
 }
@@ -152,26 +161,21 @@ pub(super) fn dual_stack_error(before: Option<&DecodedK3sServer>, now: &DecodedK
 pub(super) fn derived_options_restart_warning(
     prior: &Value,
     planned: &Value,
-    now: &DecodedK3sServer,
+    decoded: &DecodedK3sServer,
     has_new_agent_token: bool,
 ) -> Option<Diagnostic> {
     let mut options =
-        config_files::changed_option_names(prior.known(K3S_SERVER.configuration())?, &now.config_file_text);
-    let is_users = |option: &String| {
-        let was = prior.get(K3S_SERVER.config()).entry(option).as_str();
-        was != now
-            .server
-            .config
-            .as_ref()
-            .and_then(|config| config.get(option))
-            .map(String::as_str)
+        config_files::changed_option_names(prior.known(K3S_SERVER.configuration())?, &decoded.config_file_text);
+    let is_changed_by_user = |option: &String| {
+        let planned_value = decoded.server.config.as_ref().and_then(|config| config.get(option));
+        prior.get(K3S_SERVER.config()).entry(option).as_str() != planned_value.map(String::as_str)
     };
-    let is_open = |option: &String| option == "node-ip" && planned.get(K3S_SERVER.member_address()).is_unknown();
-    options.retain(|option| !is_users(option) && !is_open(option));
-    let agent_token = "agent-token-file".to_owned();
-    if has_new_agent_token && !options.contains(&agent_token) {
-        options.push(agent_token);
+    let is_unknown = |option: &String| option == "node-ip" && planned.get(K3S_SERVER.member_address()).is_unknown();
+    options.retain(|option| !is_changed_by_user(option) && !is_unknown(option));
+    let token_option = "agent-token-file".to_owned();
+    if has_new_agent_token && !options.contains(&token_option) {
+        options.push(token_option);
     }
-    let server = &now.server.server;
+    let server = &decoded.server.server;
     (!options.is_empty()).then(|| Warning::RestartsForDerivedOptions { server, options }.into())
 }

@@ -14,28 +14,29 @@ use crate::plugin::verbatim_user_data::as_safe_text;
 pub(super) fn write_observed_attributes(
     state: &mut Value,
     decoded: &DecodedK3sServer,
-    observed: &ObservedK3sInstallation,
+    installation: &ObservedK3sInstallation,
 ) {
-    let service = match observed.service_state() {
+    let service = match installation.service_state() {
         unit if unit.is_active_or_reloading() => ServiceState::Running,
         unit if unit.is_starting() => ServiceState::Starting,
         unit if unit.has_failed() => ServiceState::Failed,
         _ => ServiceState::Stopped,
     };
     service.set_as_service_attribute_of(state);
-    if let Some(kubeconfig) = &observed.kubeconfig {
-        let here = format!("https://127.0.0.1:{KUBERNETES_API_PORT}");
+    if let Some(kubeconfig) = &installation.kubeconfig {
+        let local_url = format!("https://127.0.0.1:{KUBERNETES_API_PORT}");
         state.set(
             K3S_SERVER.kubeconfig(),
-            kubeconfig.expose().replace(&here, &decoded.api_url),
+            kubeconfig.expose().replace(&local_url, &decoded.api_url),
         );
     }
     state.set(
         K3S_SERVER.agent_join_token(),
-        agent_join_token::agent_join_token(observed),
+        agent_join_token::agent_join_token(installation),
     );
+
     // If the cluster's token is never stored, `join_token` isn't either, since it contains that token.
-    if let Some(token) = &observed.join_token
+    if let Some(token) = &installation.join_token
         && !state.get(K3S_SERVER.join_token()).is_null()
         && as_safe_text(token.expose().as_bytes()).is_ok()
     {
@@ -44,31 +45,33 @@ pub(super) fn write_observed_attributes(
 }
 
 /// The state of a k3s server after a successful create or update.
-pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: &K3sServerApplyOutcome) -> Value {
+pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, outcome: &K3sServerApplyOutcome) -> Value {
     let mut state = planned;
     let token = state.get(K3S_SERVER.join_token()).clone();
     let agent_token = state.get(K3S_SERVER.agent_join_token()).clone();
     let kubeconfig = state.get(K3S_SERVER.kubeconfig()).clone();
     let checksum = state.get(K3S_SERVER.binary_sha256()).clone();
-    state.set(K3S_SERVER.binary_sha256(), up.binary.checksum.clone());
-    write_observed_attributes(&mut state, decoded, &up.installation);
+    state.set(K3S_SERVER.binary_sha256(), outcome.binary.checksum.clone());
+    write_observed_attributes(&mut state, decoded, &outcome.installation);
+
     // Values that the plan left unchanged must stay unchanged.
-    for (name, before) in [
+    for (field, planned_value) in [
         (K3S_SERVER.join_token(), token),
         (K3S_SERVER.agent_join_token(), agent_token),
         (K3S_SERVER.kubeconfig(), kubeconfig),
         (K3S_SERVER.binary_sha256(), checksum),
     ] {
-        if !before.is_unknown() {
-            state.set(name, before);
+        if !planned_value.is_unknown() {
+            state.set(field, planned_value);
         }
     }
+
     let server = &decoded.server.server;
     let cluster = &decoded.server.cluster.name;
     state.set(K3S_SERVER.id(), format!("{cluster}/{server}"));
     ServiceState::Running.set_as_service_attribute_of(&mut state);
-    state.set(K3S_SERVER.binary(), up.binary.path.as_str());
-    state.set(K3S_SERVER.running_version(), up.binary.version.as_str());
+    state.set(K3S_SERVER.binary(), outcome.binary.path.as_str());
+    state.set(K3S_SERVER.running_version(), outcome.binary.version.as_str());
     state.unknown_as_null()
 }
 
@@ -77,23 +80,27 @@ pub(super) fn state_after_apply(planned: Value, decoded: &DecodedK3sServer, up: 
 /// options, and the plan shows them.
 pub(super) fn state_if_update_can_be_postponed(prior: &Value, planned: &Value) -> Option<Value> {
     let name = planned.known(K3S_SERVER.server())?;
-    let place = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
+    let own_server = |block: &Value| block.get(K3S_SERVER.cluster().servers()).entry(name).clone();
     let may_differ = [
         K3S_SERVER.cluster().attribute_name(),
         K3S_SERVER.configuration().attribute_name(),
         K3S_SERVER.agent_join_token().attribute_name(),
         K3S_SERVER.timeouts().attribute_name(),
     ];
-    let unchanged = |attribute: &str, value: &Value| {
+    let can_wait = |attribute: &str, value: &Value| {
         may_differ.contains(&attribute)
             || write_only_cluster_argument::is_companion_of_cluster_argument(attribute)
             || value.is_unknown()
             || prior.entry(attribute) == value
     };
     let mut attributes = planned.as_map()?.iter();
-    if prior.is_null() || place(prior) != place(planned) || !attributes.all(|(name, value)| unchanged(name, value)) {
+    if prior.is_null()
+        || own_server(prior) != own_server(planned)
+        || !attributes.all(|(name, value)| can_wait(name, value))
+    {
         return None;
     }
+
     let mut state = planned.clone();
     for (attribute, value) in planned.as_map()? {
         if value.is_unknown() {

@@ -213,14 +213,14 @@ impl From<Warning<'_>> for Diagnostic {
                 binary,
                 is_preinstalled,
             } => {
-                let next = match is_preinstalled {
+                let consequence = match is_preinstalled {
                     true => {
                         "The next apply restarts k3s with the new binary, or refuses the binary if it does not match `sha256`."
                     }
                     false => "The next apply reinstalls the configured binary, and restarts k3s.",
                 };
                 let detail = format!(
-                    "{binary} differs from the binary that the last apply left on the server. {next} If you did not replace the binary \
+                    "{binary} differs from the binary that the last apply left on the server. {consequence} If you did not replace the binary \
                     yourself, find out what did before you apply."
                 );
                 Diagnostic::warning(code, format!("The k3s binary was replaced on server {server}"), detail)
@@ -251,7 +251,7 @@ impl From<Warning<'_>> for Diagnostic {
     }
 }
 
-fn option_change_warning(code: &'static str, server: &str, one: &OptionDifference, advice: &str) -> Diagnostic {
-    let detail = format!("After this apply, on server {server}, {one} as it is now. {advice}");
-    Diagnostic::warning(code, format!("The k3s option {} changes", one.option), detail)
+fn option_change_warning(code: &'static str, server: &str, difference: &OptionDifference, advice: &str) -> Diagnostic {
+    let detail = format!("After this apply, on server {server}, {difference} as it is now. {advice}");
+    Diagnostic::warning(code, format!("The k3s option {} changes", difference.option), detail)
 }

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_owned_by_newer_terraform_object,
-    plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
+    ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import,
+    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
 };
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
@@ -46,45 +46,48 @@ impl KeyResource {
             .connect_for_refresh()
             .await?;
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
-        let (there, private) = tokio::try_join!(
+        let (entry, private) = tokio::try_join!(
             api.get_key_entry(key_name(state), REFRESH_TIMEOUT),
             entity.refreshed_private_state(&api, &request.private)
         )?;
-        let Some(there) = there else { return Ok(None) };
-        let before = PrivateState::decode(&request.private);
+        let Some(entry) = entry else { return Ok(None) };
+        let prior_private = PrivateState::decode(&request.private);
         let private = PrivateState::decode(&private).with_flag(PrivateFlag::StateHasExactKeyValue);
         let private = private.with_flag_set_to(
-            before.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64),
+            prior_private.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64),
             PrivateFlag::KeyValueIsConfiguredAsBase64,
         );
         Ok(Some((
-            value::refreshed_state(state.clone(), &there, &before)?,
+            value::refreshed_state(state.clone(), &entry, &prior_private)?,
             private.encode(),
         )))
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
-        let mut written = None;
+        let mut outcome = None;
         let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            written = Some(write::write_key_and_owner_record(api, &request, claim).await?);
+            outcome = Some(write::write_key_and_owner_record(api, &request, claim).await?);
             Ok(())
         };
-        let what = format!("The key {}", key_name(&request.planned));
-        let named = (ENTITY_KIND, what.as_str(), KEY.key().to_path());
-        let mut response = create_or_update::create_or_update(&self.connections, named, &request, work).await;
+        let description = format!("The key {}", key_name(&request.planned));
+        let path = KEY.key().to_path();
+        let mut response =
+            create_or_update::create_or_update(&self.connections, ENTITY_KIND, &description, path, &request, work)
+                .await;
         if response.diagnostics.has_errors() {
             response.private = request.private;
             return response;
         }
         if request.planned.get(KEY.revision()).is_unknown() {
-            let revision = written.as_ref().and_then(|written| written.revision_to_store);
+            let revision = outcome.as_ref().and_then(|outcome| outcome.revision_to_store);
             response
                 .state
                 .set(KEY.revision(), revision.or(request.prior.known(KEY.revision())));
         }
         response
             .diagnostics
-            .extend(written.into_iter().flat_map(|written| written.warnings));
+            .extend(outcome.into_iter().flat_map(|outcome| outcome.warnings));
+
         let private = PrivateState::decode(&response.private)
             .with_flag_set_to(
                 value::planned_value_is_byte_exact(&request),
@@ -104,15 +107,15 @@ impl KeyResource {
             .await?;
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let noted = entity
+            let record_revision = entity
                 .read_owner_record(api)
                 .await?
-                .map_or(0, |note| note.written_at_revision);
+                .map_or(ABSENT_REVISION, |record| record.written_at_revision);
             if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
                 return Ok(());
             }
             // A prefix that takes a key deletes the key's record.
-            if noted == 0
+            if record_revision == ABSENT_REVISION
                 && prefix_records::find_owner_of_key(api, prior, key_name(prior))
                     .await?
                     .is_some()
@@ -122,9 +125,13 @@ impl KeyResource {
             if entity.is_being_replaced(private) {
                 return Ok(entity.mark_as_left_to_next_owner(api).await?);
             }
-            let both = [(key_name(prior), None), (entity.owner_record_etcd_key(), None)];
+            let deletes = [(key_name(prior), None), (entity.owner_record_etcd_key(), None)];
             if api
-                .compare_and_swap(&[(entity.owner_record_etcd_key(), noted)], &both, REFRESH_TIMEOUT)
+                .compare_and_swap(
+                    &[(entity.owner_record_etcd_key(), record_revision)],
+                    &deletes,
+                    REFRESH_TIMEOUT,
+                )
                 .await?
                 .is_some()
             {
@@ -158,7 +165,7 @@ impl Resource for KeyResource {
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        import::identity_from_state(state, true)
+        import::named_identity(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -185,9 +192,9 @@ impl Resource for KeyResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.refresh(&request).await;
-        let what = format!("The key {}", key_name(&request.state));
-        refresh_response(&self.connections, &what, request, found).await
+        let result = self.refresh(&request).await;
+        let description = format!("The key {}", key_name(&request.state));
+        refresh_response(&self.connections, &description, request, result).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -200,7 +207,7 @@ impl Resource for KeyResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_key(&request.prior, &request.private).await;
-        let what = format!("The key {}", key_name(&request.prior));
-        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
+        let description = format!("The key {}", key_name(&request.prior));
+        delete_response(&self.connections, ENTITY_KIND, &description, request, outcome).await
     }
 }

@@ -15,11 +15,11 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
 
-fn value_bytes(block: &Value, text: Field<String>, base64: Field<String>) -> Option<Vec<u8>> {
+fn value_bytes(block: &Value, text_field: Field<String>, base64_field: Field<String>) -> Option<Vec<u8>> {
     block
-        .known(text)
+        .known(text_field)
         .map(Into::into)
-        .or_else(|| decode_base64(block.known(base64)?))
+        .or_else(|| decode_base64(block.known(base64_field)?))
 }
 
 /// The key's value from `value` or `value_base64`, which plans and the state show. `None` for a write-only secret.
@@ -44,8 +44,10 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     if version.is_unknown() || forms.iter().any(|form| form.is_unknown()) {
         return None;
     }
-    let given = |forms: &[&Value]| forms.iter().filter(|form| !form.is_null()).count();
-    if given(&forms) != 1 || (given(&forms[2..]) == 1) == version.is_null() {
+    let set_forms = forms.iter().filter(|form| !form.is_null()).count();
+    let is_secret = !config.get(KEY.value_wo()).is_null() || !config.get(KEY.value_base64_wo()).is_null();
+    let has_version = !version.is_null();
+    if set_forms != 1 || is_secret != has_version {
         let detail = "Set `value` or `value_base64`. For a secret, set `value_wo` or `value_base64_wo` instead, together with `value_wo_version`. \
                       Terraform does not store a secret, so only its version shows a change.";
         return Some(Diagnostic::error("A key needs exactly one value", detail).at(KEY.value()));
@@ -70,15 +72,15 @@ pub(super) fn check_key_and_value_size(key: &str, value: &[u8]) -> Result<(), Ac
 /// value at all. That happens if `ignore_changes` has copied the state's null.
 pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Value) {
     if config.get(KEY.value_base64()).is_null() {
-        let has_none = [KEY.value(), KEY.value_wo(), KEY.value_base64_wo()]
+        let has_no_value = [KEY.value(), KEY.value_wo(), KEY.value_base64_wo()]
             .iter()
             .all(|form| config.get(*form).is_null());
-        let kept = if has_none {
+        let value_base64 = if has_no_value {
             prior.get(KEY.value_base64()).clone()
         } else {
             Value::Null
         };
-        planned.set(KEY.value_base64(), kept);
+        planned.set(KEY.value_base64(), value_base64);
     }
 }
 
@@ -86,23 +88,23 @@ pub(super) fn plan_value_base64(prior: &Value, config: &Value, planned: &mut Val
 /// revision has changed, `value_wo_version` becomes null, so that the plan shows the drift.
 pub(super) fn refreshed_state(
     mut state: Value,
-    there: &ValueAndRevision,
+    entry: &ValueAndRevision,
     private: &PrivateState,
 ) -> Result<Value, AccessError> {
-    let known = non_secret_value(&state);
+    let prior_value = non_secret_value(&state);
     let is_secret = !state.get(KEY.value_wo_version()).is_null()
-        || (known.is_none() && !private.has_flag(PrivateFlag::JustImported));
+        || (prior_value.is_none() && !private.has_flag(PrivateFlag::JustImported));
     if is_secret {
-        if state.known(KEY.revision()) != Some(there.mod_revision) {
+        if state.known(KEY.revision()) != Some(entry.mod_revision) {
             state.set(KEY.value_wo_version(), Value::Null);
             // `ignore_changes` may have kept the value from before the secret.
             state.set(KEY.value(), Value::Null);
         }
     } else {
         let too_large = || AccessRefusal::KeysTooLargeForState(format!("the key {:?}", key_name(&state)));
-        let value = there.value.as_deref().ok_or_else(too_large)?;
+        let value = entry.value.as_deref().ok_or_else(too_large)?;
         // The configuration's own spelling stays, also with escape sequences.
-        if known.as_deref() != Some(value) {
+        if prior_value.as_deref() != Some(value) {
             let text = as_safe_text(value)
                 .ok()
                 .filter(|_| !private.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64));
@@ -110,7 +112,7 @@ pub(super) fn refreshed_state(
             state.set(KEY.value_base64(), text.is_none().then(|| STANDARD.encode(value)));
         }
     }
-    state.set(KEY.revision(), there.mod_revision);
+    state.set(KEY.revision(), entry.mod_revision);
     Ok(state)
 }
 

@@ -7,9 +7,10 @@ use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
-use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, manual_commands, prefix_records};
+use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, manual_commands, prefix_records};
 use crate::config::schema::access::KEY;
 use crate::core::access::key_ownership::{KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
+use crate::core::access::prefix::PrefixRecord;
 use crate::core::access::{AccessRefusal, Owner};
 use crate::etcd::api::MemberApi;
 use crate::plugin::block::ApplyRequest;
@@ -28,96 +29,142 @@ pub(super) async fn write_key_and_owner_record(
     claim: &mut EntityOwnershipClaim<'_>,
 ) -> Result<WriteOutcome, AccessError> {
     let key = key_name(&request.planned);
-    let trigger = key_write_reason(request);
+    let reason = key_write_reason(request);
     let secret = value::write_only_value(&request.config);
     let is_secret = secret.is_some();
-    let desired = secret
+    let desired_value = secret
         .or_else(|| value::non_secret_value(&request.planned).filter(|_| value::planned_value_is_byte_exact(request)));
-    let note_key = claim.entity().owner_record_etcd_key().to_owned();
-    let object = claim.terraform_object_id().to_string();
+    let record_key = claim.entity().owner_record_etcd_key().to_owned();
+    let object_id = claim.terraform_object_id().to_string();
+
     for attempt in 0..MAX_WRITE_ATTEMPTS {
-        let (there, note, prefix) = tokio::try_join!(
-            api.get_key_entry(key, REFRESH_TIMEOUT).err_into(),
-            claim.entity().read_owner_record(api).err_into(),
-            prefix_records::find_owner_of_key(api, &request.planned, key)
-        )?;
-        let rest_of_prefix = prefix
-            .as_ref()
-            .map(|record| prefix_records::without_key(&request.planned, record, key))
-            .transpose()?;
-        let revision = there.as_ref().map(|there| there.mod_revision);
-        let noted = note.as_ref().map(|note| note.written_at_revision);
-        // An ephemeral secret may differ in each run.
-        let is_untouched =
-            is_secret && trigger != KeyWriteReason::ValueChanged && request.prior.known(KEY.revision()) == revision;
-        let found = match &there {
-            None => ObservedKeyValue::Missing,
-            Some(there) if is_untouched || (desired.is_some() && there.value == desired) => ObservedKeyValue::SameValue,
-            Some(_) => ObservedKeyValue::DifferentValue,
-        };
-        let unrecorded = if prefix.is_some() {
-            Owner::Predecessor
-        } else {
-            Owner::Unclaimed
-        };
-        let owner = note.map_or(unrecorded, |note| {
-            note.classify(Some(claim.terraform_object_id()), revision)
-        });
-        let mut observed = vec![(note_key.as_str(), noted.unwrap_or(0))];
-        let mut changes = vec![(note_key.as_str(), Some(object.as_bytes()))];
-        if let Some(record) = &prefix {
-            observed.push((&record.location, record.revision));
-            changes.push((&record.location, rest_of_prefix.as_deref()));
+        let observed = observe(api, request, claim, desired_value.as_deref()).await?;
+        let mut conditions = vec![(record_key.as_str(), observed.record_revision.unwrap_or(ABSENT_REVISION))];
+        let mut changes = vec![(record_key.as_str(), Some(object_id.as_bytes()))];
+        let rest_of_prefix;
+        if let Some(record) = &observed.owning_prefix {
+            rest_of_prefix = prefix_records::without_key(&request.planned, record, key)?;
+            conditions.push((&record.location, record.revision));
+            changes.push((&record.location, Some(&rest_of_prefix)));
         }
-        let mut warnings = Vec::new();
-        let step = decide_key_step(trigger, found, owner);
-        match (step, &desired) {
+
+        let step = decide_key_step(reason, observed.value, observed.owner);
+        match (step, &desired_value) {
             // Its owner may have deleted the key and the record between the reads.
             (KeyStep::RefuseForeignKey, _) if attempt == 0 => continue,
             (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
-            (KeyStep::WriteValueAndOwnerRecord, Some(desired)) => {
-                value::check_key_and_value_size(key, desired)?;
-                changes.push((key, Some(desired)));
+            (KeyStep::WriteValueAndOwnerRecord, Some(desired_value)) => {
+                value::check_key_and_value_size(key, desired_value)?;
+                changes.push((key, Some(desired_value)));
                 // A planned change overwrites whatever the key has, however often an application writes it.
-                observed.extend((trigger != KeyWriteReason::ValueChanged).then_some((key, revision.unwrap_or(0))));
+                if reason != KeyWriteReason::ValueChanged {
+                    conditions.push((key, observed.revision.unwrap_or(ABSENT_REVISION)));
+                }
             }
-            (KeyStep::WriteValueAndOwnerRecord, None) => warnings.push(AccessWarning::KeyNotWritten { key }),
-            (KeyStep::WriteOwnerRecordOnly | KeyStep::NoChange, _) => {
-                let is_news =
-                    found == ObservedKeyValue::DifferentValue && trigger != KeyWriteReason::RecordedOwnerDiffers;
-                warnings.extend(is_news.then_some(AccessWarning::KeyValueDiffers { key }));
-            }
+            (KeyStep::WriteValueAndOwnerRecord, None) | (KeyStep::WriteOwnerRecordOnly | KeyStep::NoChange, _) => {}
         }
-        let mut revision = revision.filter(|_| found == ObservedKeyValue::SameValue);
+
+        let mut revision_to_store = observed
+            .revision
+            .filter(|_| observed.value == ObservedKeyValue::SameValue);
         if step != KeyStep::NoChange {
-            let size = key.len() + desired.as_ref().map_or(0, Vec::len);
-            let changed = match api.compare_and_swap(&observed, &changes, REFRESH_TIMEOUT).await {
+            let size = key.len() + desired_value.as_ref().map_or(0, Vec::len);
+            let new_revision = match api.compare_and_swap(&conditions, &changes, REFRESH_TIMEOUT).await {
+                Ok(Some(revision)) => revision,
+                Ok(None) => continue,
                 Err(error) if error.is_request_too_large() => return Err(AccessRefusal::RequestTooLarge(size).into()),
-                changed => changed?,
+                Err(error) => return Err(error.into()),
             };
-            let Some(now) = changed else { continue };
             claim.mark_owner_record_written();
-            revision = if changes.iter().any(|(changed, _)| *changed == key) {
-                Some(now)
-            } else {
-                revision
-            };
+            if changes.iter().any(|(changed_key, _)| *changed_key == key) {
+                revision_to_store = Some(new_revision);
+            }
         }
-        let is_taken = owner == Owner::OtherTerraformObject
-            && found != ObservedKeyValue::Missing
-            && trigger != KeyWriteReason::ClusterDataReplaced;
-        warnings.extend(is_taken.then_some(AccessWarning::KeyTakenFromOtherResource { key }));
-        let warnings = warnings
-            .into_iter()
-            .map(|warning| Diagnostic::from(warning).at(KEY.key()))
-            .collect();
         return Ok(WriteOutcome {
-            revision_to_store: revision,
-            warnings,
+            revision_to_store,
+            warnings: warnings(key, reason, step, &observed, desired_value.as_deref()),
         });
     }
     Err(AccessRefusal::KeyChangedConcurrently.into())
+}
+
+/// A key and its ownership in etcd, before one attempt to write it.
+struct ObservedKey {
+    value: ObservedKeyValue,
+    revision: Option<i64>,
+    owner: Owner,
+    record_revision: Option<i64>,
+    owning_prefix: Option<PrefixRecord>,
+}
+
+async fn observe(
+    api: &MemberApi,
+    request: &ApplyRequest,
+    claim: &EntityOwnershipClaim<'_>,
+    desired_value: Option<&[u8]>,
+) -> Result<ObservedKey, AccessError> {
+    let key = key_name(&request.planned);
+    let (entry, record, owning_prefix) = tokio::try_join!(
+        api.get_key_entry(key, REFRESH_TIMEOUT).err_into(),
+        claim.entity().read_owner_record(api).err_into(),
+        prefix_records::find_owner_of_key(api, &request.planned, key)
+    )?;
+    let revision = entry.as_ref().map(|entry| entry.mod_revision);
+
+    // An ephemeral secret may differ in each run.
+    let is_untouched_secret = value::write_only_value(&request.config).is_some()
+        && key_write_reason(request) != KeyWriteReason::ValueChanged
+        && request.prior.known(KEY.revision()) == revision;
+    let value = match &entry {
+        None => ObservedKeyValue::Missing,
+        Some(_) if is_untouched_secret => ObservedKeyValue::SameValue,
+        Some(entry) if desired_value.is_some() && entry.value.as_deref() == desired_value => {
+            ObservedKeyValue::SameValue
+        }
+        Some(_) => ObservedKeyValue::DifferentValue,
+    };
+    let owner = match &record {
+        Some(record) => record.classify(Some(claim.terraform_object_id()), revision),
+        None if owning_prefix.is_some() => Owner::Predecessor,
+        None => Owner::Unclaimed,
+    };
+    Ok(ObservedKey {
+        value,
+        revision,
+        owner,
+        record_revision: record.map(|record| record.written_at_revision),
+        owning_prefix,
+    })
+}
+
+/// The warnings after `step` has succeeded: the key lacks the configured value, or was taken from another resource.
+fn warnings(
+    key: &str,
+    reason: KeyWriteReason,
+    step: KeyStep,
+    observed: &ObservedKey,
+    desired_value: Option<&[u8]>,
+) -> Diagnostics {
+    let mut warnings = Diagnostics::new();
+    let mut warn = |warning: AccessWarning<'_>| warnings.push(Diagnostic::from(warning).at(KEY.key()));
+    let writes_value = step == KeyStep::WriteValueAndOwnerRecord;
+    if writes_value && desired_value.is_none() {
+        warn(AccessWarning::KeyNotWritten { key });
+    }
+    if !writes_value
+        && observed.value == ObservedKeyValue::DifferentValue
+        && reason != KeyWriteReason::RecordedOwnerDiffers
+    {
+        warn(AccessWarning::KeyValueDiffers { key });
+    }
+    if observed.owner == Owner::OtherTerraformObject
+        && observed.value != ObservedKeyValue::Missing
+        && reason != KeyWriteReason::ClusterDataReplaced
+    {
+        warn(AccessWarning::KeyTakenFromOtherResource { key });
+    }
+    warnings
 }
 
 /// Why the apply writes the key: a create, a new value, replaced cluster data, or only to renew its claim. A value that
@@ -125,11 +172,11 @@ pub(super) async fn write_key_and_owner_record(
 fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
     let prior = &request.prior;
     let planned = &request.planned;
-    let is_new = value::non_secret_value(prior) != value::non_secret_value(planned)
+    let has_new_value = value::non_secret_value(prior) != value::non_secret_value(planned)
         || prior.get(KEY.value_wo_version()) != planned.get(KEY.value_wo_version());
     match ApplyReason::from_plan(prior, planned, &request.private) {
         ApplyReason::Create => KeyWriteReason::Create,
-        _ if is_new => KeyWriteReason::ValueChanged,
+        _ if has_new_value => KeyWriteReason::ValueChanged,
         _ if cluster_data_was_replaced(prior, planned) => KeyWriteReason::ClusterDataReplaced,
         _ => KeyWriteReason::RecordedOwnerDiffers,
     }

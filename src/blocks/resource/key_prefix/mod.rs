@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use crate::blocks::keys_and_auth::create_or_update::create_or_update;
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
-use crate::blocks::keys_and_auth::prefix_records::KIND;
+use crate::blocks::keys_and_auth::prefix_records::{KIND, MAX_READ_BYTES};
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, plan_destroy, plan_id_and_replacement,
     refresh_response,
@@ -21,7 +21,7 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::KEY_PREFIX;
 use crate::core::access::AccessRefusal;
-use crate::core::access::prefix::{MAX_BYTES, StoredKey};
+use crate::core::access::prefix::StoredKey;
 use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
@@ -57,9 +57,9 @@ impl KeyPrefixResource {
             claim.mark_owner_record_written();
             Ok(())
         };
-        let what = describe(&request.planned);
-        let named = (KIND, what.as_str(), KEY_PREFIX.prefix().to_path());
-        let mut response = create_or_update(&self.connections, named, &request, work).await;
+        let description = describe(&request.planned);
+        let path = KEY_PREFIX.prefix().to_path();
+        let mut response = create_or_update(&self.connections, KIND, &description, path, &request, work).await;
         if response.diagnostics.has_errors() {
             response.private = request.private;
         }
@@ -95,16 +95,15 @@ fn is_imported(private: &PrivateState) -> bool {
     private.has_flag(PrivateFlag::JustImported) || private.has_flag(PrivateFlag::UnchangedSinceImport)
 }
 
-/// Reads keys as [`MemberApi::get_many`] does. The limit leaves room for drift, and for an interrupted change.
+/// Reads keys as [`MemberApi::get_many`] does, up to [`MAX_READ_BYTES`].
 async fn read_keys(api: &MemberApi, keys: &BTreeMap<&str, bool>) -> Result<BTreeMap<String, StoredKey>, AccessError> {
-    let limit = 4 * MAX_BYTES;
     let too_large = || {
         AccessRefusal::PrefixTooLarge(format!(
-            "other writers have grown the values in etcd beyond {limit} bytes"
+            "other writers have grown the values in etcd beyond {MAX_READ_BYTES} bytes"
         ))
     };
     Ok(api
-        .get_many(keys, limit, REFRESH_TIMEOUT)
+        .get_many(keys, MAX_READ_BYTES, REFRESH_TIMEOUT)
         .await?
         .ok_or_else(too_large)?)
 }
@@ -128,7 +127,7 @@ impl Resource for KeyPrefixResource {
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        import::identity_from_state(state, true)
+        import::named_identity(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -155,15 +154,15 @@ impl Resource for KeyPrefixResource {
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
         let mut warnings = Diagnostics::new();
-        let refreshing = async {
+        let read_prefix = async {
             let api = TargetCluster::from_block(&self.connections, &request.state)?
                 .connect_for_refresh()
                 .await?;
             let (state, private) = refresh::refresh(&api, &request, &mut warnings).await?;
             Ok(Some((state, private.encode())))
         };
-        let found = refreshing.await;
-        let mut response = refresh_response(&self.connections, &describe(&request.state), request, found).await;
+        let result = read_prefix.await;
+        let mut response = refresh_response(&self.connections, &describe(&request.state), request, result).await;
         response.diagnostics.append(warnings);
         response
     }
@@ -177,10 +176,12 @@ impl Resource for KeyPrefixResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let mut warnings = Diagnostics::new();
-        let outcome = self.delete_keys(&request).await.map(|found| warnings = found);
-        let what = describe(&request.prior);
-        let mut response = delete_response(&self.connections, (KIND, &what), request, outcome).await;
+        let (outcome, warnings) = match self.delete_keys(&request).await {
+            Ok(warnings) => (Ok(()), warnings),
+            Err(error) => (Err(error), Diagnostics::new()),
+        };
+        let description = describe(&request.prior);
+        let mut response = delete_response(&self.connections, KIND, &description, request, outcome).await;
         response.diagnostics.append(warnings);
         response
     }

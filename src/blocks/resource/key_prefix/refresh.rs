@@ -32,6 +32,7 @@ pub(super) async fn refresh(
             .with_flag(PrivateFlag::OwnedByOtherTerraformObject);
         return Ok((state.clone(), private));
     }
+
     let prefix = prefix_of(state);
     let id = private.terraform_object_id;
     let ((records, revision), key_records) = tokio::try_join!(
@@ -39,31 +40,33 @@ pub(super) async fn refresh(
         prefix_records::read_key_records(api, state, prefix)
     )?;
     let record = records.iter().find(|record| record.is_own);
-    let recorded = record.into_iter().flat_map(|record| record.keys.iter().cloned());
-    let (inside, strays): (Vec<String>, Vec<String>) = recorded.partition(|key| key.starts_with(prefix));
+    let recorded_keys = record.into_iter().flat_map(|record| record.keys.iter().cloned());
+    let (keys_in_prefix, strays): (Vec<String>, Vec<String>) = recorded_keys.partition(|key| key.starts_with(prefix));
     if !strays.is_empty() {
         warnings.push(AccessWarning::PrefixHasStrays { prefix, keys: &strays }.into());
     }
-    let own: BTreeSet<String> = values::decode(state).into_keys().chain(inside).collect();
+    let own_keys: BTreeSet<String> = values::decode(state).into_keys().chain(keys_in_prefix).collect();
     // The value of an `etcd_key` may be a secret.
-    let readable = own.iter().filter(|key| !key_records.contains_key(*key));
-    let stored = read_keys(api, &readable.map(|key| (key.as_str(), true)).collect()).await?;
+    let readable_keys = own_keys.iter().filter(|key| !key_records.contains_key(*key));
+    let stored_keys = read_keys(api, &readable_keys.map(|key| (key.as_str(), true)).collect()).await?;
 
-    let mut refreshed = values::refreshed(state, &stored);
+    let mut new_state = values::refreshed(state, &stored_keys);
     let is_record_current = record.is_some_and(|record| {
-        record.owner == Owner::ThisResource && record.prefix == prefix && record.keys.iter().eq(stored.keys())
+        record.owner == Owner::ThisResource && record.prefix == prefix && record.keys.iter().eq(stored_keys.keys())
     });
     let mut private = PrivateState::with_only_object_id(id)
         .with_flag_set_to(!is_record_current, PrivateFlag::OwnedByOtherTerraformObject);
     if state.known(KEY_PREFIX.delete_other_keys()) == Some(true) {
         let has_owner = |key: &str| {
-            own.contains(key) || key_records.contains_key(key) || records.iter().any(|record| record.keys.contains(key))
+            own_keys.contains(key)
+                || key_records.contains_key(key)
+                || records.iter().any(|record| record.keys.contains(key))
         };
         let names = other_names(api, prefix, has_owner).await?;
         private.listed_at = (!names.is_empty()).then_some(revision);
-        refreshed.set(KEY_PREFIX.other_keys(), names);
+        new_state.set(KEY_PREFIX.other_keys(), names);
     }
-    Ok((refreshed, private))
+    Ok((new_state, private))
 }
 
 /// The names under the prefix that have no owner and no lease, and that a plan can show. If there are too many, the
@@ -78,10 +81,8 @@ async fn other_names(
     let mut range = KeyRange::from_prefix(prefix);
     for _ in 0..MAX_PAGES {
         let page = api.list_names(&range, PAGE_KEYS, REFRESH_TIMEOUT).await?;
-        for (key, stored) in &page.keys {
-            let key = as_safe_text(key)
-                .ok()
-                .filter(|key| !stored.has_lease && !has_owner(key));
+        for (key, entry) in &page.keys {
+            let key = as_safe_text(key).ok().filter(|key| !entry.has_lease && !has_owner(key));
             let Some(name) = key.and_then(|key| key.strip_prefix(prefix)) else {
                 continue;
             };

@@ -14,8 +14,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
 
-fn entries(block: &Value, map: MapField) -> impl Iterator<Item = (&String, &Value)> {
-    block.known(map).into_iter().flatten()
+fn entries(block: &Value, field: MapField) -> impl Iterator<Item = (&String, &Value)> {
+    block.known(field).into_iter().flatten()
 }
 
 fn has_name(block: &Value, map: MapField, name: &str) -> bool {
@@ -35,13 +35,14 @@ pub(super) fn decode(block: &Value) -> Values {
 
 pub(super) fn validate(config: &Value) -> Diagnostics {
     let mut errors = Diagnostics::new();
-    for map in [KEY_PREFIX.values(), KEY_PREFIX.values_base64()] {
-        for (name, _) in entries(config, map).filter(|(_, value)| value.is_null()) {
+    for field in [KEY_PREFIX.values(), KEY_PREFIX.values_base64()] {
+        for (name, _) in entries(config, field).filter(|(_, value)| value.is_null()) {
             let detail =
                 format!("The value of {name:?} is null. Leave the name out, or write \"\" for an empty value.");
-            errors.push(Diagnostic::error("A key has no value", detail).at(map.entry_path(name)));
+            errors.push(Diagnostic::error("A key has no value", detail).at(field.entry_path(name)));
         }
     }
+
     for (name, value) in entries(config, KEY_PREFIX.values_base64()) {
         let path = || KEY_PREFIX.values_base64().entry_path(name);
         errors.extend(check_base64(value).map(|error| error.at(path())));
@@ -58,31 +59,32 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
 }
 
 /// Returns the state with the values that etcd has. In `values`, bytes that are not text become null.
-pub(super) fn refreshed(state: &Value, stored: &BTreeMap<String, StoredKey>) -> Value {
-    let known = decode(state);
+pub(super) fn refreshed(state: &Value, stored_keys: &BTreeMap<String, StoredKey>) -> Value {
+    let prior_values = decode(state);
     let mut text = BTreeMap::new();
     let mut binary = BTreeMap::new();
-    for (key, StoredKey { value, .. }) in stored {
+    for (key, StoredKey { value, .. }) in stored_keys {
         let Some(name) = key.strip_prefix(prefix_of(state)) else {
             continue;
         };
         let is_binary = has_name(state, KEY_PREFIX.values_base64(), name);
         // The configuration's own spelling stays.
-        let is_known = known.get(key).and_then(Option::as_ref) == Some(value);
-        let shown = match (is_binary, is_known) {
+        let is_unchanged = prior_values.get(key).and_then(Option::as_ref) == Some(value);
+        let state_value = match (is_binary, is_unchanged) {
             (true, true) => state.get(KEY_PREFIX.values_base64()).entry(name).clone(),
             (true, false) => STANDARD.encode(value).into(),
             (false, true) => state.get(KEY_PREFIX.values()).entry(name).clone(),
             (false, false) => as_safe_text(value).ok().into(),
         };
         let map = if is_binary { &mut binary } else { &mut text };
-        map.insert(name.to_owned(), shown);
+        map.insert(name.to_owned(), state_value);
     }
-    let mut refreshed = state.clone();
+
+    let mut new_state = state.clone();
     for (map, entries) in [(KEY_PREFIX.values(), text), (KEY_PREFIX.values_base64(), binary)] {
         if !entries.is_empty() || !state.get(map).is_null() {
-            refreshed.set(map, entries);
+            new_state.set(map, entries);
         }
     }
-    refreshed
+    new_state
 }

@@ -20,6 +20,8 @@ use crate::plugin::value::Value;
 
 /// How often the keys are read again, if concurrent writers make a transaction fail.
 const MAX_ATTEMPTS: usize = 10;
+/// The two quotes and the comma that a record has around each key.
+const JSON_BYTES_PER_KEY: usize = 3;
 
 /// One create, update or delete of a prefix.
 pub(super) struct Writer<'a> {
@@ -35,11 +37,14 @@ impl<'a> Writer<'a> {
     pub(super) fn new(api: &'a MemberApi, request: &'a ApplyRequest, id: Option<&'a TerraformObjectId>) -> Self {
         let ApplyRequest { prior, planned, .. } = request;
         let private = PrivateState::decode(&request.private);
-        let (operation, block) = match (prior.is_null(), planned.is_null()) {
-            (_, true) => (Operation::Delete, prior),
-            (true, _) => (Operation::Create, planned),
-            _ if is_imported(&private) && prefix_of(prior) == prefix_of(planned) => (Operation::Adopt, planned),
-            _ => (Operation::Update, planned),
+        let (operation, block) = if planned.is_null() {
+            (Operation::Delete, prior)
+        } else if prior.is_null() {
+            (Operation::Create, planned)
+        } else if is_imported(&private) && prefix_of(prior) == prefix_of(planned) {
+            (Operation::Adopt, planned)
+        } else {
+            (Operation::Update, planned)
         };
         let changes_prefix = prefix_of(prior) != prefix_of(block);
         let deletes_others = !changes_prefix && planned.known(KEY_PREFIX.delete_other_keys()) == Some(true);
@@ -76,8 +81,8 @@ impl<'a> Writer<'a> {
         for _ in 0..MAX_ATTEMPTS {
             let (records, revision) = self.read_records().await?;
             let claim = Claim::new(&self.plan, &records).map_err(|conflict| self.refusal(conflict))?;
-            let stored = read_keys(self.api, &claim.keys_to_read()).await?;
-            let decision = claim.decide(&stored).map_err(|conflict| self.refusal(conflict))?;
+            let stored_keys = read_keys(self.api, &claim.keys_to_read()).await?;
+            let decision = claim.decide(&stored_keys).map_err(|conflict| self.refusal(conflict))?;
             if self.commit(&claim, &decision.changes, revision).await? {
                 return Ok(self.warnings(&claim, &decision));
             }
@@ -111,6 +116,7 @@ impl<'a> Writer<'a> {
         if old_prefix != prefix {
             keys.extend(prefix_records::read_key_records(self.api, self.block, old_prefix).await?);
         }
+
         // Terraform gives the delete of a tainted object no ID, so its record is the one that has its keys.
         if self.id.is_none() && PrivateState::decode(&self.request.private).has_flag(PrivateFlag::PlanCreatesResource) {
             for record in &mut prefixes {
@@ -118,15 +124,16 @@ impl<'a> Writer<'a> {
                     record.prefix == *prefix && self.plan.before.keys().any(|key| record.keys.contains(key));
             }
         }
+
         // A killed provider loses the ID too. If it was changing the prefix, its record is elsewhere and has the old keys.
         if self.plan.operation == Operation::Update && prefixes.iter().all(|record| !record.is_own) {
-            let (mut all, _) = prefix_records::read(self.api, self.block, None, |_| true).await?;
-            for record in &mut all {
+            let (mut all_records, _) = prefix_records::read(self.api, self.block, None, |_| true).await?;
+            for record in &mut all_records {
                 let is_old_key = |key: &String| !key.starts_with(&record.prefix) && self.plan.before.contains_key(key);
                 record.is_own = record.keys.iter().any(is_old_key);
             }
-            all.retain(|record| record.is_own || overlaps(&record.prefix));
-            prefixes = all;
+            all_records.retain(|record| record.is_own || overlaps(&record.prefix));
+            prefixes = all_records;
         }
         Ok((Records { prefixes, keys }, revision))
     }
@@ -146,7 +153,10 @@ impl<'a> Writer<'a> {
             .iter()
             .map(|record| (record.location.as_str(), record.revision))
             .collect();
-        let mut is_current = matches!(claim.sources[..], [record] if record.owner == Owner::ThisResource && Some(&*record.location) == location);
+        let mut is_record_current = match claim.sources[..] {
+            [record] => record.owner == Owner::ThisResource && Some(&*record.location) == location,
+            _ => false,
+        };
         let mut contents = Contents {
             left: false,
             keys: claim.keys.clone(),
@@ -155,24 +165,26 @@ impl<'a> Writer<'a> {
         loop {
             let record_size = Size {
                 operations: records.len() + 1,
-                bytes: contents.keys.iter().map(|key| key.len() + 3).sum(),
+                bytes: contents.keys.iter().map(|key| key.len() + JSON_BYTES_PER_KEY).sum(),
             };
             let (batch, size) = next_batch(changes, record_size, limit);
             let is_last = batch.len() == changes.len();
-            let next = Contents {
+            let next_contents = Contents {
                 left: self.plan.operation == Operation::Create && !is_last,
                 keys: keys_after(contents.keys.clone(), batch),
             };
             let location = location.filter(|_| !(is_delete && is_last));
-            let rewritten = location
-                .filter(|_| !is_current || next != contents)
-                .map(|location| (location, next.encode()));
+            let record_write = location
+                .filter(|_| !is_record_current || next_contents != contents)
+                .map(|location| (location, next_contents.encode()));
 
             let mut transaction = transaction_for(batch);
             transaction.unchanged.extend(&records);
-            let replaced = records.iter().filter(|(record, _)| Some(*record) != location);
-            transaction.changes.extend(replaced.map(|(record, _)| (*record, None)));
-            if let Some((location, value)) = &rewritten {
+            let obsolete_records = records.iter().filter(|(record, _)| Some(*record) != location);
+            transaction
+                .changes
+                .extend(obsolete_records.map(|(record, _)| (*record, None)));
+            if let Some((location, value)) = &record_write {
                 transaction.changes.push((location, Some(value)));
                 // A record that has appeared meanwhile may overlap a new one.
                 let is_new = records.iter().all(|(record, _)| record != location);
@@ -182,12 +194,12 @@ impl<'a> Writer<'a> {
                 Ok(None) => return Ok(false),
                 Ok(Some(_)) if is_last => return Ok(true),
                 Ok(Some(written_at)) => {
-                    if let Some((location, _)) = rewritten {
+                    if let Some((location, _)) = record_write {
                         records = vec![(location, written_at)];
                     }
                     changes = &changes[batch.len()..];
-                    contents = next;
-                    is_current = true;
+                    contents = next_contents;
+                    is_record_current = true;
                 }
                 Err(error) if error.has_too_many_operations() && batch.len() > 1 => {
                     limit.operations = size.fewer_operations()
@@ -206,11 +218,11 @@ impl<'a> Writer<'a> {
             Conflict::Prefix(record) => prefix_records::overlap_refusal(self.block, &record),
             Conflict::DuplicateKey(key) => AccessRefusal::DuplicateKey(key),
             Conflict::ForeignKeys(mut keys) => {
-                let others = match keys.len() {
+                let count_sentence = match keys.len() {
                     1 => String::new(),
                     count => format!("In all, {count} of the configured keys exist. "),
                 };
-                let forget = if self.plan.operation == Operation::Create {
+                let state_rm_step = if self.plan.operation == Operation::Create {
                     ""
                 } else {
                     "run `terraform state rm` for this resource, and "
@@ -218,7 +230,7 @@ impl<'a> Writer<'a> {
                 AccessRefusal::KeyWrittenByOtherWriter {
                     key: keys.swap_remove(0),
                     advice: format!(
-                        "{others}To take over the configured keys, {forget}import the prefix (`terraform import`). Otherwise choose different names"
+                        "{count_sentence}To take over the configured keys, {state_rm_step}import the prefix (`terraform import`). Otherwise choose different names"
                     ),
                 }
             }

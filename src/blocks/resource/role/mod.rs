@@ -44,19 +44,19 @@ impl RoleResource {
             .await?;
         let name = role_name(state);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
-        let (observed, private) = tokio::join!(
+        let (stored_permissions, private) = tokio::join!(
             observe_permissions(&api, &name),
             entity.refreshed_private_state(&api, &request.private)
         );
-        let observed = observed?;
+        let stored_permissions = stored_permissions?;
         let private = private?;
-        Ok(observed.map(|observed| {
-            let mut now = state.clone();
-            now.set(
+        Ok(stored_permissions.map(|stored_permissions| {
+            let mut new_state = state.clone();
+            new_state.set(
                 ROLE.permissions(),
-                permissions::to_attribute_value(state.get(ROLE.permissions()), &observed),
+                permissions::to_attribute_value(state.get(ROLE.permissions()), &stored_permissions),
             );
-            (now, private)
+            (new_state, private)
         }))
     }
 
@@ -71,19 +71,22 @@ impl RoleResource {
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(claim.take_ownership(api).await?);
         }
+
         let name = &role_name(planned);
-        let observed = observe_permissions(api, name).await?;
-        let desired = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
-        let mut calls = access::calls_to_reconcile_role(name, &desired, observed.as_ref(), owner)?;
-        let is_all_shown = !permissions::has_unrepresentable_key_range(prior.get(ROLE.permissions()));
-        if !prior.is_null() && is_all_shown && !create_or_update::cluster_data_was_replaced(prior, planned) {
+        let stored_permissions = observe_permissions(api, name).await?;
+        let desired_permissions = permissions::parse(planned.get(ROLE.permissions()), &mut Diagnostics::new());
+        let mut calls =
+            access::calls_to_reconcile_role(name, &desired_permissions, stored_permissions.as_ref(), owner)?;
+        let state_shows_all = !permissions::has_unrepresentable_key_range(prior.get(ROLE.permissions()));
+        if !prior.is_null() && state_shows_all && !create_or_update::cluster_data_was_replaced(prior, planned) {
             // A permission that was granted after the plan is not revoked, since the plan did not show it.
-            let shown = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
-            calls.retain(
-                |call| !matches!(call, access::AuthApiRequest::RevokePermission(_, range) if !shown.contains_key(range)),
-            );
+            let prior_permissions = permissions::parse(prior.get(ROLE.permissions()), &mut Diagnostics::new());
+            calls.retain(|call| match call {
+                access::AuthApiRequest::RevokePermission(_, range) => prior_permissions.contains_key(range),
+                _ => true,
+            });
         }
-        if observed.is_none() {
+        if stored_permissions.is_none() {
             claim.mark_unfinished(api).await?;
         }
         send_auth_calls(api, calls, None).await?;
@@ -91,13 +94,15 @@ impl RoleResource {
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
-        let what = format!("The role {}", role_name(&request.planned));
+        let description = format!("The role {}", role_name(&request.planned));
         let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             Self::reconcile_role(api, &request, claim).await
         };
         create_or_update::create_or_update(
             &self.connections,
-            (ENTITY_KIND, &what, ROLE.permissions().to_path()),
+            ENTITY_KIND,
+            &description,
+            ROLE.permissions().to_path(),
             &request,
             work,
         )
@@ -117,13 +122,9 @@ impl RoleResource {
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let there = observe_permissions(api, name).await?.is_some();
-        send_auth_calls(
-            api,
-            access::calls_to_delete_role(name, there, is_auth_enabled(api).await?)?,
-            None,
-        )
-        .await?;
+        let exists = observe_permissions(api, name).await?.is_some();
+        let calls = access::calls_to_delete_role(name, exists, is_auth_enabled(api).await?)?;
+        send_auth_calls(api, calls, None).await?;
         Ok(entity.delete_owner_record(api).await?)
     }
 }
@@ -156,7 +157,7 @@ impl Resource for RoleResource {
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        import::identity_from_state(state, true)
+        import::named_identity(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -178,9 +179,9 @@ impl Resource for RoleResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.refresh(&request).await;
-        let what = format!("The role {}", role_name(&request.state));
-        let mut response = refresh_response(&self.connections, &what, request, found).await;
+        let result = self.refresh(&request).await;
+        let description = format!("The role {}", role_name(&request.state));
+        let mut response = refresh_response(&self.connections, &description, request, result).await;
         if permissions::has_unrepresentable_key_range(response.state.get(ROLE.permissions())) {
             let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
             let role = &role_name(&response.state);
@@ -201,7 +202,7 @@ impl Resource for RoleResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_role(&request.prior, &request.private).await;
-        let what = format!("The role {}", role_name(&request.prior));
-        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
+        let description = format!("The role {}", role_name(&request.prior));
+        delete_response(&self.connections, ENTITY_KIND, &description, request, outcome).await
     }
 }

@@ -3,44 +3,47 @@
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::schema::access::{PERMISSION, ROLE};
-use crate::core::access::{AccessLevel, KeyRange, Permissions};
+use crate::core::access::{AccessLevel, KeyRange, Permissions, RangeError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
 
 /// Parses the known entries of the attribute `permissions`.
 pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permissions {
-    let mut all = Permissions::new();
-    for one in permissions.as_list().unwrap_or_default() {
-        if !one.is_wholly_known() {
+    let mut access_by_range = Permissions::new();
+    for entry in permissions.as_list().unwrap_or_default() {
+        if !entry.is_wholly_known() {
             continue;
         }
-        let mut wrong = |detail: String| {
+        let mut reject = |detail: String| {
             diagnostics.push(Diagnostic::error("Invalid permission", detail).at(ROLE.permissions()));
         };
-        let text = one.known(PERMISSION.access()).unwrap_or_default();
+        let text = entry.known(PERMISSION.access()).unwrap_or_default();
         let Some(access) = AccessLevel::parse(text) else {
-            wrong(format!(
+            reject(format!(
                 "The access is {text:?}. It has to be \"read\", \"write\" or \"readwrite\"."
             ));
             continue;
         };
-        match parse_key_range(one) {
-            Err(error) => wrong(format!("In {}, {error}.", describe_range(one))),
+        match parse_key_range(entry) {
+            Err(error) => reject(format!("In {}, {error}.", describe_range(entry))),
             Ok(range) => {
-                if all.insert(range, access).is_some_and(|before| before != access) {
+                if access_by_range
+                    .insert(range, access)
+                    .is_some_and(|other_access| other_access != access)
+                {
                     let detail = "Another permission gives the same keys a different access. etcd stores one access for each range. Keep only one of \
                         the two permissions. For both kinds of access, write \"readwrite\".";
-                    wrong(format!("{} is listed twice. {detail}", describe_range(one)));
+                    reject(format!("{} is listed twice. {detail}", describe_range(entry)));
                 }
             }
         }
     }
-    all
+    access_by_range
 }
 
-fn parse_key_range(one: &Value) -> Result<KeyRange, crate::core::access::RangeError> {
-    let text = |name: Field<String>| one.known(name);
+fn parse_key_range(entry: &Value) -> Result<KeyRange, RangeError> {
+    let text = |field: Field<String>| entry.known(field);
     KeyRange::new(
         text(PERMISSION.key()),
         text(PERMISSION.prefix()),
@@ -48,33 +51,33 @@ fn parse_key_range(one: &Value) -> Result<KeyRange, crate::core::access::RangeEr
     )
 }
 
-fn describe_range(one: &Value) -> String {
-    let reported = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
+fn describe_range(entry: &Value) -> String {
+    let arguments = [PERMISSION.key(), PERMISSION.prefix(), PERMISSION.range_end()]
         .into_iter()
-        .filter_map(|name| Some(format!("{name} = {:?}", one.known(name)?)));
-    let reported: Vec<String> = reported.collect();
-    format!("{{ {} }}", reported.join(", "))
+        .filter_map(|field| Some(format!("{field} = {:?}", entry.known(field)?)));
+    let arguments: Vec<String> = arguments.collect();
+    format!("{{ {} }}", arguments.join(", "))
 }
 
-/// The attribute `permissions` for the `observed` permissions. An entry of the prior value `before` that means the same
+/// The attribute `permissions` for the `observed` permissions. An entry of `prior` that means the same
 /// keeps its spelling.
-pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Value {
-    let known = before.as_list().unwrap_or_default();
-    if observed.is_empty() && known.is_empty() {
-        return before.clone();
+pub(super) fn to_attribute_value(prior: &Value, observed: &Permissions) -> Value {
+    let prior_entries = prior.as_list().unwrap_or_default();
+    if observed.is_empty() && prior_entries.is_empty() {
+        return prior.clone();
     }
-    let mut left = observed.clone();
-    let mut all = Vec::new();
-    for one in known {
-        let access = one.known(PERMISSION.access()).and_then(AccessLevel::parse);
-        if let (Ok(range), Some(access)) = (parse_key_range(one), access)
-            && left.get(&range) == Some(&access)
+    let mut unmatched = observed.clone();
+    let mut entries = Vec::new();
+    for entry in prior_entries {
+        let access = entry.known(PERMISSION.access()).and_then(AccessLevel::parse);
+        if let (Ok(range), Some(access)) = (parse_key_range(entry), access)
+            && unmatched.get(&range) == Some(&access)
         {
-            left.remove(&range);
-            all.push(one.clone());
+            unmatched.remove(&range);
+            entries.push(entry.clone());
         }
     }
-    all.extend(left.iter().map(|(range, access)| {
+    entries.extend(unmatched.iter().map(|(range, access)| {
         let parts = range
             .to_key_prefix_and_range_end()
             .map(|part| part.map(as_safe_text).transpose());
@@ -88,12 +91,13 @@ pub(super) fn to_attribute_value(before: &Value, observed: &Permissions) -> Valu
             range_end
         })
     }));
-    Value::List(all)
+    Value::List(entries)
 }
 
 /// Whether the attribute `permissions` has an entry whose key range a refresh withheld, because it is not safe text.
 pub(super) fn has_unrepresentable_key_range(permissions: &Value) -> bool {
-    let has_no_range = |one: &Value| one.get(PERMISSION.key()).is_null() && one.get(PERMISSION.prefix()).is_null();
+    let has_no_range =
+        |entry: &Value| entry.get(PERMISSION.key()).is_null() && entry.get(PERMISSION.prefix()).is_null();
     permissions.as_list().unwrap_or_default().iter().any(has_no_range)
 }
 

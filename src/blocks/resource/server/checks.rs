@@ -17,8 +17,8 @@ use crate::plugin::value::Value;
 pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     let name = &server.name;
-    let private: Option<IpAddr> = server.private_address.parse().ok();
-    if private.is_some_and(|address| !facts.addresses.contains(&address)) {
+    let private_address: Option<IpAddr> = server.private_address.parse().ok();
+    if private_address.is_some_and(|address| !facts.addresses.contains(&address)) {
         let address = &server.private_address;
         let actual_addresses = &facts.addresses;
         diagnostics.push(
@@ -46,15 +46,18 @@ pub(super) fn would_close_terraforms_ssh_link_error(
     prior: &Value,
     planned: &Value,
 ) -> Option<Diagnostic> {
-    let near_end = |block| {
+    let relay_port = |block| {
         model::to_topology_server(block, &Path::root(), &mut Diagnostics::new())
             .map(|server| server.forwarded_sshd_port_on_relay())
     };
-    let ssh_link_port = near_end(prior)??;
-    let mut reached = planned.clone();
-    lockout_protection::resolve_ssh_route(connections, &mut reached);
-    let uses_it = reached.known(SERVER.ssh().port()) == Some(ssh_link_port.into())
-        && matches!(reached.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    (uses_it && near_end(planned)? != Some(ssh_link_port))
+    let ssh_link_port = relay_port(prior)??;
+    let mut resolved_server = planned.clone();
+    lockout_protection::resolve_ssh_route(connections, &mut resolved_server);
+    let uses_link = resolved_server.known(SERVER.ssh().port()) == Some(ssh_link_port.into())
+        && matches!(
+            resolved_server.known(SERVER.ssh().host()),
+            Some("127.0.0.1" | "localhost")
+        );
+    (uses_link && relay_port(planned)? != Some(ssh_link_port))
         .then(|| ServerRefusal::WouldCloseTerraformsSshLink { ssh_link_port }.into())
 }

@@ -30,20 +30,20 @@ pub(super) fn identity_attributes() -> Vec<Attribute> {
 
 impl ServerResource {
     pub(super) async fn import_server(&self, request: &ImportRequest) -> ImportResponse {
-        let found = match import_id::parse_server_import(request) {
-            Ok(given) => self.read_state_from_machine(given).await,
+        let result = match import_id::parse_server_import(request) {
+            Ok(arguments) => self.read_state_from_machine(arguments).await,
             Err(diagnostics) => Err(diagnostics),
         };
-        found.map(|state| (state, Diagnostics::new())).into()
+        result.map(|state| (state, Diagnostics::new())).into()
     }
 
-    async fn read_state_from_machine(&self, mut given: Value) -> Result<Value, Diagnostics> {
-        let server = from_value(&given).map_err(|error| import_error("etcd_server", &error.to_string()))?;
-        let observed = self.observe(&server, None).await?;
-        given.set(
+    async fn read_state_from_machine(&self, mut arguments: Value) -> Result<Value, Diagnostics> {
+        let server = from_value(&arguments).map_err(|error| import_error("etcd_server", &error.to_string()))?;
+        let machine = self.observe(&server, None).await?;
+        arguments.set(
             SERVER.machine_revision(),
-            observed.facts.machine_identity_digest.as_str(),
+            machine.facts.machine_identity_digest.as_str(),
         );
-        Ok(observed.into_state(given, &server))
+        Ok(machine.into_state(arguments, &server))
     }
 }

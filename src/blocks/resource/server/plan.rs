@@ -25,31 +25,34 @@ impl ServerResource {
             diagnostics.extend(self.closed_ssh_port_warning(&request.config).await);
             return planned;
         }
-        let refreshed = self.take_was_refreshed_flag(prior);
-        let unchanged = planned == *prior;
-        for kept in [
+
+        let was_refreshed = self.take_was_refreshed_flag(prior);
+        let is_unchanged = planned == *prior;
+        for field in [
             SERVER_RESOURCE.machine_revision().untyped(),
             SERVER_RESOURCE.sandbox_omits().untyped(),
         ] {
-            planned.set(kept, prior.get(kept).clone());
+            planned.set(field, prior.get(field).clone());
         }
         planned.set(
             SERVER_RESOURCE.bastion_host_key(),
             model::planned_bastion_host_key(prior, &planned),
         );
-        let elsewhere = model::may_be_another_machine(prior, &planned);
-        if elsewhere {
+
+        let may_have_moved = model::may_be_another_machine(prior, &planned);
+        if may_have_moved {
             // The server may be another machine, with another host key. known_hosts decides whether that key is
             // trusted, as for a new server.
             planned.set(SERVER_RESOURCE.host_key(), Value::Unknown);
             planned.set(SERVER_RESOURCE.bastion_host_key(), Value::Unknown);
         }
+
         // The plan during the apply may leave unknown only the values that the plan before it left unknown.
-        let may_be_new = elsewhere
+        let may_be_new = may_have_moved
             || !request.config.is_wholly_known()
             || prior.get(SERVER.instance_id()) != planned.get(SERVER.instance_id())
-            || (unchanged
-                && !refreshed
+            || (is_unchanged
+                && !was_refreshed
                 && self
                     .detect_machine_was_replaced(prior, &request.private, diagnostics)
                     .await);
@@ -73,23 +76,25 @@ impl ServerResource {
     async fn closed_ssh_port_warning(&self, config: &Value) -> Option<Diagnostic> {
         let server = config.known(SERVER.name())?;
         let subject = RunNoteSubject::NewServer(server.to_owned());
-        let is_again = run_notes::is_noted_by_other_process(&subject);
+        let is_repeated_plan = run_notes::is_noted_by_other_process(&subject);
         run_notes::append_note(&subject, RunNoteEvent::Comes);
-        let way = [
+        let route_fields = [
             SERVER.public_address().untyped(),
             SERVER.private_address().untyped(),
             SERVER.ssh().untyped(),
         ];
-        if is_again || way.iter().any(|part| !config.get(part).is_wholly_known()) {
+        if is_repeated_plan || route_fields.iter().any(|field| !config.get(field).is_wholly_known()) {
             return None;
         }
-        let mut known = config.unknown_as_null();
+
+        let mut probe_config = config.unknown_as_null();
+        // The model needs these ports, but the probe does not use them.
         for port in [SERVER.peer_port(), SERVER.client_port()] {
-            known.set(port, 0_i64);
+            probe_config.set(port, 0_i64);
         }
         let address = self
             .connections
-            .first_hop_address_if_port_closed(&from_value(&known).ok()?, SSH_PORT_PROBE_TIMEOUT)
+            .first_hop_address_if_port_closed(&from_value(&probe_config).ok()?, SSH_PORT_PROBE_TIMEOUT)
             .await?;
         let create_timeout =
             timeouts::valid_timeout_or_default(config, SERVER_RESOURCE.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
@@ -107,11 +112,13 @@ impl ServerResource {
     /// that does not respond may be a new one that is still booting, so this waits for it. If it stays unreachable, the
     /// result is false, with a warning.
     async fn detect_machine_was_replaced(&self, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) -> bool {
-        let (Some(before), Ok(server)) = (StoredMachineIdentity::decode(private), from_value::<ServerModel>(prior))
+        let (Some(prior_identity), Ok(server)) =
+            (StoredMachineIdentity::decode(private), from_value::<ServerModel>(prior))
         else {
             return false;
         };
-        let wait = |default| {
+
+        let create_timeout_or = |default| {
             Some(timeouts::valid_timeout_or_default(
                 prior,
                 SERVER_RESOURCE.timeouts().create(),
@@ -122,17 +129,17 @@ impl ServerResource {
         // a dead server.
         let max_wait = match terraform_command::has_refresh_false_option() {
             Some(true) => None,
-            None if run_notes::no_process_has_refreshed() => wait(UPDATE_CONNECT_TIMEOUT),
-            _ => wait(DEFAULT_CREATE_TIMEOUT),
+            None if run_notes::no_process_has_refreshed() => create_timeout_or(UPDATE_CONNECT_TIMEOUT),
+            _ => create_timeout_or(DEFAULT_CREATE_TIMEOUT),
         };
-        let connected = self.connections.connect(
+        let connection = self.connections.connect(
             &server,
             max_wait.unwrap_or(REFRESH_TIMEOUT),
             ConnectMode::wait_if(max_wait.is_some()),
         );
-        let error = match connected.await {
+        let error = match connection.await {
             Ok(host) => match host.facts().await {
-                Ok(facts) => return StoredMachineIdentity::from_facts(&facts) != before,
+                Ok(facts) => return StoredMachineIdentity::from_facts(&facts) != prior_identity,
                 Err(error) => error.to_string(),
             },
             // The update reports which command to run.

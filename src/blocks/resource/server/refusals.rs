@@ -37,13 +37,13 @@ impl From<ServerRefusal<'_>> for Diagnostic {
             ServerRefusal::PrivateAddressNotOnMachine {
                 server,
                 address,
-                actual_addresses: found,
+                actual_addresses,
             } => {
-                let found: Vec<String> = found.iter().map(ToString::to_string).collect();
+                let actual_addresses: Vec<String> = actual_addresses.iter().map(ToString::to_string).collect();
                 let detail = format!(
                     "None of the server's interfaces has this address. The server's addresses are: {}. Either private_address is wrong, or the SSH \
                      connection leads to a different machine. Correct `private_address` or `ssh.host` of this etcd_server, and apply again.",
-                    found.join(", ")
+                    actual_addresses.join(", ")
                 );
                 let summary = format!("Server {server} does not have the address {address}");
                 Diagnostic::error(summary, detail).at(SERVER.private_address())

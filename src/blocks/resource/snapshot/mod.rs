@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use time::format_description::well_known::Rfc3339;
 
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
+use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
 use crate::blocks::snapshot::schema;
 use crate::blocks::snapshot::schema::{ATTRIBUTES_COMPUTED_PER_SNAPSHOT, SnapshotModel};
 use crate::blocks::snapshot::take::{SnapshotJob, TakenSnapshot};
@@ -23,10 +24,19 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
+use crate::store::PruneResult;
+use crate::store::destination::SnapshotDestination;
 use warnings::Warning;
 
 /// How long a snapshot may take, if `timeouts` does not set it.
 const DEFAULT_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Whether the retention of other snapshots may delete a snapshot's file.
+#[derive(PartialEq, Eq)]
+enum Pruning {
+    Allowed,
+    Forbidden,
+}
 
 pub struct SnapshotResource {
     connections: Arc<Connections>,
@@ -39,112 +49,118 @@ impl SnapshotResource {
 
     /// Records a snapshot that was just written as the newest one at its path, and returns the resource's private
     /// state.
-    fn record_written_snapshot(&self, taken: &TakenSnapshot) -> Vec<u8> {
-        if let Some(newest) = self.connections.newest_terraform_objects() {
-            newest.record_owner(&taken.file, taken.unique_write_id.clone());
+    fn record_written_snapshot(&self, snapshot: &TakenSnapshot) -> Vec<u8> {
+        if let Some(newest_objects) = self.connections.newest_terraform_objects() {
+            newest_objects.record_owner(&snapshot.file, snapshot.unique_write_id.clone());
         }
-        PrivateState::with_only_object_id(taken.unique_write_id.clone()).encode()
+        PrivateState::with_only_object_id(snapshot.unique_write_id.clone()).encode()
     }
 
     /// Deletes the snapshot's `file`, unless a newer snapshot has overwritten it. In that case it returns a warning,
     /// except if this run took the newer snapshot.
     async fn delete_file_unless_overwritten(&self, file: &str, request: &ApplyRequest) -> std::io::Result<Diagnostics> {
         let store = self.connections.snapshot_stores().store_for_path(file);
-        let own = PrivateState::decode(&request.private).terraform_object_id;
-        let newest = self.connections.newest_terraform_objects();
-        if newest.and_then(|newest| newest.has_newer_owner(file, own.as_ref())) == Some(true) {
+        let own_id = PrivateState::decode(&request.private).terraform_object_id;
+        let newest_objects = self.connections.newest_terraform_objects();
+        if newest_objects.and_then(|newest_objects| newest_objects.has_newer_owner(file, own_id.as_ref())) == Some(true)
+        {
             tracing::info!("{file} is a newer snapshot: it stays");
             return Ok(Diagnostics::new());
         }
-        let is_another = store.metadata(file).await?.is_some_and(|stored| match own {
-            Some(_) => stored.write_id != own,
+        let is_overwritten = store.metadata(file).await?.is_some_and(|metadata| match own_id {
+            Some(_) => metadata.write_id != own_id,
             None => !file_matches_sha256(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
         });
-        if is_another {
+        if is_overwritten {
             return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
         }
-        self.set_protected_from_pruning(&request.prior, false).await?;
+        self.set_pruning(&request.prior, Pruning::Allowed).await?;
         store.delete(file).await.map(|()| Diagnostics::new())
     }
 
     /// Sets whether the snapshot file of `state` is protected from the retention of other snapshots. Only snapshots
     /// with `directory` need that.
-    async fn set_protected_from_pruning(&self, state: &Value, protected: bool) -> std::io::Result<()> {
+    async fn set_pruning(&self, state: &Value, pruning: Pruning) -> std::io::Result<()> {
         match (state.known(SNAPSHOT.file()), state.known(SNAPSHOT.directory())) {
             (Some(file), Some(_)) => {
                 self.connections
                     .snapshot_stores()
                     .store_for_path(file)
-                    .set_protected_from_pruning(file, protected)
+                    .set_protected_from_pruning(file, pruning == Pruning::Forbidden)
                     .await
             }
             _ => Ok(()),
         }
     }
 
+    /// Deletes the old snapshots at `destination` that the retention does not keep. `current_file` always stays.
+    async fn prune(
+        &self,
+        model: &SnapshotModel,
+        destination: &SnapshotDestination,
+        current_file: &str,
+    ) -> std::io::Result<PruneResult> {
+        let store = self.connections.snapshot_stores().store_for_path(current_file);
+        let cluster = model.cluster.name_and_empty_bootstrap_time();
+        store.prune(destination, cluster, model.retention(), current_file).await
+    }
+
     async fn take_snapshot(&self, context: &Context, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
-        let keep = |diagnostics| ApplyResponse {
+        let keep_prior_state = |diagnostics| ApplyResponse {
             state: request.prior.clone(),
             private: request.private.clone(),
             diagnostics,
         };
         let mut diagnostics = Diagnostics::new();
         let topology = cluster::topology_of_cluster_argument(&request.planned, SNAPSHOT.cluster(), &mut diagnostics);
-        let model = from_value::<SnapshotModel>(&request.planned.unknown_as_null());
-        let (topology, model, place) = match (topology, model) {
-            (Some(topology), Ok(model)) => match model.destination() {
-                Some(place) => (topology, model, place),
-                None => return keep(unreadable_config_error("neither path nor directory is set").into()),
-            },
-            (_, Err(error)) => return keep(unreadable_config_error(&error.to_string()).into()),
-            (None, _) => {
-                if !diagnostics.has_errors() {
-                    diagnostics.push(unreadable_config_error("its cluster is not known"));
-                }
-                return keep(diagnostics);
-            }
+        let model = match from_value::<SnapshotModel>(&request.planned.unknown_as_null()) {
+            Ok(model) => model,
+            Err(error) => return keep_prior_state(unreadable_config_error(&error.to_string()).into()),
         };
-        let taking = SnapshotJob {
+        let Some(topology) = topology else {
+            if !diagnostics.has_errors() {
+                diagnostics.push(unreadable_config_error("its cluster is not known"));
+            }
+            return keep_prior_state(diagnostics);
+        };
+        let Some(destination) = model.destination() else {
+            return keep_prior_state(unreadable_config_error("neither path nor directory is set").into());
+        };
+
+        let job = SnapshotJob {
             connections: &self.connections,
             cluster: &model.cluster,
             topology: &topology,
             requested_source_server: request.config.known(SNAPSHOT.member()),
-            destination: &place,
+            destination: &destination,
             age_recipients: model.age_recipients.clone(),
             stop_token: &context.stop,
             on_progress: &|_| {},
         };
-        match tokio::time::timeout(timeout, taking.run()).await {
-            Ok(Ok(taken)) => {
-                let state = state_with_snapshot(request.planned, &taken);
-                let released = self.set_protected_from_pruning(&request.prior, false).await;
-                if let Err(error) = self.set_protected_from_pruning(&state, true).await {
-                    let file = &taken.file;
+        match tokio::time::timeout(timeout, job.run()).await {
+            Ok(Ok(snapshot)) => {
+                let state = state_with_snapshot(request.planned, &snapshot);
+                let release_result = self.set_pruning(&request.prior, Pruning::Allowed).await;
+                if let Err(error) = self.set_pruning(&state, Pruning::Forbidden).await {
+                    let file = &snapshot.file;
                     diagnostics.push(Warning::FileNotProtectedFromPruning { file, error }.into());
                 }
-                let store = self.connections.snapshot_stores().store_for_path(&taken.file);
-                let pruned = store
-                    .prune(
-                        &place,
-                        model.cluster.name_and_empty_bootstrap_time(),
-                        model.retention(),
-                        &taken.file,
-                    )
-                    .await;
-                diagnostics.append(stored_snapshot_warnings(&taken, &released.and(pruned)));
+
+                let prune_result = self.prune(&model, &destination, &snapshot.file).await;
+                diagnostics.append(stored_snapshot_warnings(&snapshot, &release_result.and(prune_result)));
                 ApplyResponse {
                     diagnostics,
-                    private: self.record_written_snapshot(&taken),
+                    private: self.record_written_snapshot(&snapshot),
                     state,
                 }
             }
-            Ok(Err(error)) => keep(snapshot_failed_error(&error, &model.cluster.name, &place).into()),
+            Ok(Err(error)) => keep_prior_state(snapshot_failed_error(&error, &model.cluster.name, &destination).into()),
             Err(_) => {
-                let text = format!(
+                let detail = format!(
                     "The snapshot did not finish within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
                     humantime::format_duration(timeout)
                 );
-                keep(Diagnostic::error("The snapshot took too long", text).into())
+                keep_prior_state(Diagnostic::error("The snapshot took too long", detail).into())
             }
         }
     }
@@ -155,28 +171,31 @@ impl SnapshotResource {
 fn file_matches_sha256(file: &std::path::Path, sha256: &Value) -> bool {
     use sha2::{Digest as _, Sha256};
     let mut hash = Sha256::new();
-    let read = std::fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut hash));
-    read.is_ok() && sha256.as_str() == Some(format!("{:x}", hash.finalize()).as_str())
+    let result = std::fs::File::open(file).and_then(|mut file| std::io::copy(&mut file, &mut hash));
+    result.is_ok() && sha256.as_str() == Some(format!("{:x}", hash.finalize()).as_str())
 }
 
-fn unreadable_config_error(what: &str) -> Diagnostic {
-    Diagnostic::error("The snapshot's configuration can't be read", what)
+fn unreadable_config_error(detail: &str) -> Diagnostic {
+    Diagnostic::error("The snapshot's configuration can't be read", detail)
 }
 
-fn state_with_snapshot(mut state: Value, taken: &TakenSnapshot) -> Value {
-    let file = taken.file.clone();
+fn state_with_snapshot(mut state: Value, snapshot: &TakenSnapshot) -> Value {
+    let file = snapshot.file.clone();
     state.set(SNAPSHOT.id(), file.as_str());
     state.set(SNAPSHOT.file(), file);
-    state.set(SNAPSHOT.revision(), taken.snapshot_info.revision);
+    state.set(SNAPSHOT.revision(), snapshot.snapshot_info.revision);
     state.set(
         SNAPSHOT.size(),
-        i64::try_from(taken.snapshot_info.size).unwrap_or(i64::MAX),
+        i64::try_from(snapshot.snapshot_info.size).unwrap_or(i64::MAX),
     );
-    state.set(SNAPSHOT.sha256(), taken.snapshot_info.sha256.as_str());
-    state.set(SNAPSHOT.member(), taken.source_server.as_str());
-    state.set(SNAPSHOT.cluster_id(), format!("{:x}", taken.cluster_id));
-    state.set(SNAPSHOT.etcd_version(), taken.etcd_version.as_str());
-    state.set(SNAPSHOT.taken_at(), taken.taken_at.format(&Rfc3339).unwrap_or_default());
+    state.set(SNAPSHOT.sha256(), snapshot.snapshot_info.sha256.as_str());
+    state.set(SNAPSHOT.member(), snapshot.source_server.as_str());
+    state.set(SNAPSHOT.cluster_id(), format!("{:x}", snapshot.cluster_id));
+    state.set(SNAPSHOT.etcd_version(), snapshot.etcd_version.as_str());
+    state.set(
+        SNAPSHOT.taken_at(),
+        snapshot.taken_at.format(&Rfc3339).unwrap_or_default(),
+    );
     state
 }
 
@@ -200,27 +219,24 @@ impl Resource for SnapshotResource {
             .state
             .known(SNAPSHOT.size())
             .and_then(|size| u64::try_from(size).ok());
-        let is_complete = |found| match request.state.get(SNAPSHOT.age_recipients()).is_null() {
-            true => Some(found) == size,
-            false => Some(found) > size,
-        };
-        let (there, diagnostics) = match self
-            .connections
-            .snapshot_stores()
-            .store_for_path(file)
-            .metadata(file)
-            .await
-        {
-            Ok(found) => (found.is_some_and(|found| is_complete(found.size)), Diagnostics::new()),
+        let is_encrypted = !request.state.get(SNAPSHOT.age_recipients()).is_null();
+
+        let mut diagnostics = Diagnostics::new();
+        let store = self.connections.snapshot_stores().store_for_path(file);
+        let is_intact = match store.metadata(file).await {
+            Ok(None) => false,
+            // The state has the size before the encryption.
+            Ok(Some(metadata)) if is_encrypted => Some(metadata.size) > size,
+            Ok(Some(metadata)) => Some(metadata.size) == size,
             // An outage of the store must not block the repair of a cluster.
-            Err(error) => (
-                true,
-                Diagnostic::from(Warning::FileUnreadableDuringRefresh { file, error }).into(),
-            ),
+            Err(error) => {
+                diagnostics.push(Warning::FileUnreadableDuringRefresh { file, error }.into());
+                true
+            }
         };
         ReadResponse {
             // A snapshot that is missing or incomplete is taken again.
-            state: if there { request.state } else { Value::Null },
+            state: if is_intact { request.state } else { Value::Null },
             private: request.private,
             diagnostics,
         }
@@ -231,7 +247,7 @@ impl Resource for SnapshotResource {
         if !request.prior.is_null() && schema::needs_new_snapshot(&request.prior, &planned, &request.config) {
             ATTRIBUTES_COMPUTED_PER_SNAPSHOT
                 .iter()
-                .for_each(|name| planned.set(name, Value::Unknown));
+                .for_each(|field| planned.set(field, Value::Unknown));
             if request.config.get(SNAPSHOT.member()).is_null() {
                 planned.set(SNAPSHOT.member(), Value::Unknown);
             }
@@ -242,8 +258,8 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.file(), path.as_str());
             planned.set(SNAPSHOT.id(), path);
         }
-        let warning =
-            crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning(&request.prior, &planned);
+
+        let warning = snapshot_encryption_warning(&request.prior, &planned);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
@@ -270,27 +286,21 @@ impl Resource for SnapshotResource {
             );
             return self.take_snapshot(context, request, timeout).await;
         }
+
         // Of the remaining changes, only the retention affects existing files.
-        let changed = [SNAPSHOT.keep().untyped(), SNAPSHOT.max_age().untyped()]
+        let retention_changes = [SNAPSHOT.keep().untyped(), SNAPSHOT.max_age().untyped()]
             .iter()
-            .any(|name| request.prior.get(name) != request.planned.get(name));
-        let own = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
-        let store = self.connections.snapshot_stores().store_for_path(own);
+            .any(|field| request.prior.get(field) != request.planned.get(field));
+        let file = request.planned.known(SNAPSHOT.file()).unwrap_or_default();
+
         let mut diagnostics = Diagnostics::new();
-        if changed
+        if retention_changes
             && let Ok(model) = from_value::<SnapshotModel>(&request.planned.unknown_as_null())
-            && let Some(place) = model.destination()
-            && let Err(error) = store
-                .prune(
-                    &place,
-                    model.cluster.name_and_empty_bootstrap_time(),
-                    model.retention(),
-                    own,
-                )
-                .await
+            && let Some(destination) = model.destination()
+            && let Err(error) = self.prune(&model, &destination, file).await
         {
-            let text = format!("Old snapshots in {} could not be deleted: {error}", place.path());
-            diagnostics.push(Diagnostic::error("Old snapshots could not be deleted", text).at(SNAPSHOT.directory()));
+            let detail = format!("Old snapshots in {} could not be deleted: {error}", destination.path());
+            diagnostics.push(Diagnostic::error("Old snapshots could not be deleted", detail).at(SNAPSHOT.directory()));
         }
         ApplyResponse {
             state: if diagnostics.has_errors() {
@@ -309,14 +319,14 @@ impl Resource for SnapshotResource {
             self.delete_file_unless_overwritten(file, &request)
                 .await
                 .unwrap_or_else(|error| {
-                    let text = format!("{file} could not be deleted: {error}");
-                    Diagnostic::error("The snapshot could not be deleted", text)
+                    let detail = format!("{file} could not be deleted: {error}");
+                    Diagnostic::error("The snapshot could not be deleted", detail)
                         .at(SNAPSHOT.file())
                         .into()
                 })
         } else {
             // If this fails, the snapshot only stays longer.
-            self.set_protected_from_pruning(&request.prior, false).await.ok();
+            self.set_pruning(&request.prior, Pruning::Allowed).await.ok();
             Diagnostics::new()
         };
         ApplyResponse::for_delete(request.prior, request.private, diagnostics)

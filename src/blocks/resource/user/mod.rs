@@ -45,21 +45,21 @@ impl UserResource {
             .await?;
         let name = user_name(state);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
-        let (observed, private) = tokio::try_join!(
+        let (roles, private) = tokio::try_join!(
             api.user_roles(&name, REFRESH_TIMEOUT),
             entity.refreshed_private_state(&api, &request.private)
         )?;
-        Ok(observed.map(|observed| {
-            let mut now = state.clone();
-            if observed != role_names(state) {
-                now.set(USER.roles(), observed.into_iter().map(Value::from).collect::<Vec<_>>());
+        Ok(roles.map(|roles| {
+            let mut new_state = state.clone();
+            if roles != role_names(state) {
+                new_state.set(USER.roles(), roles.into_iter().map(Value::from).collect::<Vec<_>>());
             }
-            (now, private)
+            (new_state, private)
         }))
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
-        let what = format!("The user {}", user_name(&request.planned));
+        let description = format!("The user {}", user_name(&request.planned));
         let mut warnings = Diagnostics::new();
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             let owner = claim.find_owner(api).await?;
@@ -69,8 +69,10 @@ impl UserResource {
             }
             Ok(claim.take_ownership(api).await?)
         };
-        let named = (ENTITY_KIND, what.as_str(), USER.name().to_path());
-        let mut response = create_or_update::create_or_update(&self.connections, named, &request, work).await;
+        let path = USER.name().to_path();
+        let mut response =
+            create_or_update::create_or_update(&self.connections, ENTITY_KIND, &description, path, &request, work)
+                .await;
         response.diagnostics.append(warnings);
         response
     }
@@ -87,13 +89,9 @@ impl UserResource {
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let there = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
-        send_auth_calls(
-            api,
-            access::calls_to_delete_user(name, there, is_auth_enabled(api).await?)?,
-            None,
-        )
-        .await?;
+        let exists = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
+        let calls = access::calls_to_delete_user(name, exists, is_auth_enabled(api).await?)?;
+        send_auth_calls(api, calls, None).await?;
         password_record::delete(api, prior).await?;
         Ok(entity.delete_owner_record(api).await?)
     }
@@ -128,7 +126,7 @@ impl Resource for UserResource {
     }
 
     fn identity_from_state(&self, state: &Value) -> Value {
-        import::identity_from_state(state, true)
+        import::named_identity(state)
     }
 
     async fn import(&self, _context: &Context, request: ImportRequest) -> ImportResponse {
@@ -160,9 +158,9 @@ impl Resource for UserResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let found = self.refresh(&request).await;
-        let what = format!("The user {}", user_name(&request.state));
-        refresh_response(&self.connections, &what, request, found).await
+        let result = self.refresh(&request).await;
+        let description = format!("The user {}", user_name(&request.state));
+        refresh_response(&self.connections, &description, request, result).await
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -175,7 +173,7 @@ impl Resource for UserResource {
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let outcome = self.delete_user(&request.prior, &request.private).await;
-        let what = format!("The user {}", user_name(&request.prior));
-        delete_response(&self.connections, (ENTITY_KIND, &what), request, outcome).await
+        let description = format!("The user {}", user_name(&request.prior));
+        delete_response(&self.connections, ENTITY_KIND, &description, request, outcome).await
     }
 }

@@ -50,6 +50,7 @@ pub(super) async fn write_user(
     if sets_password || step == PasswordStep::Record {
         password_record::write(api, &request.planned, desired.password).await?;
     }
+
     let user = &desired.name;
     Ok(match step {
         PasswordStep::SetAndWarn => Some(AccessWarning::PasswordSetAgain { user }.into()),
@@ -84,12 +85,13 @@ fn desired_user(request: &ApplyRequest, plan: UserPlan, observed: Option<&Observ
     ) = (plan, observed)
     {
         // A role that was granted after the plan is not revoked, since the plan did not show it.
-        let unseen = observed
+        let unplanned_roles = observed
             .roles
             .iter()
             .filter(|role| !state_lists_role(&request.prior, role));
-        roles.extend(unseen.cloned());
+        roles.extend(unplanned_roles.cloned());
     }
+
     let password = match request.config.known(USER.password_wo()) {
         Some(_) => Password::Version(request.planned.known(USER.password_wo_version()).unwrap_or_default()),
         None => Password::Absent,
