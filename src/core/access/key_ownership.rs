@@ -38,9 +38,9 @@ pub enum KeyStep {
 /// Decides whether to write, claim or refuse a key. A value is overwritten only if the plan showed that, or if a
 /// snapshot brought back a value that Terraform itself had written.
 #[must_use]
-pub fn decide_key_step(trigger: KeyWriteReason, found: ObservedKeyValue, owner: Owner) -> KeyStep {
+pub fn decide_key_step(reason: KeyWriteReason, value: ObservedKeyValue, owner: Owner) -> KeyStep {
     use {KeyWriteReason::*, ObservedKeyValue::*};
-    match (trigger, found, owner) {
+    match (reason, value, owner) {
         // The other owner's delete has just removed the key and its claim.
         (RecordedOwnerDiffers, Missing, Owner::Unclaimed) => KeyStep::WriteValueAndOwnerRecord,
         (RecordedOwnerDiffers, Missing, _) => KeyStep::WriteOwnerRecordOnly,

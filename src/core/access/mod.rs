@@ -121,6 +121,7 @@ pub fn calls_to_reconcile_role(
             .chain(desired.iter().map(|(range, access)| grant(range, access)))
             .collect());
     };
+
     let may_take = match owner {
         Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
         Owner::Unclaimed => observed
@@ -135,62 +136,71 @@ pub fn calls_to_reconcile_role(
             difference: "has different permissions",
         });
     }
+
     let missing = desired
         .iter()
         .filter(|(range, access)| observed.get(range) != Some(access));
-    let given = missing.map(|(range, access)| grant(range, access));
+    let grants = missing.map(|(range, access)| grant(range, access));
     let unwanted = observed.keys().filter(|range| !desired.contains_key(range));
-    let taken = unwanted.map(|range| AuthApiRequest::RevokePermission(name.to_owned(), range.clone()));
-    Ok(given.chain(taken).collect())
+    let revocations = unwanted.map(|range| AuthApiRequest::RevokePermission(name.to_owned(), range.clone()));
+    Ok(grants.chain(revocations).collect())
 }
 
 /// The calls that remove a role.
 ///
 /// # Errors
 /// [`AccessRefusal::WouldLockOutRoot`].
-pub fn calls_to_delete_role(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
-    if name == ROOT && enabled {
+pub fn calls_to_delete_role(
+    name: &str,
+    exists: bool,
+    is_auth_enabled: bool,
+) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
+    if name == ROOT && is_auth_enabled {
         return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the role \"root\""));
     }
-    Ok(observed
-        .then(|| AuthApiRequest::DeleteRole(name.to_owned()))
-        .into_iter()
-        .collect())
+    if !exists {
+        return Ok(Vec::new());
+    }
+    Ok(vec![AuthApiRequest::DeleteRole(name.to_owned())])
 }
 
 /// The calls that remove a user.
 ///
 /// # Errors
 /// [`AccessRefusal::WouldLockOutRoot`].
-pub fn calls_to_delete_user(name: &str, observed: bool, enabled: bool) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
-    if name == ROOT && enabled {
+pub fn calls_to_delete_user(
+    name: &str,
+    exists: bool,
+    is_auth_enabled: bool,
+) -> Result<Vec<AuthApiRequest>, AccessRefusal> {
+    if name == ROOT && is_auth_enabled {
         return Err(AccessRefusal::WouldLockOutRoot("RBAC needs the user \"root\""));
     }
-    Ok(observed
-        .then(|| AuthApiRequest::DeleteUser(name.to_owned()))
-        .into_iter()
-        .collect())
+    if !exists {
+        return Ok(Vec::new());
+    }
+    Ok(vec![AuthApiRequest::DeleteUser(name.to_owned())])
 }
 
 /// The calls that enable authentication, and first create the root user and role that etcd requires. An existing root
 /// keeps its password. A new root can get a password later only if it is created with one.
 #[must_use]
 pub fn calls_to_enable_auth(
-    root_role: bool,
-    root_user: Option<&BTreeSet<String>>,
+    has_root_role: bool,
+    root_user_roles: Option<&BTreeSet<String>>,
     has_password: bool,
 ) -> Vec<AuthApiRequest> {
     let mut calls = Vec::new();
-    if !root_role {
+    if !has_root_role {
         calls.push(AuthApiRequest::AddRole(ROOT.to_owned()));
     }
-    if root_user.is_none() {
+    if root_user_roles.is_none() {
         calls.push(AuthApiRequest::AddUser {
             user: ROOT.to_owned(),
             has_password,
         });
     }
-    if root_user.is_none_or(|roles| !roles.contains(ROOT)) {
+    if root_user_roles.is_none_or(|roles| !roles.contains(ROOT)) {
         calls.push(AuthApiRequest::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
     }
     calls.push(AuthApiRequest::EnableAuth);

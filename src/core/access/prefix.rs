@@ -22,8 +22,8 @@ pub type Values = BTreeMap<String, Option<Vec<u8>>>;
 
 /// Whether some key begins with both prefixes.
 #[must_use]
-pub fn overlap(one: &str, other: &str) -> bool {
-    one.starts_with(other) || other.starts_with(one)
+pub fn overlap(prefix: &str, other: &str) -> bool {
+    prefix.starts_with(other) || other.starts_with(prefix)
 }
 
 /// Refuses more keys or bytes than one prefix may have.
@@ -32,21 +32,21 @@ pub fn overlap(one: &str, other: &str) -> bool {
 ///
 /// [`AccessRefusal::PrefixTooLarge`].
 pub fn check_size(values: &Values) -> Result<(), AccessRefusal> {
-    let names: usize = values.keys().map(String::len).sum();
-    let sizes = || values.values().flatten().map(Vec::len);
-    for (what, actual, limit) in [
+    let name_bytes: usize = values.keys().map(String::len).sum();
+    let value_sizes = || values.values().flatten().map(Vec::len);
+    for (unit, actual, limit) in [
         ("keys", values.len(), MAX_KEYS),
         (
             "bytes in its largest value",
-            sizes().max().unwrap_or(0),
+            value_sizes().max().unwrap_or(0),
             MAX_VALUE_BYTES,
         ),
-        ("bytes in the full names of its keys", names, MAX_NAME_BYTES),
-        ("bytes in all", names + sizes().sum::<usize>(), MAX_BYTES),
+        ("bytes in the full names of its keys", name_bytes, MAX_NAME_BYTES),
+        ("bytes in all", name_bytes + value_sizes().sum::<usize>(), MAX_BYTES),
     ] {
         if actual > limit {
             return Err(AccessRefusal::PrefixTooLarge(format!(
-                "the prefix has {actual} {what}, and the limit is {limit}"
+                "the prefix has {actual} {unit}, and the limit is {limit}"
             )));
         }
     }
@@ -208,12 +208,11 @@ impl<'a> Claim<'a> {
     /// The record of another state that this claim takes without an import.
     #[must_use]
     pub fn rival(&self) -> Option<&'a PrefixRecord> {
+        if self.plan.operation == Operation::Adopt {
+            return None;
+        }
         let is_rival = |record: &&PrefixRecord| record.owner == Owner::OtherTerraformObject && !record.is_own;
-        self.sources
-            .iter()
-            .copied()
-            .find(is_rival)
-            .filter(|_| self.plan.operation != Operation::Adopt)
+        self.sources.iter().copied().find(is_rival)
     }
 
     /// # Errors
@@ -225,13 +224,16 @@ impl<'a> Claim<'a> {
         for (key, value) in &self.plan.after {
             self.decide_configured(key, value.as_ref(), stored.get(key), &mut decision);
         }
-        let known: BTreeSet<&String> = self
+        let affected_keys: BTreeSet<&String> = self
             .keys
             .iter()
             .chain(self.plan.before.keys())
             .chain(&self.plan.other_keys)
             .collect();
-        for key in known.into_iter().filter(|key| !self.plan.after.contains_key(*key)) {
+        for key in affected_keys
+            .into_iter()
+            .filter(|key| !self.plan.after.contains_key(*key))
+        {
             self.decide_unconfigured(key, stored.get(key), &mut decision);
         }
         match self.rival() {
@@ -260,19 +262,19 @@ impl<'a> Claim<'a> {
     }
 
     fn check_owners(&self, stored: &BTreeMap<String, StoredKey>) -> Result<(), Conflict> {
-        let mut foreign = Vec::new();
+        let mut foreign_keys = Vec::new();
         for key in self.plan.after.keys().filter(|key| !self.may_own(key)) {
             if self.key_owner(key) == Owner::OtherBlockInThisConfig {
                 return Err(Conflict::DuplicateKey(key.clone()));
             }
             if stored.contains_key(key) {
-                foreign.push(key.clone());
+                foreign_keys.push(key.clone());
             }
         }
-        if foreign.is_empty() {
+        if foreign_keys.is_empty() {
             Ok(())
         } else {
-            Err(Conflict::ForeignKeys(foreign))
+            Err(Conflict::ForeignKeys(foreign_keys))
         }
     }
 
@@ -292,6 +294,7 @@ impl<'a> Claim<'a> {
             .chain([self.key_owner(key)]);
         let is_unseen =
             self.plan.operation == Operation::Create && owners.any(|owner| matches!(owner, Owner::Snapshot { .. }));
+
         let action = match (value, stored) {
             (Some(value), None) if is_planned || self.plan.is_data_replaced => Action::Put(value.clone()),
             (Some(value), Some(stored)) if stored.value != *value => {
@@ -306,6 +309,7 @@ impl<'a> Claim<'a> {
             }
             _ => Action::Claim,
         };
+
         let taken_from = self.records.keys.get(key).cloned();
         if action != Action::Claim || taken_from.is_some() || !self.keys.contains(key) {
             decision.changes.push(Change {
@@ -326,9 +330,13 @@ impl<'a> Claim<'a> {
         let is_stray = plan.operation == Operation::Update && has_warned && !key.starts_with(&plan.prefix);
         let is_planned = plan.operation == Operation::Delete || plan.before.contains_key(key) || is_other || is_stray;
         let has_changed = |stored: &StoredKey| is_other && (plan.is_data_replaced || stored.revision > plan.listed_at);
+
         let action = match stored {
             None => Action::Release,
-            Some(_) if !is_planned => return decision.differing.push(key.to_owned()),
+            Some(_) if !is_planned => {
+                decision.differing.push(key.to_owned());
+                return;
+            }
             Some(stored) if stored.has_lease || has_changed(stored) || self.has_other_owner(key) => {
                 decision.spared.push(key.to_owned());
                 Action::Release
@@ -359,13 +367,13 @@ impl<'a> Claim<'a> {
 }
 
 fn may_take(plan: &Plan, record: &PrefixRecord) -> bool {
-    record.prefix == plan.prefix
-        && match record.owner {
-            Owner::OtherBlockInThisConfig => false,
-            Owner::OtherTerraformObject if plan.operation == Operation::Create => {
-                record.keys.iter().eq(plan.after.keys())
-            }
-            Owner::OtherTerraformObject => !plan.changes_prefix,
-            Owner::Unclaimed | Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
-        }
+    if record.prefix != plan.prefix {
+        return false;
+    }
+    match record.owner {
+        Owner::OtherBlockInThisConfig => false,
+        Owner::OtherTerraformObject if plan.operation == Operation::Create => record.keys.iter().eq(plan.after.keys()),
+        Owner::OtherTerraformObject => !plan.changes_prefix,
+        Owner::Unclaimed | Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
+    }
 }

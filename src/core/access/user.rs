@@ -95,37 +95,29 @@ pub fn decide(
             "RBAC needs the user \"root\" to have the role \"root\"",
         ));
     }
+
     let has_password = desired.password != Password::Absent;
-    let step = match (plan, observed) {
-        (
-            UserPlan::Update {
-                changes_password: false,
-                ..
-            },
-            None,
-        ) if has_password => PasswordStep::SetAndWarn,
-        (_, None)
-        | (
-            UserPlan::Update {
-                changes_password: true, ..
-            },
-            _,
-        ) => PasswordStep::Set,
-        (UserPlan::Update { is_data_replaced, .. }, Some(observed)) => {
-            if is_data_replaced && observed.password != Some(desired.password) {
+    let step = match plan {
+        UserPlan::Create {
+            owner,
+            is_cluster_restored,
+        } => match observed {
+            Some(observed) => take_over(desired, observed, owner, is_cluster_restored)?,
+            None => PasswordStep::Set,
+        },
+        UserPlan::Update {
+            changes_password: true, ..
+        } => PasswordStep::Set,
+        UserPlan::Update { is_data_replaced, .. } => match observed {
+            None if has_password => PasswordStep::SetAndWarn,
+            None => PasswordStep::Set,
+            Some(observed) if is_data_replaced && observed.password != Some(desired.password) => {
                 step_for_old_data(desired, observed)
-            } else {
-                PasswordStep::Keep
             }
-        }
-        (
-            UserPlan::Create {
-                owner,
-                is_cluster_restored,
-            },
-            Some(observed),
-        ) => take_over(desired, observed, owner, is_cluster_restored)?,
+            Some(_) => PasswordStep::Keep,
+        },
     };
+
     if is_needed_root && !has_password && step == PasswordStep::Set {
         return Err(AccessRefusal::WouldLockOutRoot(
             "the password of \"root\" can be removed only by deleting that user",

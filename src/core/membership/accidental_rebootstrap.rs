@@ -39,10 +39,10 @@ impl ClustersInPlan {
         cluster: PlannedCluster,
     ) -> Option<PlannedCluster> {
         self.reset_if_token_was_planned_before(token);
-        let in_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
-        let found = self.created.iter().find(in_place).cloned();
+        let takes_its_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
+        let successor = self.created.iter().find(takes_its_place).cloned();
         self.destroyed_with_tokens.push((token.to_owned(), cluster));
-        found
+        successor
     }
 
     /// Records that the plan keeps a bootstrapped cluster. If Terraform replaces it, the plan of the new cluster
@@ -62,9 +62,9 @@ impl ClustersInPlan {
             .retained_with_tokens
             .iter()
             .filter(|(_, old)| old.name == cluster.name && old.shares_servers(&cluster));
-        let found = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
+        let predecessor = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
         self.created.push(cluster);
-        found
+        predecessor
     }
 
     /// Forgets all recorded clusters, because another run begins.
@@ -75,8 +75,8 @@ impl ClustersInPlan {
     /// Forgets all recorded clusters if the one with this token is among them. A plan has each cluster once, so a
     /// second time means that a new plan has begun.
     fn reset_if_token_was_planned_before(&mut self, token: &str) {
-        let mut before = self.destroyed_with_tokens.iter().chain(&self.retained_with_tokens);
-        if before.any(|(known, _)| known == token) {
+        let mut planned_clusters = self.destroyed_with_tokens.iter().chain(&self.retained_with_tokens);
+        if planned_clusters.any(|(planned_token, _)| planned_token == token) {
             self.reset();
         }
     }

@@ -39,17 +39,29 @@ impl BootstrapPhase {
         initial_members: &BTreeSet<String>,
         servers: &BTreeMap<String, bootstrap::ObservedServer>,
     ) -> RefreshedBootstrapState {
-        let forgotten =
+        let quorum_was_possible =
             self == Self::BootstrapPermitsIssued && may_have_had_quorum(token, initial_members, servers.iter());
-        let bootstrapped = forgotten
-            .then_some(true)
-            .or_else(|| bootstrap::is_bootstrapped(token, initial_members, servers));
-        let again = bootstrap::decide_resumed_bootstrap(token, initial_members, servers, &BTreeMap::new(), false);
-        let empty = |observation: &bootstrap::ObservedServer| matches!(observation, bootstrap::ObservedServer::Reachable(one) if one.member_data_dir.is_none() && one.unmounted_mount_point.is_none());
+        let bootstrapped = if quorum_was_possible {
+            Some(true)
+        } else {
+            bootstrap::is_bootstrapped(token, initial_members, servers)
+        };
+        let decision = bootstrap::decide_resumed_bootstrap(
+            token,
+            initial_members,
+            servers,
+            &BTreeMap::new(),
+            bootstrap::PeerPorts::Unchanged,
+        );
+        let has_no_data = |observation: &bootstrap::ObservedServer| {
+            observation
+                .contents_if_observable()
+                .is_some_and(|files| files.member_data_dir.is_none())
+        };
         self.apply_refresh_findings(
             bootstrapped,
-            matches!(again, BootstrapDecision::IssueBootstrapPermits(_)),
-            servers.values().all(empty),
+            matches!(decision, BootstrapDecision::IssueBootstrapPermits(_)),
+            servers.values().all(has_no_data),
         )
     }
 
@@ -60,17 +72,25 @@ impl BootstrapPhase {
         id: &str,
         servers: &BTreeMap<String, k3s::ObservedServer>,
     ) -> RefreshedBootstrapState {
-        let stranded = k3s::bootstrap_permit_is_lost(servers);
-        let blank = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.cluster_id.as_deref() != Some(id));
+        let reachable = || servers.values().filter_map(k3s::ObservedServer::state);
+        let all_are_reachable = reachable().count() == servers.len();
+        let permit_is_lost = k3s::bootstrap_permit_is_lost(servers);
+
         // The next update gives a new machine the ID. So this can't wait until all servers are reached.
-        let has_permit = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.has_bootstrap_permit);
-        let is_unreachable =
-            |observation: &k3s::ObservedServer| !matches!(observation, k3s::ObservedServer::Reachable(_));
-        let may_be_used = stranded || (servers.values().any(is_unreachable) && !servers.values().any(has_permit));
-        let forgotten = self == Self::BootstrapPermitsIssued && may_be_used && servers.values().any(blank);
-        let bootstrapped = forgotten.then_some(true).or_else(|| k3s::is_bootstrapped(servers));
-        let empty = |observation: &k3s::ObservedServer| matches!(observation, k3s::ObservedServer::Reachable(one) if one.datastore_state == k3s::DatastoreState::Empty && one.unmounted_mount_point.is_none());
-        self.apply_refresh_findings(bootstrapped, stranded, servers.values().all(empty))
+        let has_new_machine = reachable().any(|state| state.cluster_id.as_deref() != Some(id));
+        let permit_may_be_used =
+            permit_is_lost || (!all_are_reachable && !reachable().any(|state| state.has_bootstrap_permit));
+        let bootstrapped = if self == Self::BootstrapPermitsIssued && permit_may_be_used && has_new_machine {
+            Some(true)
+        } else {
+            k3s::is_bootstrapped(servers)
+        };
+
+        let no_data = all_are_reachable
+            && reachable().all(|state| {
+                state.datastore_state == k3s::DatastoreState::Empty && state.unmounted_mount_point.is_none()
+            });
+        self.apply_refresh_findings(bootstrapped, permit_is_lost, no_data)
     }
 
     fn apply_refresh_findings(
@@ -88,7 +108,7 @@ impl BootstrapPhase {
         let is_bootstrapped = phase == Self::Bootstrapped;
         RefreshedBootstrapState {
             phase,
-            is_bootstrapped: is_bootstrapped.then_some(true).or(bootstrapped),
+            is_bootstrapped: if is_bootstrapped { Some(true) } else { bootstrapped },
             all_data_is_lost: is_bootstrapped && no_data,
         }
     }
@@ -102,10 +122,10 @@ pub(crate) fn may_have_had_quorum<'a>(
     servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,
 ) -> bool {
     let may_have_voted = servers.filter(|(name, observation)| match observation {
-        bootstrap::ObservedServer::Reachable(one) if initial_members.contains(*name) => {
+        bootstrap::ObservedServer::Reachable(files) if initial_members.contains(*name) => {
             // An empty token is a damaged file, which a new machine does not have.
-            let remembers = one.cluster_token.as_deref() == Some(token) || one.token_file_is_damaged;
-            one.member_data_dir.is_some() || !(remembers || one.has_bootstrap_permit)
+            let has_token = files.cluster_token.as_deref() == Some(token) || files.token_file_is_damaged;
+            files.member_data_dir.is_some() || !(has_token || files.has_bootstrap_permit)
         }
         _ => false,
     });

@@ -10,10 +10,10 @@ use std::fmt;
 pub struct Cuts(BTreeSet<(String, String)>);
 
 impl FromIterator<(String, String)> for Cuts {
-    fn from_iter<I: IntoIterator<Item = (String, String)>>(silent: I) -> Self {
-        let silent: BTreeSet<(String, String)> = silent.into_iter().collect();
-        let is_mutual = |(from, to): &&(String, String)| silent.contains(&(to.clone(), from.clone()));
-        Self(silent.iter().filter(is_mutual).cloned().collect())
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(silent_pairs: I) -> Self {
+        let silent_pairs: BTreeSet<(String, String)> = silent_pairs.into_iter().collect();
+        let is_mutual = |(from, to): &&(String, String)| silent_pairs.contains(&(to.clone(), from.clone()));
+        Self(silent_pairs.iter().filter(is_mutual).cloned().collect())
     }
 }
 
@@ -27,8 +27,8 @@ impl Cuts {
         self.0.iter().map(|(from, to)| (from.as_str(), to.as_str()))
     }
 
-    pub fn separates(&self, one: &str, other: &str) -> bool {
-        self.pairs().any(|pair| pair == (one, other))
+    pub fn separates(&self, from: &str, to: &str) -> bool {
+        self.pairs().any(|pair| pair == (from, to))
     }
 
     /// The servers of the group that `server` does not reach.
@@ -42,27 +42,28 @@ impl Cuts {
 
     /// A cut pair of the group, if none of its members reaches all the others.
     pub fn needs_bridge(&self, group: &[&str]) -> Option<CutPair> {
-        let cuts = group.iter().map(|server| {
-            let missed = self.missed_by(server, group);
-            Some(CutPair((*server).to_owned(), (*missed.first()?).to_owned()))
-        });
-        cuts.collect::<Option<Vec<_>>>()?.into_iter().next()
+        if group.iter().any(|server| self.missed_by(server, group).is_empty()) {
+            return None;
+        }
+        let server = *group.first()?;
+        let peer = *self.missed_by(server, group).first()?;
+        Some(CutPair(server.to_owned(), peer.to_owned()))
     }
 
     /// The fewest failures after which no member of the group reaches a quorum.
     pub fn failures_to_end_quorum(&self, group: &[&str], quorum: usize) -> usize {
-        let reach = |server: &&str| group.len() - self.missed_by(server, group).len();
-        if group.iter().all(|server| reach(server) < quorum) {
+        let reachable_count = |server: &&str| group.len() - self.missed_by(server, group).len();
+        if group.iter().all(|server| reachable_count(server) < quorum) {
             return 0;
         }
         // Members that miss the same peers are interchangeable, which keeps the search small.
-        let mut tried = BTreeSet::new();
+        let mut seen_peer_sets = BTreeSet::new();
         let distinct = group
             .iter()
-            .filter(|server| tried.insert(self.missed_by(server, group)));
+            .filter(|server| seen_peer_sets.insert(self.missed_by(server, group)));
         let after_failure = |failed: &&str| {
-            let rest: Vec<&str> = group.iter().copied().filter(|server| server != failed).collect();
-            self.failures_to_end_quorum(&rest, quorum)
+            let survivors: Vec<&str> = group.iter().copied().filter(|server| server != failed).collect();
+            self.failures_to_end_quorum(&survivors, quorum)
         };
         1 + distinct.map(after_failure).min().unwrap_or(0)
     }
@@ -74,11 +75,11 @@ pub struct CutPair(pub String, pub String);
 
 impl fmt::Display for CutPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(one, other) = self;
+        let Self(first, second) = self;
         write!(
             f,
-            "{one} and {other} don't reach each other, and without this member no voter would reach all the others. \
-             Repair the route between the peer ports of {one} and {other}, and run the command again"
+            "{first} and {second} don't reach each other, and without this member no voter would reach all the others. \
+             Repair the route between the peer ports of {first} and {second}, and run the command again"
         )
     }
 }

@@ -23,14 +23,15 @@ pub struct AppliedIndexAndRevision {
 /// most one revision. Even a quiet cluster's log grows between two statuses, since a request for the alarms is an
 /// entry. A status does not read both numbers at one instant, so this is no proof.
 pub fn revisions_suggest_data_divergence(positions: &[AppliedIndexAndRevision]) -> bool {
-    let lags = |one: &AppliedIndexAndRevision, other: &AppliedIndexAndRevision| {
-        one.revision
-            .saturating_add_unsigned(other.applied_index.saturating_sub(one.applied_index))
+    let lags = |position: &AppliedIndexAndRevision, other: &AppliedIndexAndRevision| {
+        position
+            .revision
+            .saturating_add_unsigned(other.applied_index.saturating_sub(position.applied_index))
             < other.revision
     };
     positions
         .iter()
-        .any(|one| positions.iter().any(|other| lags(one, other)))
+        .any(|position| positions.iter().any(|other| lags(position, other)))
 }
 
 /// A hash of a member's keys, up to a revision that is the same in the queries of all members.
@@ -82,11 +83,14 @@ pub struct DataDivergence {
 }
 
 /// Groups the voters by their data. Returns `None` if the samples agree, or can't be compared.
-pub fn find_divergence(cluster: ClusterUnderDataComparison, readings: &[VoterDataSample]) -> Option<DataDivergence> {
-    let by_revision = group_samples_by(readings.iter().collect(), |one| one.stale_read_revision);
-    let group = |readings: Vec<&VoterDataSample>| VotersWithSameData {
-        stale_read_revision: readings.first().and_then(|one| one.stale_read_revision),
-        servers_by_member_id: readings.iter().map(|one| (one.member_id, one.server.clone())).collect(),
+pub fn find_divergence(cluster: ClusterUnderDataComparison, samples: &[VoterDataSample]) -> Option<DataDivergence> {
+    let by_revision = group_samples_by(samples.iter().collect(), |sample| sample.stale_read_revision);
+    let group = |samples: Vec<&VoterDataSample>| VotersWithSameData {
+        stale_read_revision: samples.first().and_then(|sample| sample.stale_read_revision),
+        servers_by_member_id: samples
+            .iter()
+            .map(|sample| (sample.member_id, sample.server.clone()))
+            .collect(),
     };
     let mut groups_with_same_data: Vec<VotersWithSameData> =
         by_revision.into_iter().flat_map(split_by_hash).map(group).collect();
@@ -98,47 +102,48 @@ pub fn find_divergence(cluster: ClusterUnderDataComparison, readings: &[VoterDat
 }
 
 fn group_samples_by<'a, K: Ord>(
-    readings: Vec<&'a VoterDataSample>,
+    samples: Vec<&'a VoterDataSample>,
     key: impl Fn(&'a VoterDataSample) -> K,
 ) -> Vec<Vec<&'a VoterDataSample>> {
     let mut groups: BTreeMap<K, Vec<&VoterDataSample>> = BTreeMap::new();
-    for one in readings {
-        groups.entry(key(one)).or_default().push(one);
+    for sample in samples {
+        groups.entry(key(sample)).or_default().push(sample);
     }
     groups.into_values().collect()
 }
 
 /// Splits samples into groups of equal hashes. Only hashes of the same etcd version and compact revision are compared.
 /// If such hashes differ, the members whose hashes are not comparable are in no group.
-fn split_by_hash(readings: Vec<&VoterDataSample>) -> Vec<Vec<&VoterDataSample>> {
-    let hashed = readings.iter().copied().filter(|one| one.hash.is_some()).collect();
-    let comparable = group_samples_by(hashed, |one| {
-        one.hash
+fn split_by_hash(samples: Vec<&VoterDataSample>) -> Vec<Vec<&VoterDataSample>> {
+    let hashed = samples.iter().copied().filter(|sample| sample.hash.is_some()).collect();
+    let comparable = group_samples_by(hashed, |sample| {
+        sample
+            .hash
             .as_ref()
             .map(|hash| (&hash.etcd_version, hash.compact_revision))
     });
     let mut splits = comparable
         .into_iter()
-        .map(|all| group_samples_by(all, |one| one.hash.as_ref().map(|hash| hash.value)));
-    splits.find(|split| split.len() > 1).unwrap_or_else(|| vec![readings])
+        .map(|group| group_samples_by(group, |sample| sample.hash.as_ref().map(|hash| hash.value)));
+    splits.find(|split| split.len() > 1).unwrap_or_else(|| vec![samples])
 }
 
 impl VotersWithSameData {
     fn contains_server(&self, server: &str) -> bool {
-        self.servers_by_member_id.values().any(|one| one == server)
+        self.servers_by_member_id.values().any(|name| name == server)
     }
 }
 
 impl DataDivergence {
     /// The group whose data is taken as correct: the one that the user trusts, or else a majority of all voters.
     fn trusted_or_majority_group(&self) -> Option<&VotersWithSameData> {
-        let trusted = self.cluster.server_with_trusted_data.as_deref();
-        let chosen = trusted.and_then(|server| {
+        let trusted_server = self.cluster.server_with_trusted_data.as_deref();
+        let trusted_group = trusted_server.and_then(|server| {
             self.groups_with_same_data
                 .iter()
                 .find(|group| group.contains_server(server))
         });
-        chosen.or_else(|| {
+        trusted_group.or_else(|| {
             self.groups_with_same_data
                 .first()
                 .filter(|group| group.servers_by_member_id.len() >= quorum(self.cluster.voter_count))
@@ -149,7 +154,9 @@ impl DataDivergence {
     pub(crate) fn servers_with_suspect_data(&self) -> Vec<&str> {
         let is_suspect = |group: &&VotersWithSameData| {
             self.trusted_or_majority_group()
-                .map_or(group.stale_read_revision.is_some(), |right| right != *group)
+                .map_or(group.stale_read_revision.is_some(), |correct_group| {
+                    correct_group != *group
+                })
         };
         let groups = self.groups_with_same_data.iter().filter(is_suspect);
         groups
@@ -171,17 +178,17 @@ impl DataDivergence {
         server.is_some_and(|server| self.servers_with_suspect_data().contains(&server.as_str()))
     }
 
-    /// Whether the member list still has members of two groups with different data. `has` tests whether an ID is
-    /// listed.
-    pub(crate) fn differing_members_are_still_listed(&self, has: impl Fn(u64) -> bool) -> bool {
-        let is_listed = |group: &&VotersWithSameData| group.servers_by_member_id.keys().any(|id| has(*id));
+    /// Whether the member list still has members of two groups with different data. `is_id_listed` tests whether an ID
+    /// is listed.
+    pub(crate) fn differing_members_are_still_listed(&self, is_id_listed: impl Fn(u64) -> bool) -> bool {
+        let is_listed = |group: &&VotersWithSameData| group.servers_by_member_id.keys().any(|id| is_id_listed(*id));
         self.groups_with_same_data.iter().filter(is_listed).count() > 1
     }
 
     /// Whether the member with this ID may be removed, because its data is not needed to outvote the others.
     pub(crate) fn allows_removal_of_member(&self, id: u64) -> bool {
         match self.trusted_or_majority_group() {
-            Some(right) => !right.servers_by_member_id.contains_key(&id),
+            Some(correct_group) => !correct_group.servers_by_member_id.contains_key(&id),
             None => self
                 .groups_with_same_data
                 .iter()
@@ -192,8 +199,9 @@ impl DataDivergence {
     /// Whether a new member may join on `server`: it has to replace a suspect, while a member with the correct data
     /// leads.
     pub(crate) fn allows_join_on_server(&self, server: &str, leader: Option<u64>) -> bool {
-        let leads =
-            |right: &VotersWithSameData| leader.is_some_and(|leader| right.servers_by_member_id.contains_key(&leader));
+        let leads = |correct_group: &VotersWithSameData| {
+            leader.is_some_and(|leader| correct_group.servers_by_member_id.contains_key(&leader))
+        };
         self.trusted_or_majority_group().is_some_and(leads) && self.servers_with_suspect_data().contains(&server)
     }
 }

@@ -41,7 +41,7 @@ impl DataDamage {
             Self::InconsistentWithPeers,
         ]
         .into_iter()
-        .find(|one| one.code() == code)
+        .find(|damage| damage.code() == code)
     }
 }
 
@@ -78,19 +78,22 @@ pub fn detect_copied_data(server: &str, id: u64, names: &BTreeMap<u64, String>) 
     Some(DataDamage::CopiedFromOtherServer { source_server })
 }
 
-/// Detects copied data by comparing IDs with the member list that a quorum confirmed. `own` is the member's ID in that
-/// list, and `data_id` the ID in its data. `copies` has the servers that respond as another server's member, with the
-/// IDs that they report.
+/// Detects copied data by comparing IDs with the member list that a quorum confirmed. `listed_id` is the member's ID in
+/// that list, and `data_id` the ID in its data. `copies` has the servers that respond as another server's member, with
+/// the IDs that they report.
 pub fn detect_copied_data_by_member_list(
-    (server, runs): (&str, bool),
+    (server, is_running): (&str, bool),
     data_id: Option<u64>,
-    own: Option<u64>,
+    listed_id: Option<u64>,
     names: &BTreeMap<u64, String>,
     copies: &BTreeMap<String, u64>,
 ) -> Option<DataDamage> {
     let id = data_id.or_else(|| copies.get(server).copied());
-    let other = id.and_then(|id| detect_copied_data(server, id, names));
-    other.or_else(|| detect_copy_running_elsewhere(server, own, copies).filter(|_| !runs))
+    let damage = id.and_then(|id| detect_copied_data(server, id, names));
+    if damage.is_some() || is_running {
+        return damage;
+    }
+    detect_copy_running_elsewhere(server, listed_id, copies)
 }
 
 /// Detects another server that runs as the member with this ID. `copies` has the servers that respond as another
@@ -100,10 +103,12 @@ pub(crate) fn detect_copy_running_elsewhere(
     id: Option<u64>,
     copies: &BTreeMap<String, u64>,
 ) -> Option<DataDamage> {
-    let mut doubles = copies.iter().filter(|(at, one)| *at != server && Some(**one) == id);
-    let (at, _) = doubles.next()?;
+    let mut doubles = copies
+        .iter()
+        .filter(|(copy_server, copy_id)| *copy_server != server && Some(**copy_id) == id);
+    let (copy_server, _) = doubles.next()?;
     Some(DataDamage::CopyRunsOnOtherServer {
-        copy_server: at.clone(),
+        copy_server: copy_server.clone(),
     })
 }
 

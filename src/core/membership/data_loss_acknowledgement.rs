@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 
 /// The text that a user must write to confirm a recovery. It names the cluster and the possible loss.
 pub fn required_recovery_acknowledgement(cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> String {
-    let whose = join_names_or(lost, "other members");
-    format!("Recover {cluster} from {survivor}, and lose the writes that only {whose} had")
+    let lost_names = join_names_or(lost, "other members");
+    format!("Recover {cluster} from {survivor}, and lose the writes that only {lost_names} had")
 }
 
 /// Whether `text` confirms this recovery. Released configurations have a second wording, which has to keep working.
 pub fn is_recovery_acknowledged(text: &str, cluster: &str, survivor: &str, lost: &BTreeSet<String>) -> bool {
-    let whose = join_names_or(lost, "others");
+    let lost_names = join_names_or(lost, "others");
     text == required_recovery_acknowledgement(cluster, survivor, lost)
-        || text == format!("{cluster} goes on from {survivor}, and what only {whose} had is lost")
+        || text == format!("{cluster} goes on from {survivor}, and what only {lost_names} had is lost")
 }
 
-fn join_names_or(names: &BTreeSet<String>, none: &str) -> String {
+fn join_names_or(names: &BTreeSet<String>, fallback: &str) -> String {
     if names.is_empty() {
-        return none.to_owned();
+        return fallback.to_owned();
     }
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }

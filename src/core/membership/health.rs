@@ -1,14 +1,20 @@
 //! Evaluates a cluster's health: its quorum, the failures that it tolerates, and its problems.
 
+mod fault_tolerance;
 mod messages;
+mod observation;
 mod write_stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cuts::{Cuts, Rescue};
-use super::preflight::{FSYNC_ERROR_MS, packet_loss_percent};
+use super::preflight::FSYNC_ERROR_MS;
 use super::{ObservedVoterCounts, quorum};
+use fault_tolerance::FaultTolerance;
 
+pub use observation::{
+    FsyncStats, MemberRole, MembersOutsideConfiguration, ObservedMemberHealth, ObservedPeerConnection,
+};
 pub use write_stall::WriteStall;
 
 /// The clock difference above which a problem is reported. etcd warns at the same value (`rafthttp/probing_status.go`):
@@ -19,144 +25,11 @@ const DB_NEARLY_FULL_QUOTA_PERCENT: u64 = 80;
 /// A certificate that expires in fewer days than this is reported. An apply would have renewed it much earlier.
 const CERTIFICATE_EXPIRY_WARNING_DAYS: i64 = 14;
 
-/// The fewest synchronous writes from which a disk's speed is evaluated.
-const MIN_FSYNC_SAMPLES: u64 = 3;
 /// The fewest round trips that an election timeout has to span. This value was stable for half an hour, even with
 /// packet loss (docs/guides/latency.md). Below it, one late packet starts an election.
 const MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT: f64 = 6.0;
 /// The packet loss from which a path is reported as a problem. The preflight warns at a lower value.
 const PACKET_LOSS_PROBLEM_PERCENT: f64 = 1.0;
-/// The fewest sent packets from which a loss rate is computed. With fewer, one packet that was retransmitted many times
-/// in a short outage would distort it.
-const MIN_PACKETS_FOR_LOSS_RATE: u64 = 500;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ObservedMemberHealth {
-    pub network: String,
-    /// Whether other networks reach the server only through a relay.
-    pub outbound_only: bool,
-    /// Why the server could not be reached; `None` if it was.
-    pub unreachable_reason: Option<String>,
-    /// The state of the member's service, such as `failed`; `None` if the service runs.
-    pub service_state_if_not_running: Option<String>,
-    /// The command that prints the log of the member's service.
-    pub log_command: String,
-    /// The command that stops the member's service.
-    pub stop_service_command: String,
-    /// Why etcd does not respond, or takes part in no quorum; `None` if it is healthy.
-    pub unhealthy_reason: Option<String>,
-    /// Whether reads through this member succeed while writes do not.
-    pub writes_are_stalled: bool,
-    pub member_id: Option<u64>,
-    /// The member's role in the member list; `None` if no member could be queried.
-    pub role: Option<MemberRole>,
-    /// The ID of the leader that this member reports.
-    pub leader_id: Option<u64>,
-    /// The member's ports that another process uses, each with that process.
-    pub ports_in_use: Vec<(u16, String)>,
-    pub election_timeout_ms: Option<u32>,
-    /// Statistics of the member's synchronous writes to its disk.
-    pub fsyncs: Option<FsyncStats>,
-    /// The member's alarms, `NOSPACE` or `CORRUPT`.
-    pub alarms: BTreeSet<String>,
-    /// The size of the member's database and its quota, both in bytes.
-    pub db_size_and_quota: Option<(u64, u64)>,
-    /// The server's clock minus that of the machine that runs Terraform, and the uncertainty of this offset, both in
-    /// ms.
-    pub clock_offset_and_uncertainty_ms: Option<(i64, i64)>,
-    /// The days until each certificate expires, by kind; negative once it has expired.
-    pub days_to_certificate_expiry: BTreeMap<String, i64>,
-    /// Why the server's scheduled snapshots fail, if it has a schedule and they do.
-    pub scheduled_snapshot_error: Option<String>,
-}
-
-impl ObservedMemberHealth {
-    fn is_healthy(&self) -> bool {
-        self.unreachable_reason.is_none()
-            && self.service_state_if_not_running.is_none()
-            && self.unhealthy_reason.is_none()
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct FsyncStats {
-    pub count: u64,
-    pub mean_ms: f64,
-    /// How many of the writes took more than 64 ms.
-    pub slow_count: u64,
-}
-
-impl FsyncStats {
-    /// Whether there were enough writes to evaluate the disk's speed.
-    pub fn has_enough_samples(&self) -> bool {
-        self.count >= MIN_FSYNC_SAMPLES
-    }
-}
-
-impl From<(u64, f64, u64)> for FsyncStats {
-    fn from((count, mean_ms, slow_count): (u64, f64, u64)) -> Self {
-        Self {
-            count,
-            mean_ms,
-            slow_count,
-        }
-    }
-}
-
-/// A member's role in the member list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberRole {
-    Voter,
-    /// The member receives the log, and does not vote yet.
-    Learner,
-    /// The member is not in the member list.
-    NotInMemberList,
-}
-
-/// The observed state of the connection from one member to another.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ObservedPeerConnection {
-    pub from: String,
-    /// The server that `from` connects to.
-    pub to: String,
-    /// The address that the hosts file of `from` has for `to`.
-    pub hosts_file_address: Option<String>,
-    /// The address that `from` should have for `to`.
-    pub expected_address: Option<String>,
-    /// The peer port that `from` dials.
-    pub port: u16,
-    /// Whether a raft stream is active; `None` if `from` could not be queried.
-    pub is_connected: Option<bool>,
-    /// Whether a stream has just delivered data. etcd counts a dead stream as active for minutes.
-    pub is_heard: bool,
-    /// Why a test connection failed; `None` if it succeeded or was not tried.
-    pub dial_error: Option<String>,
-    /// The connections from `from` that `to` rejected: how many, their source address, and etcd's reason.
-    pub rejections_with_source_and_reason: Option<(u64, String, String)>,
-    pub round_trip_ms: Option<f64>,
-    /// How many packets were sent on the current connections, and how many of them were lost.
-    pub packets_sent_and_lost: Option<(u64, u64)>,
-}
-
-impl ObservedPeerConnection {
-    /// The percentage of lost packets; `None` if too few were sent to compute it.
-    pub fn loss_percent(&self) -> Option<f64> {
-        let (sent, lost) = self
-            .packets_sent_and_lost
-            .filter(|(sent, _)| *sent >= MIN_PACKETS_FOR_LOSS_RATE)?;
-        packet_loss_percent(lost, sent)
-    }
-}
-
-/// The members that are on none of the configured servers, and their alarms.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MembersOutsideConfiguration {
-    /// The listed members that are on no configured server, each with its addresses.
-    pub members: Vec<String>,
-    /// The alarms of such members, as (member, alarm). This includes removed members, since an alarm stays when its
-    /// member has left.
-    pub alarms: Vec<(String, String)>,
-}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterHealth {
@@ -271,20 +144,6 @@ pub enum HealthProblem {
     PeersDisconnected(ObservedPeerConnection),
 }
 
-/// The size of the largest group of members that still reach each other, if only those that satisfy `stays` remain.
-fn largest_connected_group(members: &[&ObservedMemberHealth], stays: impl Fn(&ObservedMemberHealth) -> bool) -> usize {
-    let staying = || members.iter().filter(|member| stays(member));
-    let has_relay = staying().any(|member| !member.outbound_only);
-    staying()
-        .map(|one| {
-            staying()
-                .filter(|other| has_relay || other.network == one.network)
-                .count()
-        })
-        .max()
-        .unwrap_or_default()
-}
-
 fn cuts(pairs: &[ObservedPeerConnection]) -> Cuts {
     let is_silent = |pair: &&ObservedPeerConnection| {
         !pair.is_heard && (pair.is_connected == Some(false) || pair.dial_error.is_some())
@@ -302,126 +161,119 @@ pub fn stranded_problem(
     members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPeerConnection],
 ) -> Option<HealthProblem> {
-    let healthy = || {
+    let healthy_voters = || {
         members
             .iter()
             .filter(|(_, member)| member.is_healthy() && member.role == Some(MemberRole::Voter))
     };
-    let (leader, _) = healthy().find(|(_, member)| member.member_id == member.leader_id)?;
-    let voters = healthy().filter_map(|(name, member)| Some((name.as_str(), member.member_id?)));
+    let (leader, _) = healthy_voters().find(|(_, member)| member.member_id == member.leader_id)?;
+    let voters = healthy_voters().filter_map(|(name, member)| Some((name.as_str(), member.member_id?)));
     Rescue::find(&cuts(pairs), leader, voters, Some(cluster)).map(HealthProblem::Stranded)
 }
 
 pub fn evaluate_health(
     members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPeerConnection],
-    elsewhere: &MembersOutsideConfiguration,
+    outsiders: &MembersOutsideConfiguration,
 ) -> ClusterHealth {
-    let listed = members.values().any(|member| member.role.is_some());
-    let votes = |member: &ObservedMemberHealth| !listed || member.role == Some(MemberRole::Voter);
-    let voters = members.values().filter(|member| votes(member)).count() + elsewhere.members.len();
-    let needed = quorum(voters);
-    let healthy_members: Vec<&ObservedMemberHealth> = members
-        .values()
-        .filter(|member| votes(member) && member.is_healthy())
-        .collect();
-    let healthy_voters = healthy_members.len();
-    let networks: BTreeSet<&String> = members.values().map(|member| &member.network).collect();
-    let cuts = cuts(pairs);
-    let fatal_failures = |lost: Option<&String>| {
-        let staying = members
+    let has_member_list = members.values().any(|member| member.role.is_some());
+    let voters = || {
+        members
             .iter()
-            .filter(|(_, member)| votes(member) && member.is_healthy() && Some(&member.network) != lost);
-        cuts.failures_to_end_quorum(&staying.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), needed)
+            .filter(|(_, member)| !has_member_list || member.role == Some(MemberRole::Voter))
     };
-    let expendable = networks
-        .into_iter()
-        .filter(|lost| fatal_failures(Some(lost)) > 0)
-        .filter(|lost| largest_connected_group(&healthy_members, |member| member.network != **lost) >= needed);
-    // In the worst case all relays fail first.
-    let relays = healthy_members.iter().filter(|member| !member.outbound_only).count();
-    let by_links = (relays + largest_connected_group(&healthy_members, |member| member.outbound_only))
-        .saturating_sub(needed)
-        .max(relays.saturating_sub(1));
-    let mut health = ClusterHealth {
-        voters,
-        quorum_size: needed,
-        healthy_voters,
-        failures_tolerated: fatal_failures(None).saturating_sub(1).min(by_links),
-        networks_whose_loss_keeps_quorum: expendable.cloned().collect(),
-        max_clock_skew_ms: 0,
-        unreachable_voters: members
-            .values()
-            .filter(|member| votes(member) && member.unreachable_reason.is_some())
+    let voter_count = voters().count() + outsiders.members.len();
+    let (names, healthy_voters): (Vec<_>, Vec<_>) = voters()
+        .filter(|(_, member)| member.is_healthy())
+        .map(|(name, member)| (name.as_str(), member))
+        .unzip();
+    let tolerance = FaultTolerance {
+        names: &names,
+        healthy_voters: &healthy_voters,
+        cuts: cuts(pairs),
+        quorum_size: quorum(voter_count),
+    };
+    let mut networks: BTreeSet<&String> = members.values().map(|member| &member.network).collect();
+    networks.retain(|network| tolerance.survives_loss_of(network));
+    let clock_skew = largest_clock_skew(members);
+    let health = ClusterHealth {
+        voters: voter_count,
+        quorum_size: tolerance.quorum_size,
+        healthy_voters: healthy_voters.len(),
+        failures_tolerated: tolerance.failures_tolerated(),
+        networks_whose_loss_keeps_quorum: networks.into_iter().cloned().collect(),
+        max_clock_skew_ms: clock_skew.as_ref().map_or(0, |skew| skew.ms),
+        unreachable_voters: voters()
+            .filter(|(_, member)| member.unreachable_reason.is_some())
             .count(),
         problems: Vec::new(),
     };
+
+    let mut problems = Vec::from_iter(quorum_problem(&health));
+    problems.extend(write_stall_problem(members, &healthy_voters, voter_count));
+    problems.extend(leader_problem(members));
+    problems.extend(members.iter().flat_map(|(name, member)| member_problems(name, member)));
+    problems.extend(outsider_problems(outsiders));
+    if let Some(skew) = clock_skew.filter(|skew| skew.ms > MAX_CLOCK_SKEW_MS) {
+        problems.push(HealthProblem::ClockSkew(skew.behind, skew.ahead, skew.ms));
+    }
+    problems.extend(pairs.iter().flat_map(|pair| connection_problems(pair, members)));
+    problems.extend(election_timeout_problem(members, pairs));
+    problems.extend(packet_loss_problem(pairs));
+    ClusterHealth { problems, ..health }
+}
+
+fn quorum_problem(health: &ClusterHealth) -> Option<HealthProblem> {
     match health.has_quorum() {
-        Some(true) => {}
-        Some(false) => health.problems.push(HealthProblem::NoQuorum {
-            healthy: healthy_voters,
-            quorum_size: needed,
-            voters,
+        Some(true) => None,
+        Some(false) => Some(HealthProblem::NoQuorum {
+            healthy: health.healthy_voters,
+            quorum_size: health.quorum_size,
+            voters: health.voters,
         }),
-        None => health.problems.push(HealthProblem::QuorumUnknown {
-            healthy: healthy_voters,
+        None => Some(HealthProblem::QuorumUnknown {
+            healthy: health.healthy_voters,
             unreachable: health.unreachable_voters,
-            quorum_size: needed,
-            voters,
+            quorum_size: health.quorum_size,
+            voters: health.voters,
         }),
     }
-    health
-        .problems
-        .extend(write_stall_problem(members, &healthy_members, voters));
+}
+
+fn leader_problem(members: &BTreeMap<String, ObservedMemberHealth>) -> Option<HealthProblem> {
+    // A member without a leader reports the ID 0.
     let leaders: BTreeSet<u64> = members
         .values()
         .filter_map(|member| member.leader_id)
         .filter(|id| *id != 0)
         .collect();
-    if leaders.len() > 1 {
-        health.problems.push(HealthProblem::MembersDisagreeOnLeader);
+    (leaders.len() > 1).then_some(HealthProblem::MembersDisagreeOnLeader)
+}
+
+fn outsider_problems(outsiders: &MembersOutsideConfiguration) -> impl Iterator<Item = HealthProblem> {
+    let members = outsiders.members.iter().cloned();
+    let alarms = outsiders.alarms.iter().cloned();
+    members
+        .map(HealthProblem::MemberOutsideConfiguration)
+        .chain(alarms.map(|(member, alarm)| HealthProblem::AlarmOfMemberOutsideConfiguration(member, alarm)))
+}
+
+fn connection_problems(
+    pair: &ObservedPeerConnection,
+    members: &BTreeMap<String, ObservedMemberHealth>,
+) -> Vec<HealthProblem> {
+    let mut problems = Vec::new();
+    if let (Some(actual), Some(expected)) = (&pair.hosts_file_address, &pair.expected_address)
+        && actual != expected
+    {
+        problems.push(HealthProblem::WrongPeerAddressInHostsFile(pair.clone()));
     }
-    for (name, member) in members {
-        health.problems.extend(member_problems(name, member));
+    let is_disconnected = pair.is_connected == Some(false) || pair.dial_error.is_some();
+    // A peer that is down is already reported as such.
+    if is_disconnected && !members.get(&pair.to).is_some_and(ObservedMemberHealth::is_down) {
+        problems.push(HealthProblem::PeersDisconnected(pair.clone()));
     }
-    health.problems.extend(
-        elsewhere
-            .members
-            .iter()
-            .cloned()
-            .map(HealthProblem::MemberOutsideConfiguration),
-    );
-    let alarms = elsewhere.alarms.iter().cloned();
-    health
-        .problems
-        .extend(alarms.map(|(who, alarm)| HealthProblem::AlarmOfMemberOutsideConfiguration(who, alarm)));
-    if let Some((one, other, apart)) = largest_clock_skew(members) {
-        health.max_clock_skew_ms = apart;
-        if apart > MAX_CLOCK_SKEW_MS {
-            health.problems.push(HealthProblem::ClockSkew(one, other, apart));
-        }
-    }
-    for pair in pairs {
-        if pair.hosts_file_address.is_some()
-            && pair.expected_address.is_some()
-            && pair.hosts_file_address != pair.expected_address
-        {
-            health
-                .problems
-                .push(HealthProblem::WrongPeerAddressInHostsFile(pair.clone()));
-        }
-        // A peer that is down is already reported as such.
-        let down = |member: &ObservedMemberHealth| {
-            member.unreachable_reason.is_some() || member.service_state_if_not_running.is_some()
-        };
-        let disconnected = pair.is_connected == Some(false) || pair.dial_error.is_some();
-        if disconnected && !members.get(&pair.to).is_some_and(down) {
-            health.problems.push(HealthProblem::PeersDisconnected(pair.clone()));
-        }
-    }
-    health.problems.extend(election_timeout_problem(members, pairs));
-    health.problems.extend(packet_loss_problem(pairs));
-    health
+    problems
 }
 
 /// The problem to report if writes stall. One healthy voter's report is enough: its read shows that it has applied all
@@ -454,83 +306,74 @@ fn election_timeout_problem(
     members: &BTreeMap<String, ObservedMemberHealth>,
     pairs: &[ObservedPeerConnection],
 ) -> Option<HealthProblem> {
-    let election = members.values().filter_map(|member| member.election_timeout_ms).min()?;
+    let election_timeout_ms = members.values().filter_map(|member| member.election_timeout_ms).min()?;
     // Each direction has its own connections, so the shorter round trip excludes a delay of only one of them.
-    let shorter = |pair: &ObservedPeerConnection| {
-        let back = pairs.iter().find(|back| back.from == pair.to && back.to == pair.from);
-        Some(pair.round_trip_ms?.min(back?.round_trip_ms?))
+    let shorter_round_trip = |pair: &ObservedPeerConnection| {
+        let reverse = pairs
+            .iter()
+            .find(|reverse| reverse.from == pair.to && reverse.to == pair.from);
+        Some(pair.round_trip_ms?.min(reverse?.round_trip_ms?))
     };
-    let (pair, longest) = pairs
+    let (pair, longest_ms) = pairs
         .iter()
-        .filter_map(|pair| Some((pair, shorter(pair)?)))
-        .max_by(|one, other| one.1.total_cmp(&other.1))?;
-    is_round_trip_too_long_for_election(longest, election)
-        .then(|| HealthProblem::ElectionTimeoutTooShort(pair.clone(), longest, election))
+        .filter_map(|pair| Some((pair, shorter_round_trip(pair)?)))
+        .max_by(|(_, a), (_, b)| a.total_cmp(b))?;
+    is_round_trip_too_long_for_election(longest_ms, election_timeout_ms)
+        .then(|| HealthProblem::ElectionTimeoutTooShort(pair.clone(), longest_ms, election_timeout_ms))
 }
 
 /// The problem to report if the pair that loses the most packets reaches the threshold.
 fn packet_loss_problem(pairs: &[ObservedPeerConnection]) -> Option<HealthProblem> {
     let losses = pairs.iter().filter_map(|pair| Some((pair, pair.loss_percent()?)));
-    let (pair, most) = losses.max_by(|one, other| one.1.total_cmp(&other.1))?;
-    (most >= PACKET_LOSS_PROBLEM_PERCENT).then(|| HealthProblem::PacketLoss(pair.clone(), most))
+    let (pair, percent) = losses.max_by(|(_, a), (_, b)| a.total_cmp(b))?;
+    (percent >= PACKET_LOSS_PROBLEM_PERCENT).then(|| HealthProblem::PacketLoss(pair.clone(), percent))
 }
 
 fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProblem> {
     let name = || name.to_owned();
     let mut problems = Vec::new();
-    match (
-        &member.unreachable_reason,
-        &member.service_state_if_not_running,
-        &member.unhealthy_reason,
-    ) {
-        (Some(why), ..) => problems.push(HealthProblem::ServerUnreachable(name(), why.clone())),
-        (None, Some(state), _) => problems.push(HealthProblem::ServiceNotRunning(
+    if let Some(reason) = &member.unreachable_reason {
+        problems.push(HealthProblem::ServerUnreachable(name(), reason.clone()));
+    } else if let Some(state) = &member.service_state_if_not_running {
+        problems.push(HealthProblem::ServiceNotRunning(
             name(),
             state.clone(),
             member.log_command.clone(),
-        )),
-        (None, None, Some(why)) => problems.push(HealthProblem::Unhealthy(name(), why.clone())),
-        (None, None, None) => {}
+        ));
+    } else if let Some(reason) = &member.unhealthy_reason {
+        problems.push(HealthProblem::Unhealthy(name(), reason.clone()));
     }
-    problems.extend(
-        member
-            .ports_in_use
-            .iter()
-            .map(|(port, process)| HealthProblem::PortInUse(name(), *port, process.clone())),
-    );
+
+    for (port, process) in &member.ports_in_use {
+        problems.push(HealthProblem::PortInUse(name(), *port, process.clone()));
+    }
     problems.extend(mean_fsync_ms_if_slow(member.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
     if member.role == Some(MemberRole::NotInMemberList) {
         problems.push(HealthProblem::NotInMemberList(name()));
     }
-    problems.extend(
-        member
-            .alarms
-            .iter()
-            .map(|alarm| HealthProblem::Alarm(name(), alarm.clone())),
-    );
+    for alarm in &member.alarms {
+        problems.push(HealthProblem::Alarm(name(), alarm.clone()));
+    }
     if let Some((size, quota)) = member.db_size_and_quota.filter(|(_, quota)| *quota > 0) {
         let percent = size.saturating_mul(100) / quota;
         if percent >= DB_NEARLY_FULL_QUOTA_PERCENT {
             problems.push(HealthProblem::DatabaseNearlyFull(name(), percent));
         }
     }
-    let ending = member
-        .days_to_certificate_expiry
-        .iter()
-        .filter(|(_, days)| **days < CERTIFICATE_EXPIRY_WARNING_DAYS);
-    problems.extend(ending.map(|(kind, days)| HealthProblem::CertificateExpiry(name(), kind.clone(), *days)));
-    problems.extend(
-        member
-            .scheduled_snapshot_error
-            .iter()
-            .map(|why| HealthProblem::ScheduledSnapshotsFail(name(), why.clone())),
-    );
+    for (kind, &days) in &member.days_to_certificate_expiry {
+        if days < CERTIFICATE_EXPIRY_WARNING_DAYS {
+            problems.push(HealthProblem::CertificateExpiry(name(), kind.clone(), days));
+        }
+    }
+    if let Some(error) = &member.scheduled_snapshot_error {
+        problems.push(HealthProblem::ScheduledSnapshotsFail(name(), error.clone()));
+    }
     problems
 }
 
 /// Whether a round trip is too long for an election timeout, both in ms.
-fn is_round_trip_too_long_for_election(round_trip: f64, election: u32) -> bool {
-    round_trip * MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT > f64::from(election)
+fn is_round_trip_too_long_for_election(round_trip: f64, election_timeout_ms: u32) -> bool {
+    round_trip * MIN_ROUND_TRIPS_PER_ELECTION_TIMEOUT > f64::from(election_timeout_ms)
 }
 
 /// A warning about a member that passed verification.
@@ -554,52 +397,64 @@ pub fn health_warnings(
     fsyncs: Option<FsyncStats>,
     clock: Option<(i64, i64)>,
     round_trips: &BTreeMap<String, f64>,
-    election: u32,
+    election_timeout_ms: u32,
 ) -> Vec<HealthWarning> {
     let mut warnings: Vec<HealthWarning> = mean_fsync_ms_if_slow(fsyncs)
         .map(HealthWarning::SlowDisk)
         .into_iter()
         .collect();
-    let apart = clock.map(|(ms, uncertainty)| (ms, ms.saturating_abs().saturating_sub(uncertainty)));
-    warnings.extend(
-        apart
-            .filter(|(_, least)| *least > MAX_CLOCK_SKEW_MS)
-            .map(|(ms, _)| HealthWarning::ClockSkew(ms)),
-    );
-    let farthest = round_trips.iter().max_by(|one, other| one.1.total_cmp(other.1));
-    let far = farthest.filter(|(_, ms)| is_round_trip_too_long_for_election(**ms, election));
-    warnings.extend(far.map(|(peer, ms)| HealthWarning::RoundTripToPeerTooLong(peer.clone(), *ms, election)));
+    if let Some((offset, uncertainty)) = clock
+        && offset.saturating_abs().saturating_sub(uncertainty) > MAX_CLOCK_SKEW_MS
+    {
+        warnings.push(HealthWarning::ClockSkew(offset));
+    }
+    if let Some((peer, &ms)) = round_trips.iter().max_by(|(_, a), (_, b)| a.total_cmp(b))
+        && is_round_trip_too_long_for_election(ms, election_timeout_ms)
+    {
+        warnings.push(HealthWarning::RoundTripToPeerTooLong(
+            peer.clone(),
+            ms,
+            election_timeout_ms,
+        ));
+    }
     warnings
 }
 
 /// The mean time of a synchronous write in ms, if the disk is slow. A single stall does not count.
 pub fn mean_fsync_ms_if_slow(fsyncs: Option<FsyncStats>) -> Option<f64> {
-    let slow = fsyncs
-        .filter(|all| all.has_enough_samples() && all.mean_ms > FSYNC_ERROR_MS && all.slow_count * 2 > all.count)?;
-    Some(slow.mean_ms)
+    let stats = fsyncs.filter(FsyncStats::has_enough_samples)?;
+    let most_are_slow = || stats.slow_count * 2 > stats.count;
+    (stats.mean_ms > FSYNC_ERROR_MS && most_are_slow()).then_some(stats.mean_ms)
 }
 
-/// The two servers whose clocks differ most, and a lower bound of the difference in ms.
-fn largest_clock_skew(members: &BTreeMap<String, ObservedMemberHealth>) -> Option<(String, String, i64)> {
-    let clocks: Vec<(&String, i64, i64)> = members
-        .iter()
-        .filter_map(|(name, member)| {
-            member
-                .clock_offset_and_uncertainty_ms
-                .map(|(ms, uncertainty)| (name, ms, uncertainty))
-        })
-        .collect();
-    let pairs = clocks
-        .iter()
-        .flat_map(|one| clocks.iter().map(move |other| (one, other)));
-    let apart = pairs.map(|((behind, low, low_wrong), (ahead, high, high_wrong))| {
-        let least = high
-            .saturating_sub(*low)
-            .saturating_sub(*low_wrong)
-            .saturating_sub(*high_wrong);
-        ((*behind).clone(), (*ahead).clone(), least.max(0))
-    });
-    apart.max_by_key(|(_, _, least)| *least)
+/// Two servers, and a lower bound of the difference between their clocks.
+struct ClockSkew {
+    behind: String,
+    ahead: String,
+    ms: i64,
+}
+
+fn largest_clock_skew(members: &BTreeMap<String, ObservedMemberHealth>) -> Option<ClockSkew> {
+    let clocks = || {
+        members
+            .iter()
+            .filter_map(|(name, member)| Some((name, member.clock_offset_and_uncertainty_ms?)))
+    };
+    let mut skews = Vec::new();
+    for (behind, (behind_ms, behind_uncertainty)) in clocks() {
+        for (ahead, (ahead_ms, ahead_uncertainty)) in clocks() {
+            let ms = ahead_ms
+                .saturating_sub(behind_ms)
+                .saturating_sub(behind_uncertainty)
+                .saturating_sub(ahead_uncertainty);
+            skews.push(ClockSkew {
+                behind: behind.clone(),
+                ahead: ahead.clone(),
+                ms: ms.max(0),
+            });
+        }
+    }
+    skews.into_iter().max_by_key(|skew| skew.ms)
 }
 
 #[cfg(test)]

@@ -37,11 +37,11 @@ pub fn initial_member_id(peer_url: &str, token: &str) -> MemberId {
 pub fn initial_cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
-    ClusterId(first_eight_bytes_as_id(
-        sorted
-            .iter()
-            .fold(Sha1::new(), |hash, id| hash.chain_update(id.0.to_be_bytes())),
-    ))
+    let mut hash = Sha1::new();
+    for MemberId(id) in sorted {
+        hash.update(id.to_be_bytes());
+    }
+    ClusterId(first_eight_bytes_as_id(hash))
 }
 
 fn first_eight_bytes_as_id(hash: Sha1) -> u64 {

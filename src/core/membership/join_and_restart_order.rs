@@ -28,17 +28,18 @@ impl PriorAndPlannedClusterSize {
 
 /// Whether a change of servers keeps too few voters for a safe restart, which is a deadlock if its joins need restarts
 /// first. Terraform removes members before it creates any.
-pub fn too_few_servers_stay_for_safe_restart(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
-    before.len() >= MIN_VOTERS_FOR_SAFE_RESTART
+pub fn too_few_servers_stay_for_safe_restart(prior: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> bool {
+    prior.len() >= MIN_VOTERS_FOR_SAFE_RESTART
         && planned.len() >= MIN_VOTERS_FOR_SAFE_RESTART
-        && before.intersection(planned).count() < MIN_VOTERS_FOR_SAFE_RESTART
+        && prior.intersection(planned).count() < MIN_VOTERS_FOR_SAFE_RESTART
 }
 
 /// How many servers stay, if a plan adds servers while fewer than a quorum of the old ones stay. A plan that keeps none
 /// is refused.
-pub fn retained_server_count_if_below_quorum(before: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
-    let staying = before.intersection(planned).count();
-    (planned.len() > staying && (1..super::quorum(before.len())).contains(&staying)).then_some(staying)
+pub fn retained_server_count_if_below_quorum(prior: &BTreeSet<&String>, planned: &BTreeSet<&String>) -> Option<usize> {
+    let retained_count = prior.intersection(planned).count();
+    (planned.len() > retained_count && (1..super::quorum(prior.len())).contains(&retained_count))
+        .then_some(retained_count)
 }
 
 #[cfg(test)]

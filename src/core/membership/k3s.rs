@@ -31,6 +31,13 @@ pub enum DatastoreState {
     NonEtcdDatastore(String),
 }
 
+impl DatastoreState {
+    /// Whether the server has a member's data, even if that member was removed.
+    fn has_etcd_data(&self) -> bool {
+        matches!(self, Self::EtcdData | Self::RemovedMemberData)
+    }
+}
+
 /// What a reachable server has of k3s: cluster ID, permit, data and process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct K3sStateOnServer {
@@ -58,6 +65,16 @@ pub struct K3sStateOnServer {
 pub enum ObservedServer {
     Reachable(K3sStateOnServer),
     Unreachable(String),
+}
+
+impl ObservedServer {
+    /// The server's state; `None` if it is unreachable.
+    pub(super) fn state(&self) -> Option<&K3sStateOnServer> {
+        match self {
+            Self::Reachable(state) => Some(state),
+            Self::Unreachable(_) => None,
+        }
+    }
 }
 
 /// Why a server prevents a k3s cluster from being bootstrapped, or k3s from being started.
@@ -97,7 +114,7 @@ pub enum K3sStartRefusal {
 impl fmt::Display for K3sStartRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(why) => write!(f, "could not be reached, and may hold the cluster's data: {why}"),
+            Self::Unreachable(reason) => write!(f, "could not be reached, and may hold the cluster's data: {reason}"),
             Self::BelongsToOtherCluster { name, id } => write!(
                 f,
                 "belongs to the k3s cluster {name} with the ID {id}. First check that Terraform uses the right backend and workspace. If that is \
@@ -110,18 +127,18 @@ impl fmt::Display for K3sStartRefusal {
                  mkdir -p $aside; cd /var/lib/rancher/k3s/server && for own in tls cred token db; do [ ! -e $own ] || mv $own $aside; done\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"k3s operations\". If you don't need it, apply again",
             ),
-            Self::DataDiskUnmounted(point) => write!(f, "can't run k3s: {}", unmounted_disk::unmounted_disk_advice(point)),
+            Self::DataDiskUnmounted(mount_point) => write!(f, "can't run k3s: {}", unmounted_disk::unmounted_disk_advice(mount_point)),
             Self::HasNonEtcdDatastore(path) => write!(
                 f,
                 "holds the data of a different k3s installation in {path}, which would become part of the new cluster. If you don't need that data, move \
                  it out of that directory, and apply again"
             ),
-            Self::K3sInstalledByOtherMeans(what) => write!(
+            Self::K3sInstalledByOtherMeans(description) => write!(
                 f,
-                "has a k3s that was installed by other means ({what}), and the provider does not adopt such an installation. Use a different server. If \
+                "has a k3s that was installed by other means ({description}), and the provider does not adopt such an installation. Use a different server. If \
                  that k3s and its data are not needed anymore, delete both on the server with k3s-uninstall.sh, and apply again"
             ),
-            Self::MissingNatRequirement(what) => f.write_str(what),
+            Self::MissingNatRequirement(description) => f.write_str(description),
             Self::MemberRemovedAndNoOtherData => f.write_str(
                 "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
                  so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \
@@ -151,24 +168,20 @@ pub fn choose_bootstrap_server(
     id: &str,
     servers: &BTreeMap<String, ObservedServer>,
 ) -> Result<String, BTreeMap<String, K3sStartRefusal>> {
-    let mut refused = BTreeMap::new();
+    let mut refusals = BTreeMap::new();
     for (name, observation) in servers {
         let refusal = match observation {
-            ObservedServer::Unreachable(why) => Some(K3sStartRefusal::Unreachable(why.clone())),
-            ObservedServer::Reachable(contents) => {
-                refusal_for_server(id, contents).or(match &contents.datastore_state {
-                    DatastoreState::EtcdData | DatastoreState::RemovedMemberData => {
-                        Some(K3sStartRefusal::HasUnknownEtcdData)
-                    }
-                    _ => None,
-                })
+            ObservedServer::Unreachable(reason) => Some(K3sStartRefusal::Unreachable(reason.clone())),
+            ObservedServer::Reachable(state) => {
+                let has_data = state.datastore_state.has_etcd_data();
+                refusal_for_server(id, state).or(has_data.then_some(K3sStartRefusal::HasUnknownEtcdData))
             }
         };
-        refused.extend(refusal.map(|refusal| (name.clone(), refusal)));
+        refusals.extend(refusal.map(|refusal| (name.clone(), refusal)));
     }
     match servers.keys().next() {
-        Some(first) if refused.is_empty() => Ok(first.clone()),
-        _ => Err(refused),
+        Some(first) if refusals.is_empty() => Ok(first.clone()),
+        _ => Err(refusals),
     }
 }
 
@@ -181,9 +194,9 @@ pub(crate) fn refusals_by_server(
 ) -> BTreeMap<String, K3sStartRefusal> {
     let refusal = |observation: &ObservedServer| match observation {
         // A missing disk keeps only its own server from starting, unless the cluster is to be bootstrapped.
-        ObservedServer::Reachable(contents) => refusal_for_server(id, contents)
-            .filter(|why| is_new || !matches!(why, K3sStartRefusal::DataDiskUnmounted(_))),
-        ObservedServer::Unreachable(why) => is_new.then(|| K3sStartRefusal::Unreachable(why.clone())),
+        ObservedServer::Reachable(state) => refusal_for_server(id, state)
+            .filter(|reason| is_new || !matches!(reason, K3sStartRefusal::DataDiskUnmounted(_))),
+        ObservedServer::Unreachable(reason) => is_new.then(|| K3sStartRefusal::Unreachable(reason.clone())),
     };
     servers
         .iter()
@@ -195,12 +208,12 @@ pub(crate) fn refusals_by_server(
 /// permit.
 pub(crate) fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers.values().all(|observation| match observation {
-        ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_some() => false,
-        ObservedServer::Reachable(contents) => {
-            contents.datastore_state == DatastoreState::Empty
-                && !contents.has_bootstrap_permit
-                && !contents.is_running
-                && !contents.has_bootstrapped_marker
+        ObservedServer::Reachable(state) if state.unmounted_mount_point.is_some() => false,
+        ObservedServer::Reachable(state) => {
+            state.datastore_state == DatastoreState::Empty
+                && !state.has_bootstrap_permit
+                && !state.is_running
+                && !state.has_bootstrapped_marker
         }
         ObservedServer::Unreachable(_) => false,
     })
@@ -210,52 +223,46 @@ pub(crate) fn bootstrap_permit_is_lost(servers: &BTreeMap<String, ObservedServer
 pub(crate) fn any_server_has_data(servers: &BTreeMap<String, ObservedServer>) -> bool {
     servers
         .values()
-        .any(|observation| matches!(observation, ObservedServer::Reachable(contents) if matches!(contents.datastore_state, DatastoreState::EtcdData | DatastoreState::RemovedMemberData)))
+        .filter_map(ObservedServer::state)
+        .any(|state| state.datastore_state.has_etcd_data())
 }
 
 /// Whether the servers show that the cluster was bootstrapped; `None` if that depends on a server that could not be
 /// observed.
 pub fn is_bootstrapped(servers: &BTreeMap<String, ObservedServer>) -> Option<bool> {
-    let marked = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.has_bootstrapped_marker);
-    if any_server_has_data(servers) || servers.values().any(marked) {
+    let states = || servers.values().map(ObservedServer::state);
+    if any_server_has_data(servers) || states().flatten().any(|state| state.has_bootstrapped_marker) {
         return Some(true);
     }
-    let reached = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.unmounted_mount_point.is_none());
-    servers.values().all(reached).then_some(false)
+    let all_are_observable = states().all(|state| state.is_some_and(|state| state.unmounted_mount_point.is_none()));
+    all_are_observable.then_some(false)
 }
 
 /// The reason, if any, why a server can't be part of the cluster with this ID. It applies to new and existing servers
 /// alike.
-fn refusal_for_server(id: &str, contents: &K3sStateOnServer) -> Option<K3sStartRefusal> {
-    if let Some(other) = contents.cluster_id.as_ref().filter(|other| *other != id) {
+fn refusal_for_server(id: &str, state: &K3sStateOnServer) -> Option<K3sStartRefusal> {
+    if let Some(other_id) = state.cluster_id.as_ref().filter(|other_id| *other_id != id) {
         return Some(K3sStartRefusal::BelongsToOtherCluster {
-            name: contents.cluster_name.clone(),
-            id: other.clone(),
+            name: state.cluster_name.clone(),
+            id: other_id.clone(),
         });
     }
-    if let Some(foreign) = &contents.foreign_k3s_description {
-        return Some(K3sStartRefusal::K3sInstalledByOtherMeans(foreign.clone()));
+    if let Some(description) = &state.foreign_k3s_description {
+        return Some(K3sStartRefusal::K3sInstalledByOtherMeans(description.clone()));
     }
-    if let DatastoreState::NonEtcdDatastore(path) = &contents.datastore_state {
+    if let DatastoreState::NonEtcdDatastore(path) = &state.datastore_state {
         return Some(K3sStartRefusal::HasNonEtcdDatastore(path.clone()));
     }
-    if contents.cluster_id.is_none()
-        && matches!(
-            contents.datastore_state,
-            DatastoreState::EtcdData | DatastoreState::RemovedMemberData
-        )
-    {
+    if state.cluster_id.is_none() && state.datastore_state.has_etcd_data() {
         return Some(K3sStartRefusal::HasUnknownEtcdData);
     }
-    let unmounted = contents
+    if let Some(requirement) = &state.missing_nat_requirement {
+        return Some(K3sStartRefusal::MissingNatRequirement(requirement.clone()));
+    }
+    state
         .unmounted_mount_point
         .clone()
-        .map(K3sStartRefusal::DataDiskUnmounted);
-    contents
-        .missing_nat_requirement
-        .clone()
-        .map(K3sStartRefusal::MissingNatRequirement)
-        .or(unmounted)
+        .map(K3sStartRefusal::DataDiskUnmounted)
 }
 
 /// How k3s is to be started on a server.
@@ -278,62 +285,83 @@ pub(crate) enum StartDecision {
 /// Decides how k3s is started on the server `name`. It bootstraps the cluster only if all servers responded and none
 /// has data.
 pub(crate) fn decide_start(id: &str, name: &str, servers: &BTreeMap<String, ObservedServer>) -> StartDecision {
-    let own = match servers.get(name) {
-        Some(ObservedServer::Reachable(own)) => own,
-        Some(ObservedServer::Unreachable(why)) => {
-            return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::Unreachable(why.clone()));
+    let own_state = match servers.get(name) {
+        Some(ObservedServer::Reachable(own_state)) => own_state,
+        Some(ObservedServer::Unreachable(reason)) => {
+            return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::Unreachable(reason.clone()));
         }
         None => return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NoBootstrapPermit),
     };
-    if let Some(refusal) = refusal_for_server(id, own) {
+    if let Some(refusal) = refusal_for_server(id, own_state) {
         return StartDecision::Refuse(name.to_owned(), refusal);
     }
-    if own.cluster_id.is_none() {
+    if own_state.cluster_id.is_none() {
         return StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NotPreparedByClusterResource);
     }
-    if own.datastore_state == DatastoreState::EtcdData {
+    if own_state.datastore_state == DatastoreState::EtcdData {
         return StartDecision::ResumeWithData;
     }
-    let reached = || {
-        servers.iter().filter_map(|(other, observation)| match observation {
-            ObservedServer::Reachable(contents) if other != name => Some((other, contents)),
-            _ => None,
+
+    let with_data: Vec<String> = reachable_peers(name, servers)
+        .filter(|(_, state)| {
+            state.cluster_id.as_deref() == Some(id) && state.datastore_state == DatastoreState::EtcdData
         })
-    };
-    let ours = |contents: &K3sStateOnServer| contents.cluster_id.as_deref() == Some(id);
-    let with_data: Vec<String> = reached()
-        .filter(|(_, contents)| ours(contents) && contents.datastore_state == DatastoreState::EtcdData)
-        .map(|(other, _)| other.clone())
+        .map(|(peer, _)| peer.clone())
         .collect();
     if !with_data.is_empty() {
-        return match own.datastore_state {
+        return match own_state.datastore_state {
             DatastoreState::RemovedMemberData => StartDecision::MoveRemovedMemberDataAside,
             _ => StartDecision::JoinThrough(with_data),
         };
     }
-    for (other, observation) in servers {
+    decide_start_without_data(id, name, own_state, servers)
+}
+
+/// The reachable servers other than `name`.
+fn reachable_peers<'a>(
+    name: &str,
+    servers: &'a BTreeMap<String, ObservedServer>,
+) -> impl Iterator<Item = (&'a String, &'a K3sStateOnServer)> {
+    let peers = servers.iter().filter(move |(peer, _)| *peer != name);
+    peers.filter_map(|(peer, observation)| Some((peer, observation.state()?)))
+}
+
+/// Decides how k3s is started on the server `name` if no reachable server has the data of a member.
+fn decide_start_without_data(
+    id: &str,
+    name: &str,
+    own_state: &K3sStateOnServer,
+    servers: &BTreeMap<String, ObservedServer>,
+) -> StartDecision {
+    for (peer, observation) in servers {
         let refusal = match observation {
-            ObservedServer::Unreachable(why) => Some(K3sStartRefusal::Unreachable(why.clone())),
-            ObservedServer::Reachable(contents) => refusal_for_server(id, contents),
+            ObservedServer::Unreachable(reason) => Some(K3sStartRefusal::Unreachable(reason.clone())),
+            ObservedServer::Reachable(state) => refusal_for_server(id, state),
         };
         if let Some(refusal) = refusal {
-            return StartDecision::Refuse(other.clone(), refusal);
+            return StartDecision::Refuse(peer.clone(), refusal);
         }
     }
     // Where a member was removed there was a cluster, whatever became of the others.
-    let removed = |observation: &ObservedServer| matches!(observation, ObservedServer::Reachable(contents) if contents.datastore_state == DatastoreState::RemovedMemberData);
-    if let Some((other, _)) = servers.iter().find(|(_, observation)| removed(observation)) {
-        return StartDecision::Refuse(other.clone(), K3sStartRefusal::MemberRemovedAndNoOtherData);
+    let was_removed = |state: &K3sStateOnServer| state.datastore_state == DatastoreState::RemovedMemberData;
+    if let Some((peer, _)) = servers
+        .iter()
+        .find(|(_, observation)| observation.state().is_some_and(was_removed))
+    {
+        return StartDecision::Refuse(peer.clone(), K3sStartRefusal::MemberRemovedAndNoOtherData);
     }
-    if own.has_bootstrap_permit {
+
+    if own_state.has_bootstrap_permit {
         return StartDecision::BootstrapWithPermitFrom(name.to_owned());
     }
-    if let Some((other, _)) = reached().find(|(_, contents)| ours(contents) && contents.has_bootstrap_permit) {
-        return StartDecision::BootstrapWithPermitFrom(other.clone());
+    if let Some((peer, _)) = reachable_peers(name, servers)
+        .find(|(_, state)| state.cluster_id.as_deref() == Some(id) && state.has_bootstrap_permit)
+    {
+        return StartDecision::BootstrapWithPermitFrom(peer.clone());
     }
     // In a cluster that was bootstrapped, a k3s without data only tries to join.
-    match reached().find(|(_, contents)| contents.is_running && is_bootstrapped(servers) != Some(true)) {
-        Some((other, _)) => StartDecision::WaitForBootstrapBy(other.clone()),
+    match reachable_peers(name, servers).find(|(_, state)| state.is_running && is_bootstrapped(servers) != Some(true)) {
+        Some((peer, _)) => StartDecision::WaitForBootstrapBy(peer.clone()),
         None => StartDecision::Refuse(name.to_owned(), K3sStartRefusal::NoBootstrapPermit),
     }
 }
@@ -352,7 +380,7 @@ pub enum OtherServerState {
 /// be started too, only the last one waits. `servers` counts all servers of the cluster, and `others` has the reachable
 /// ones.
 pub(crate) fn start_completes_quorum(servers: usize, others: &[OtherServerState]) -> bool {
-    others.iter().all(|one| *one == OtherServerState::Running) && others.len() + 1 >= quorum(servers)
+    others.iter().all(|state| *state == OtherServerState::Running) && others.len() + 1 >= quorum(servers)
 }
 
 /// The reasons for refusing to change a server that apply only to k3s.

@@ -32,63 +32,63 @@ impl LeaderPreference {
     /// Chooses the next leader and returns its ID. Among the candidates that have caught up, a preferred server wins,
     /// and then the one that is nearest to a majority.
     pub fn choose_successor(&self, mut candidates: Vec<LeaderCandidate<'_>>) -> Option<u64> {
-        let most = candidates.iter().map(|one| one.applied_index).max()?;
-        candidates.retain(|one| most - one.applied_index <= MAX_SUCCESSOR_LAG_ENTRIES);
-        let distance = |one: &LeaderCandidate<'_>| self.round_trip_to_majority_ms.get(one.server);
+        let newest_index = candidates.iter().map(|candidate| candidate.applied_index).max()?;
+        candidates.retain(|candidate| newest_index - candidate.applied_index <= MAX_SUCCESSOR_LAG_ENTRIES);
+        let distance = |candidate: &LeaderCandidate<'_>| self.round_trip_to_majority_ms.get(candidate.server);
         // A server that was not measured may be the nearest or the farthest.
-        let are_measured = candidates.iter().all(|one| distance(one).is_some());
-        let best = candidates.iter().max_by_key(|one| {
-            let nearness = Reverse(distance(one).filter(|_| are_measured));
+        let are_measured = candidates.iter().all(|candidate| distance(candidate).is_some());
+        let best = candidates.iter().max_by_key(|candidate| {
+            let nearness = Reverse(distance(candidate).filter(|_| are_measured));
             (
-                self.preferred_servers.contains(one.server),
+                self.preferred_servers.contains(candidate.server),
                 nearness,
-                one.applied_index,
-                one.id,
+                candidate.applied_index,
+                candidate.id,
             )
         });
-        best.map(|one| one.id)
+        best.map(|candidate| candidate.id)
     }
 
     /// The round trips of `leader` and `other` to a majority in ms, if `other` would be a much faster leader and the
     /// user should be warned.
     pub fn round_trips_if_other_leads_faster(&self, leader: &str, other: &str) -> Option<(u32, u32)> {
-        let far = *self.round_trip_to_majority_ms.get(leader)?;
-        let near = *self.round_trip_to_majority_ms.get(other)?;
-        ((self.is_indifferent() || !self.preferred_servers.contains(leader))
-            && is_much_slower(far, near)
-            && self.is_allowed_and_fast_leader(other))
-        .then_some((far, near))
+        let leader_ms = *self.round_trip_to_majority_ms.get(leader)?;
+        let other_ms = *self.round_trip_to_majority_ms.get(other)?;
+        let may_move = self.is_indifferent() || !self.preferred_servers.contains(leader);
+        let is_better = is_much_slower(leader_ms, other_ms) && self.is_allowed_and_fast_leader(other);
+        (may_move && is_better).then_some((leader_ms, other_ms))
     }
 
     /// Whether `leader_networks` is unset, or has all measured servers.
     pub fn is_indifferent(&self) -> bool {
-        let mut measured = self.round_trip_to_majority_ms.keys();
-        self.preferred_servers.is_empty() || measured.all(|server| self.preferred_servers.contains(server))
+        let mut measured_servers = self.round_trip_to_majority_ms.keys();
+        self.preferred_servers.is_empty() || measured_servers.all(|server| self.preferred_servers.contains(server))
     }
 
     /// Whether `leader_networks` lets this server lead, and no other permitted server would be a much faster leader.
     pub fn is_allowed_and_fast_leader(&self, server: &str) -> bool {
         let may_lead = |name: &str| self.preferred_servers.is_empty() || self.preferred_servers.contains(name);
         let mut rivals = self.round_trip_to_majority_ms.iter().filter(|(name, _)| may_lead(name));
-        let own = self.round_trip_to_majority_ms.get(server).filter(|_| may_lead(server));
-        own.is_some_and(|own| !rivals.any(|(_, other)| is_much_slower(*own, *other)))
+        let own_ms = self.round_trip_to_majority_ms.get(server);
+        may_lead(server) && own_ms.is_some_and(|own_ms| !rivals.any(|(_, rival_ms)| is_much_slower(*own_ms, *rival_ms)))
     }
 }
 
-fn is_much_slower(ms: u32, other: u32) -> bool {
-    ms / 2 >= other && ms - other >= MIN_LATENCY_GAIN_TO_MOVE_LEADER_MS
+fn is_much_slower(ms: u32, other_ms: u32) -> bool {
+    ms / 2 >= other_ms && ms - other_ms >= MIN_LATENCY_GAIN_TO_MOVE_LEADER_MS
 }
 
 /// A voter's round trip to a majority, from its round trips to the other voters.
 pub fn round_trip_to_majority(voters: usize, mut round_trips: Vec<u32>) -> Option<u32> {
     round_trips.sort_unstable();
-    round_trips.get(quorum(voters).checked_sub(2)?).copied()
+    let peers_needed = quorum(voters) - 1;
+    round_trips.get(peers_needed.checked_sub(1)?).copied()
 }
 
-/// Whether every quorum includes at least one of a group of `some` voters. No failure of servers then leaves a quorum
-/// without one of them, but a partition can still keep a client from that one.
-pub fn group_overlaps_every_quorum(some: usize, voters: usize) -> bool {
-    some + quorum(voters) > voters
+/// Whether every quorum includes at least one of a group of `group_size` voters. No failure of servers then leaves a
+/// quorum without one of them, but a partition can still keep a client from that one.
+pub fn group_overlaps_every_quorum(group_size: usize, voters: usize) -> bool {
+    group_size + quorum(voters) > voters
 }
 
 #[cfg(test)]

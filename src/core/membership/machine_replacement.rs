@@ -45,46 +45,49 @@ pub struct MachineReplacementQuorumRisk {
 /// servers of the state.
 pub fn find_quorum_risk(
     machines: &BTreeMap<String, MachinePlan>,
-    absent: &UnavailableServers,
+    unavailable: &UnavailableServers,
 ) -> Option<MachineReplacementQuorumRisk> {
     let mut replaced_servers = Vec::new();
-    let mut others = Vec::new();
-    let mut certain = 0;
+    let mut unavailable_servers = Vec::new();
+    let mut certain_losses = 0;
     for (name, machine) in machines {
-        let empty = absent.without_data.contains(name);
-        let down = absent.with_member_down.contains(name);
-        certain += usize::from(empty || down || *machine == MachinePlan::Replaced);
+        let has_no_data = unavailable.without_data.contains(name);
+        let is_down = unavailable.with_member_down.contains(name);
+        certain_losses += usize::from(has_no_data || is_down || *machine == MachinePlan::Replaced);
         match machine {
             // A machine without data takes no vote with it.
-            MachinePlan::Replaced | MachinePlan::MayBeReplaced if !empty => replaced_servers.push(name.clone()),
-            MachinePlan::Stays if !empty && !down && !absent.unreachable.contains(name) => {}
-            _ => others.push(name.clone()),
+            MachinePlan::Replaced | MachinePlan::MayBeReplaced if !has_no_data => replaced_servers.push(name.clone()),
+            MachinePlan::Stays if !has_no_data && !is_down && !unavailable.unreachable.contains(name) => {}
+            _ => unavailable_servers.push(name.clone()),
         }
     }
-    let spare = machines.len().saturating_sub(quorum(machines.len()));
+
+    let tolerated_losses = machines.len().saturating_sub(quorum(machines.len()));
+    if replaced_servers.is_empty() || replaced_servers.len() + unavailable_servers.len() <= tolerated_losses {
+        return None;
+    }
+
     // Replacing the machine of a broken member is its repair.
-    let is_repair = replaced_servers.len() <= spare.max(1)
+    let is_repair = replaced_servers.len() <= tolerated_losses.max(1)
         && replaced_servers
             .iter()
-            .all(|name| absent.with_member_down.contains(name));
-    let named = !is_repair
+            .all(|name| unavailable.with_member_down.contains(name));
+    let has_certain_replacement = !is_repair
         && replaced_servers
             .iter()
             .any(|name| machines[name] == MachinePlan::Replaced);
-    let servers_with_member_down = others
+    let servers_with_member_down = unavailable_servers
         .iter()
-        .filter(|name| absent.with_member_down.contains(*name))
+        .filter(|name| unavailable.with_member_down.contains(*name))
         .cloned()
         .collect();
-    (!replaced_servers.is_empty() && replaced_servers.len() + others.len() > spare).then_some(
-        MachineReplacementQuorumRisk {
-            replaced_servers,
-            unavailable_servers: others,
-            servers_with_member_down,
-            server_count: machines.len(),
-            quorum_loss_is_certain: named && certain > spare,
-        },
-    )
+    Some(MachineReplacementQuorumRisk {
+        replaced_servers,
+        unavailable_servers,
+        servers_with_member_down,
+        server_count: machines.len(),
+        quorum_loss_is_certain: has_certain_replacement && certain_losses > tolerated_losses,
+    })
 }
 
 /// The counts of a cluster's voters, for a change that gives servers the addresses of empty machines.

@@ -108,53 +108,56 @@ fn has_defragment_snapshot_bug(version: (u64, u64, u64)) -> bool {
     }
 }
 
-/// Decides which member is defragmented next: one of the `desired` that is not `done`, in the order of their names,
-/// with the leader last. A member serves no requests during its defragmentation, so the others must be a quorum, as for
-/// a restart. `moved`: moving the leadership was already tried.
+/// Decides which member is defragmented next: one of the `servers` that is not in `done_ids`, in the order of their
+/// names, with the leader last. A member serves no requests during its defragmentation, so the others must be a quorum,
+/// as for a restart. The leadership is moved at most once.
 pub(crate) fn next_defragment_step(
     members: &[SurveyedMember],
     leader: u64,
-    desired: &BTreeSet<String>,
-    done: &BTreeSet<u64>,
-    moved: bool,
+    servers: &BTreeSet<String>,
+    done_ids: &BTreeSet<u64>,
+    leader_move_was_tried: bool,
 ) -> DefragmentStep {
-    let mut left: Vec<&SurveyedMember> = members
+    let mut pending: Vec<&SurveyedMember> = members
         .iter()
-        .filter(|one| desired.contains(&one.name) && !done.contains(&one.id))
+        .filter(|member| servers.contains(&member.name) && !done_ids.contains(&member.id))
         .collect();
-    left.sort_by_key(|one| (one.id == leader, one.name.clone()));
-    let Some(next) = left.first() else {
+    pending.sort_by_key(|member| (member.id == leader, member.name.clone()));
+    let Some(next) = pending.first() else {
         return DefragmentStep::Done;
     };
-    let Some(report) = &next.status else {
+    let Some(status) = &next.status else {
         return DefragmentStep::Refuse(DefragmentRefusal::Unresponsive(next.name.clone()));
     };
-    let others = || members.iter().filter(|one| one.is_voter && one.id != next.id);
-    let healthy_other_voters = others().filter(|one| one.status.is_some()).count();
-    if next.is_voter && !may_take_one_voter_offline(others().count() + 1, healthy_other_voters) {
+
+    let other_voters = || members.iter().filter(|member| member.is_voter && member.id != next.id);
+    let healthy_other_voters = other_voters().filter(|member| member.status.is_some()).count();
+    if next.is_voter && !may_take_one_voter_offline(other_voters().count() + 1, healthy_other_voters) {
         return DefragmentStep::Refuse(DefragmentRefusal::WouldLoseQuorum {
             server: next.name.clone(),
-            voters: others().count() + 1,
+            voters: other_voters().count() + 1,
             healthy_other_voters,
-            unhealthy_voters: others()
-                .filter(|one| one.status.is_none())
-                .map(|one| one.name.clone())
+            unhealthy_voters: other_voters()
+                .filter(|member| member.status.is_none())
+                .map(|member| member.name.clone())
                 .collect(),
         });
     }
-    let committed = members
+
+    let committed_index = members
         .iter()
-        .filter_map(|one| Some(one.status.as_ref()?.committed_index))
+        .filter_map(|member| Some(member.status.as_ref()?.committed_index))
         .max();
-    let behind = committed.unwrap_or_default().saturating_sub(report.applied_index);
-    if behind > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(report.version) {
+    let lag_entries = committed_index.unwrap_or_default().saturating_sub(status.applied_index);
+    if lag_entries > SNAPSHOT_CATCH_UP_ENTRIES && has_defragment_snapshot_bug(status.version) {
         return DefragmentStep::Refuse(DefragmentRefusal::MayBeReceivingSnapshot {
             server: next.name.clone(),
-            lag_entries: behind,
-            version: report.version,
+            lag_entries,
+            version: status.version,
         });
     }
-    if next.id == leader && healthy_other_voters > 0 && !moved {
+
+    if next.id == leader && healthy_other_voters > 0 && !leader_move_was_tried {
         return DefragmentStep::MoveLeader(leader);
     }
     DefragmentStep::Defragment(next.id)
@@ -162,10 +165,11 @@ pub(crate) fn next_defragment_step(
 
 /// Removes from `members` the followers that a peer has `lost` its connection to, if another healthy follower can lead.
 pub fn exclude_disconnected_followers(members: &mut Vec<SurveyedMember>, leader: u64, lost: &BTreeSet<u64>) {
-    let is_fit =
-        |one: &SurveyedMember| one.is_voter && one.id != leader && one.status.is_some() && !lost.contains(&one.id);
-    if members.iter().any(is_fit) {
-        members.retain(is_fit);
+    let can_lead = |member: &SurveyedMember| {
+        member.is_voter && member.id != leader && member.status.is_some() && !lost.contains(&member.id)
+    };
+    if members.iter().any(can_lead) {
+        members.retain(can_lead);
     }
 }
 
@@ -178,33 +182,34 @@ pub fn exclude_disconnected_followers(members: &mut Vec<SurveyedMember>, leader:
 pub fn choose_next_leader(
     members: &[SurveyedMember],
     leader: u64,
-    desired: Option<&str>,
+    requested_server: Option<&str>,
     preference: &LeaderPreference,
 ) -> Result<Option<u64>, String> {
-    if let Some(name) = desired {
-        let Some(one) = members.iter().find(|one| one.name == name) else {
+    if let Some(name) = requested_server {
+        let Some(member) = members.iter().find(|member| member.name == name) else {
             return Err(format!(
                 "server {name} has no member in the member list. Name a server that has a voting member"
             ));
         };
-        return match one {
-            one if one.id == leader => Ok(None),
-            one if !one.is_voter => Err(format!(
+        return match member {
+            member if member.id == leader => Ok(None),
+            member if !member.is_voter => Err(format!(
                 "the member on {name} is a learner: it has no vote, so it cannot become the leader. Name a server that has a voting member"
             )),
-            one if one.status.is_none() => Err(DefragmentRefusal::Unresponsive(name.to_owned()).to_string()),
-            one => Ok(Some(one.id)),
+            member if member.status.is_none() => Err(DefragmentRefusal::Unresponsive(name.to_owned()).to_string()),
+            member => Ok(Some(member.id)),
         };
     }
-    let fit = members.iter().filter(|one| one.is_voter && one.id != leader);
-    let fit = fit.filter_map(|one| {
+
+    let candidates = members.iter().filter(|member| member.is_voter && member.id != leader);
+    let candidates = candidates.filter_map(|member| {
         Some(LeaderCandidate {
-            id: one.id,
-            server: &one.name,
-            applied_index: one.status.as_ref()?.applied_index,
+            id: member.id,
+            server: &member.name,
+            applied_index: member.status.as_ref()?.applied_index,
         })
     });
-    match preference.choose_successor(fit.collect()) {
+    match preference.choose_successor(candidates.collect()) {
         Some(id) => Ok(Some(id)),
         None => Err("no voting member other than the leader answers, so no member can take over the leadership. Bring the other members back, and run this \
             action again".to_owned()),
@@ -256,24 +261,30 @@ pub fn check_db_is_below_quota(name: &str, size: u64, quota: u64) -> Result<(), 
 /// (`etcdserver/corrupt.go`, etcd 3.5 and later).
 pub const CORRUPT_ALARM_UNKNOWN_MEMBER_ID: u64 = 0;
 
-/// The listed members with a CORRUPT alarm that keep `own` from being restarted, removed or added. The result is empty
-/// if `own` is corrupt itself, since its replacement fetches the data of the others. If it is
+/// The listed members with a CORRUPT alarm that keep `own_id` from being restarted, removed or added. The result is
+/// empty if `own_id` is corrupt itself, since its replacement fetches the data of the others. If it is
 /// [`CORRUPT_ALARM_UNKNOWN_MEMBER_ID`], no member may be disturbed: any of them may have the only correct data.
 #[must_use]
-pub fn corrupt_members_blocking_change(corrupt: &[u64], listed: &[u64], own: Option<u64>) -> Vec<u64> {
-    if corrupt.contains(&CORRUPT_ALARM_UNKNOWN_MEMBER_ID) {
+pub fn corrupt_members_blocking_change(corrupt_ids: &[u64], listed_ids: &[u64], own_id: Option<u64>) -> Vec<u64> {
+    if corrupt_ids.contains(&CORRUPT_ALARM_UNKNOWN_MEMBER_ID) {
         return vec![CORRUPT_ALARM_UNKNOWN_MEMBER_ID];
     }
-    if own.is_some_and(|own| corrupt.contains(&own)) {
+    if own_id.is_some_and(|own_id| corrupt_ids.contains(&own_id)) {
         return Vec::new();
     }
-    corrupt.iter().copied().filter(|id| listed.contains(id)).collect()
+    corrupt_ids
+        .iter()
+        .copied()
+        .filter(|id| listed_ids.contains(id))
+        .collect()
 }
 
 /// The free bytes that a defragmentation needs. etcd writes a copy of all that is in use, and may need a new file of 64
 /// MB for its log meanwhile.
 pub fn free_bytes_to_defragment(in_use: u64) -> u64 {
-    in_use.saturating_add(in_use / 10).saturating_add(64_000_000)
+    const WAL_FILE_BYTES: u64 = 64_000_000;
+    let margin = in_use / 10;
+    in_use.saturating_add(margin).saturating_add(WAL_FILE_BYTES)
 }
 
 #[cfg(test)]

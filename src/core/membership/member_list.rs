@@ -44,24 +44,27 @@ pub struct MemberList {
 
 impl MemberList {
     pub fn contains_id(&self, id: u64) -> bool {
-        self.entries.iter().any(|one| one.id == id)
+        self.entries.iter().any(|entry| entry.id == id)
     }
 
     pub fn voter_count(&self) -> usize {
-        self.entries.iter().filter(|one| one.is_voter).count()
+        self.entries.iter().filter(|entry| entry.is_voter).count()
     }
 
     pub fn member_id_on_server(&self, server: &str) -> Option<u64> {
-        let found = self.entries.iter().rfind(|one| one.server.as_deref() == Some(server));
-        found.map(|one| one.id)
+        let member = self
+            .entries
+            .iter()
+            .rfind(|entry| entry.server.as_deref() == Some(server));
+        member.map(|entry| entry.id)
     }
 
     pub fn own_entry(&self) -> Option<&MemberListEntry> {
-        self.entries.iter().find(|one| Some(one.id) == self.own_id)
+        self.entries.iter().find(|entry| Some(entry.id) == self.own_id)
     }
 
     pub(crate) fn other_entries(&self) -> impl Iterator<Item = &MemberListEntry> {
-        self.entries.iter().filter(|one| Some(one.id) != self.own_id)
+        self.entries.iter().filter(|entry| Some(entry.id) != self.own_id)
     }
 
     pub fn own_member_is_leader(&self) -> bool {
@@ -72,14 +75,15 @@ impl MemberList {
     pub(crate) fn abandoned_initial_voter(&self) -> Option<&MemberListEntry> {
         self.entries
             .iter()
-            .find(|one| one.is_voter && one.never_started_and_server_removed())
+            .find(|entry| entry.is_voter && entry.never_started_and_server_removed())
     }
 
     /// Another server's learner, which keeps the next learner from being added. An interrupted run must have left it,
     /// since only the holder of the lock changes members.
     pub(crate) fn learner_of_other_server(&self) -> Option<&MemberListEntry> {
-        self.other_entries()
-            .find(|one| !one.is_voter && (one.server_is_in_terraform_state || one.never_started_and_server_removed()))
+        self.other_entries().find(|entry| {
+            !entry.is_voter && (entry.server_is_in_terraform_state || entry.never_started_and_server_removed())
+        })
     }
 
     /// The member that a run removes because it never voted: an abandoned initial member, or else another server's
@@ -93,8 +97,8 @@ impl MemberList {
         let healthy = self
             .entries
             .iter()
-            .filter(|one| one.is_healthy && one.server_is_in_terraform_state);
-        healthy.filter_map(|one| one.server.clone()).collect()
+            .filter(|entry| entry.is_healthy && entry.server_is_in_terraform_state);
+        healthy.filter_map(|entry| entry.server.clone()).collect()
     }
 
     /// The servers and IDs of the healthy voters.
@@ -105,10 +109,12 @@ impl MemberList {
 
     /// A cut pair that keeps this healthy voter from pausing or leaving, because no other voter reaches all that stay.
     pub fn pair_bridged_by(&self, id: Option<u64>) -> Option<CutPair> {
-        self.healthy_voters().find(|(_, voter)| Some(*voter) == id)?;
-        let staying = self.healthy_voters().filter(|(_, voter)| Some(*voter) != id);
+        if !self.healthy_voters().any(|(_, voter)| Some(voter) == id) {
+            return None;
+        }
+        let other_voters = self.healthy_voters().filter(|(_, voter)| Some(*voter) != id);
         self.cuts
-            .needs_bridge(&staying.map(|(server, _)| server).collect::<Vec<_>>())
+            .needs_bridge(&other_voters.map(|(server, _)| server).collect::<Vec<_>>())
     }
 
     /// The healthy voters that would have no leader if the member on `server` led.
@@ -119,82 +125,85 @@ impl MemberList {
 
     /// The healthy followers that reach the most healthy voters, and then the most other members.
     pub fn best_connected_followers(&self) -> BTreeSet<u64> {
-        let missed = |server: &str| {
+        let missed_counts = |server: &str| {
             (
                 self.stranded_under(server).len(),
                 self.cuts.pairs().filter(|(from, _)| *from == server).count(),
             )
         };
         let followers = || self.healthy_voters().filter(|(_, id)| Some(*id) != self.leader_id);
-        let fewest = followers().map(|(server, _)| missed(server)).min();
+        let fewest = followers().map(|(server, _)| missed_counts(server)).min();
         followers()
-            .filter(|(server, _)| Some(missed(server)) == fewest)
+            .filter(|(server, _)| Some(missed_counts(server)) == fewest)
             .map(|(_, id)| id)
             .collect()
     }
 
     /// The servers whose members are listed and not healthy.
     pub(crate) fn unhealthy_servers(&self) -> Vec<String> {
-        let unhealthy = self.entries.iter().filter(|one| !one.is_healthy);
-        unhealthy.filter_map(|one| one.server.clone()).collect()
+        let unhealthy = self.entries.iter().filter(|entry| !entry.is_healthy);
+        unhealthy.filter_map(|entry| entry.server.clone()).collect()
     }
 
     /// The oldest and the newest minor version among the other members that respond.
     pub(crate) fn other_members_minor_version_range(&self) -> Option<(u64, u64)> {
         let minors = || {
             self.other_entries()
-                .filter(|one| one.is_healthy)
-                .filter_map(|one| one.minor_version)
+                .filter(|entry| entry.is_healthy)
+                .filter_map(|entry| entry.minor_version)
         };
         Some((minors().min()?, minors().max()?))
     }
 
-    /// Summarizes the list for the next step of the member that is being changed. `data` is the member ID in its data,
-    /// if that was read: a restored backup can bring back the data of a removed member, while the list has the member
-    /// that replaced it.
+    /// Summarizes the list for the next step of the member that is being changed. `id_in_data` is the member ID in its
+    /// data, if that was read: a restored backup can bring back the data of a removed member, while the list has the
+    /// member that replaced it.
     pub(crate) fn to_cluster_with_leader(
         &self,
         own_listed_peer_urls: ListedPeerUrls,
-        data: Option<u64>,
+        id_in_data: Option<u64>,
     ) -> ClusterWithLeader {
-        let others = || self.other_entries().filter(|one| one.is_voter);
-        let removed = data.is_some_and(|id| !self.contains_id(id));
+        let other_voters = || self.other_entries().filter(|entry| entry.is_voter);
+        let is_removed = id_in_data.is_some_and(|id| !self.contains_id(id));
         ClusterWithLeader {
-            own_member_list_status: match self.own_entry().filter(|_| !removed) {
+            own_member_list_status: match self.own_entry().filter(|_| !is_removed) {
                 None => MemberListStatus::NotListed,
-                Some(own) if !own.has_started => MemberListStatus::AddedButNeverStarted,
-                Some(own) if !own.is_voter => MemberListStatus::Learner,
+                Some(own_entry) if !own_entry.has_started => MemberListStatus::AddedButNeverStarted,
+                Some(own_entry) if !own_entry.is_voter => MemberListStatus::Learner,
                 Some(_) => MemberListStatus::Voter,
             },
-            other_voters: others().count(),
-            healthy_other_voters: others().filter(|one| one.is_healthy).count(),
+            other_voters: other_voters().count(),
+            healthy_other_voters: other_voters().filter(|entry| entry.is_healthy).count(),
             this_member_leads: self.own_member_is_leader(),
             other_members_minor_version_range: self.other_members_minor_version_range(),
-            other_learner_state: self.learner_of_other_server().map(|one| match one.is_healthy {
-                true => OtherLearnerState::Healthy,
-                false => OtherLearnerState::Down,
+            other_learner_state: self.learner_of_other_server().map(|entry| {
+                if entry.is_healthy {
+                    OtherLearnerState::Healthy
+                } else {
+                    OtherLearnerState::Down
+                }
             }),
             has_abandoned_initial_voter: self.abandoned_initial_voter().is_some(),
-            manually_added_unstarted_voter_id: others()
-                .find(|one| !one.has_started && one.server.is_none())
-                .map(|one| one.id),
+            manually_added_unstarted_voter_id: other_voters()
+                .find(|entry| !entry.has_started && entry.server.is_none())
+                .map(|entry| entry.id),
             no_peer_has_stable_name_url: self.other_entries().next().is_some()
                 && self
                     .other_entries()
-                    .all(|one| one.server.is_none() || one.has_peer_url_without_stable_name),
+                    .all(|entry| entry.server.is_none() || entry.has_peer_url_without_stable_name),
             own_listed_peer_urls,
         }
     }
 
     /// The members, in the form that the decision on a member's removal takes.
     pub fn to_members_for_leave_decision(&self) -> Vec<ListedMember> {
-        let peer = |one: &MemberListEntry| ListedMember {
-            name: one.server.clone().unwrap_or_else(|| format!("{:x}", one.id)),
-            is_voter: one.is_voter,
-            is_healthy: one.is_healthy,
-            is_abandoned_initial_member: one.never_started_and_server_removed(),
+        let to_member = |entry: &MemberListEntry| ListedMember {
+            name: entry.server.clone().unwrap_or_else(|| format!("{:x}", entry.id)),
+            is_voter: entry.is_voter,
+            is_healthy: entry.is_healthy,
+            is_abandoned_initial_member: entry.never_started_and_server_removed(),
         };
-        self.entries.iter().map(peer).collect()
+        self.entries.iter().map(to_member).collect()
     }
 }
 

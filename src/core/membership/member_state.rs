@@ -101,11 +101,11 @@ impl ServersWithOtherClusterToken {
             .iter()
             .filter(|(_, member_state)| matches!(member_state, MemberState::BelongsToOtherCluster(_)));
         let servers: Vec<String> = others.map(|(name, _)| name.clone()).collect();
-        let is_own = |member_state: &MemberState| {
+        let has_our_member = |member_state: &MemberState| {
             member_state.has_data_to_vote_with() || member_state.start_failed_on_corrupt_files()
         };
         Self {
-            no_member_of_this_cluster_is_left: !servers.is_empty() && !member_states.values().any(is_own),
+            no_member_of_this_cluster_is_left: !servers.is_empty() && !member_states.values().any(has_our_member),
             servers,
         }
     }
@@ -117,7 +117,7 @@ impl fmt::Display for StartFailure {
         match self {
             Self::DataDamaged(damage) => damage.fmt(f),
             Self::DiskFull => f.write_str("Its disk is full."),
-            Self::DataDiskUnmounted(point) => write!(f, "Nothing is mounted at {point}."),
+            Self::DataDiskUnmounted(mount_point) => write!(f, "Nothing is mounted at {mount_point}."),
             Self::KilledBySignal(9) => f.write_str(
                 "Its process was killed by signal 9 (KILL). Usually that is the kernel's OOM killer, when memory runs out: see `dmesg | grep -i oom`.",
             ),

@@ -89,11 +89,11 @@ pub struct ObservedVoterCounts {
 impl ObservedVoterCounts {
     /// Whether the voters have a quorum; `None` if the unreachable voters may form one, or complete it.
     pub fn have_quorum(&self) -> Option<bool> {
-        let needed = quorum(self.total);
-        if self.healthy >= needed {
+        let quorum_size = quorum(self.total);
+        if self.healthy >= quorum_size {
             return Some(true);
         }
-        if self.healthy + self.unreachable < needed {
+        if self.healthy + self.unreachable < quorum_size {
             return Some(false);
         }
         // The others may have a quorum. A leader that lost its quorum steps down only after an election timeout.

@@ -34,26 +34,28 @@ pub enum OutdatedStateEvidence {
 /// Finds evidence on the reachable `servers` that the state is older than the cluster. If one server agrees with the
 /// state, the differences of the others count as drift instead.
 pub fn find_outdated_state_evidence(
-    known: &TokensAndCasInStateOrConfig,
+    expected: &TokensAndCasInStateOrConfig,
     servers: &BTreeMap<String, ServerTokenAndCas>,
 ) -> Option<OutdatedStateEvidence> {
-    let names = |has: &dyn Fn(&ServerTokenAndCas) -> bool| -> Vec<String> {
-        let having = servers.iter().filter(|(_, shown)| has(shown));
-        having.map(|(name, _)| name.clone()).collect()
+    let servers_where = |predicate: &dyn Fn(&ServerTokenAndCas) -> bool| -> Vec<String> {
+        let matches = servers.iter().filter(|(_, server)| predicate(server));
+        matches.map(|(name, _)| name.clone()).collect()
     };
-    let tokens: BTreeSet<&String> = servers.values().filter_map(|shown| shown.token.as_ref()).collect();
-    if tokens.len() == 1 && tokens.iter().all(|token| !known.tokens.contains(*token)) {
-        return Some(OutdatedStateEvidence::ServersWithUnknownToken(names(&|shown| {
-            shown.token.is_some()
-        })));
+    let tokens: BTreeSet<&String> = servers.values().filter_map(|server| server.token.as_ref()).collect();
+    if tokens.len() == 1 && tokens.iter().all(|token| !expected.tokens.contains(*token)) {
+        return Some(OutdatedStateEvidence::ServersWithUnknownToken(servers_where(
+            &|server| server.token.is_some(),
+        )));
     }
+
+    // The peer CAs, and then the client CAs.
     (0..2).find_map(|kind| {
-        let trusting = names(&|shown| !shown.trusted_peer_and_client_cas[kind].is_empty());
+        let servers_with_cas = servers_where(&|server| !server.trusted_peer_and_client_cas[kind].is_empty());
         let is_unknown = servers
             .values()
-            .all(|shown| shown.trusted_peer_and_client_cas[kind].is_disjoint(&known.cas));
-        (is_unknown && !trusting.is_empty() && !known.cas.is_empty())
-            .then_some(OutdatedStateEvidence::ServersWithOnlyUnknownCas(trusting))
+            .all(|server| server.trusted_peer_and_client_cas[kind].is_disjoint(&expected.cas));
+        (is_unknown && !servers_with_cas.is_empty() && !expected.cas.is_empty())
+            .then_some(OutdatedStateEvidence::ServersWithOnlyUnknownCas(servers_with_cas))
     })
 }
 
@@ -63,7 +65,7 @@ pub fn keeps_unknown_servers_hosts_entry(server: &str, list: Option<&MemberList>
     list.is_none_or(|list| {
         list.entries
             .iter()
-            .any(|one| one.is_voter && one.has_started && one.server.as_deref() == Some(server))
+            .any(|entry| entry.is_voter && entry.has_started && entry.server.as_deref() == Some(server))
     })
 }
 

@@ -19,9 +19,9 @@ pub struct NewPeerAddressTest {
 /// count against the change.
 pub fn report_unreachable_new_addresses(paths: &[NewPeerAddressTest]) -> PreflightReport {
     let pairs = paths.iter().map(|path| path.dial_test.clone());
-    let failed = pairs.filter(|pair| !matches!(pair.outcome, DialOutcome::Open(_) | DialOutcome::NotTested(_)));
+    let failed_pairs = pairs.filter(|pair| !matches!(pair.outcome, DialOutcome::Open(_) | DialOutcome::NotTested(_)));
     evaluate_checks(&PreflightMeasurements {
-        pairs: failed.collect(),
+        pairs: failed_pairs.collect(),
         ..PreflightMeasurements::default()
     })
 }
@@ -30,7 +30,7 @@ pub fn report_unreachable_new_addresses(paths: &[NewPeerAddressTest]) -> Preflig
 /// it restarts, and reaches all others. Of two, the first to restart would not reach the second, and no restart follows
 /// one that can't be verified.
 pub(crate) fn servers_that_must_listen_first(paths: &[NewPeerAddressTest]) -> BTreeSet<String> {
-    let late = paths.iter().filter(|path| path.target_listens_only_after_restart);
-    let late: BTreeSet<String> = late.map(|path| path.dial_test.to.clone()).collect();
-    if late.len() > 1 { late } else { BTreeSet::new() }
+    let servers = paths.iter().filter(|path| path.target_listens_only_after_restart);
+    let servers: BTreeSet<String> = servers.map(|path| path.dial_test.to.clone()).collect();
+    if servers.len() > 1 { servers } else { BTreeSet::new() }
 }

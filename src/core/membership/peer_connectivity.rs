@@ -8,24 +8,27 @@ pub type ConnectedPeers = BTreeSet<String>;
 
 /// Replaces the IDs of each member's connected peers with their names. An ID without a name is left out.
 pub fn connected_peers_by_name(
-    active: &BTreeMap<String, BTreeSet<u64>>,
+    peer_ids: &BTreeMap<String, BTreeSet<u64>>,
     names: &BTreeMap<u64, String>,
 ) -> BTreeMap<String, ConnectedPeers> {
-    let named = |ids: &BTreeSet<u64>| ids.iter().filter_map(|id| names.get(id).cloned()).collect();
-    active.iter().map(|(from, ids)| (from.clone(), named(ids))).collect()
+    let to_names = |ids: &BTreeSet<u64>| ids.iter().filter_map(|id| names.get(id).cloned()).collect();
+    peer_ids
+        .iter()
+        .map(|(from, ids)| (from.clone(), to_names(ids)))
+        .collect()
 }
 
 /// The directed pairs (from, to) among `members` that are not connected. A member that could not be queried, and so has
 /// no entry in the map, counts as reaching no peer.
-pub fn disconnected_pairs(members: &[String], observation: &BTreeMap<String, ConnectedPeers>) -> Vec<(String, String)> {
+pub fn disconnected_pairs(members: &[String], connections: &BTreeMap<String, ConnectedPeers>) -> Vec<(String, String)> {
     let no_peers = ConnectedPeers::new();
     members
         .iter()
         .flat_map(|from| {
-            let reached = observation.get(from).unwrap_or(&no_peers);
+            let peers = connections.get(from).unwrap_or(&no_peers);
             members
                 .iter()
-                .filter(move |to| *to != from && !reached.contains(*to))
+                .filter(move |to| *to != from && !peers.contains(*to))
                 .map(|to| (from.clone(), to.clone()))
         })
         .collect()
@@ -35,8 +38,8 @@ pub fn disconnected_pairs(members: &[String], observation: &BTreeMap<String, Con
 /// pending. If its name has a new address too, as behind a link, a peer that restarts can't dial it until then. The
 /// member's own change verifies those pairs.
 pub fn is_listed_at_old_peer_port(listed: &[String], desired: &str) -> bool {
-    let name = |url: &str| url.rsplit_once(':').map(|(name, _)| name.to_owned());
-    listed.iter().all(|url| url != desired) && listed.iter().any(|url| name(url) == name(desired))
+    let without_port = |url: &str| url.rsplit_once(':').map(|(without_port, _)| without_port.to_owned());
+    listed.iter().all(|url| url != desired) && listed.iter().any(|url| without_port(url) == without_port(desired))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// Whether a machine with this architecture, as `uname -m` prints it, is big-endian.
-pub fn is_big_endian(machine: &str) -> bool {
-    matches!(machine, "s390x" | "ppc64" | "mips" | "mips64")
+pub fn is_big_endian(arch: &str) -> bool {
+    matches!(arch, "s390x" | "ppc64" | "mips" | "mips64")
 }
 
 /// One open TCP connection, as one of its ends lists it.
@@ -30,15 +30,15 @@ impl Socket {
 }
 
 fn parse_socket_address(text: &str, big_endian: bool) -> Option<SocketAddr> {
-    if let Some(end) = parse_ss_address(text) {
-        return Some(end);
+    if let Some(socket_address) = parse_ss_address(text) {
+        return Some(socket_address);
     }
     let (address, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     let words: Option<Vec<[u8; 4]>> = (0..address.len())
         .step_by(8)
-        .map(|at| {
-            let word = u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?;
+        .map(|offset| {
+            let word = u32::from_str_radix(address.get(offset..offset + 8)?, 16).ok()?;
             Some(if big_endian {
                 word.to_be_bytes()
             } else {
@@ -48,7 +48,7 @@ fn parse_socket_address(text: &str, big_endian: bool) -> Option<SocketAddr> {
         .collect();
     let bytes = words?.concat();
     let address = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(four) => IpAddr::from(Ipv4Addr::from(four)),
+        Ok(octets) => IpAddr::from(Ipv4Addr::from(octets)),
         Err(_) => IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?)),
     };
     Some(SocketAddr::new(address.to_canonical(), port))

@@ -251,28 +251,29 @@ impl PreflightReport {
     }
 
     /// The codes of the issues of this severity.
-    pub fn codes_with_severity(&self, desired: Severity) -> BTreeSet<&'static str> {
-        self.issues_with_severity(desired).map(|note| note.code).collect()
+    pub fn codes_with_severity(&self, severity: Severity) -> BTreeSet<&'static str> {
+        self.issues_with_severity(severity).map(|issue| issue.code).collect()
     }
 
     /// The messages of the issues of this severity that are not in the table of failed pairs. An error begins with
     /// the name of its server.
-    pub fn text_messages_with_severity(&self, desired: Severity) -> impl Iterator<Item = &str> {
-        self.issues_with_severity(desired).filter_map(|note| match &note.body {
-            IssueBody::Text(text) => Some(text.as_str()),
-            IssueBody::TableRow(_) => None,
-        })
+    pub fn text_messages_with_severity(&self, severity: Severity) -> impl Iterator<Item = &str> {
+        self.issues_with_severity(severity)
+            .filter_map(|issue| match &issue.body {
+                IssueBody::Text(text) => Some(text.as_str()),
+                IssueBody::TableRow(_) => None,
+            })
     }
 
-    fn issues_with_severity(&self, desired: Severity) -> impl Iterator<Item = &PreflightIssue> {
-        self.issues.iter().filter(move |note| note.severity == desired)
+    fn issues_with_severity(&self, severity: Severity) -> impl Iterator<Item = &PreflightIssue> {
+        self.issues.iter().filter(move |issue| issue.severity == severity)
     }
 
     fn add_issue(&mut self, finding: impl Into<PreflightIssue>) {
-        let note = finding.into();
+        let issue = finding.into();
         // Several members may be reached by one link.
-        if !self.issues.contains(&note) {
-            self.issues.push(note);
+        if !self.issues.contains(&issue) {
+            self.issues.push(issue);
         }
     }
 }
@@ -290,20 +291,20 @@ pub fn evaluate_checks(measurements: &PreflightMeasurements) -> PreflightReport 
     };
     for pair in &measurements.pairs {
         for check in checks() {
-            if let CheckEvaluator::EachPair(judge) = check.evaluator {
-                judge(pair, &mut report);
+            if let CheckEvaluator::EachPair(evaluate) = check.evaluator {
+                evaluate(pair, &mut report);
             }
         }
     }
     for check in checks() {
         match check.evaluator {
             CheckEvaluator::EachPair(_) => {}
-            CheckEvaluator::EachServer(judge) => {
+            CheckEvaluator::EachServer(evaluate) => {
                 for (name, server) in &measurements.servers {
-                    judge(name, server, &mut report);
+                    evaluate(name, server, &mut report);
                 }
             }
-            CheckEvaluator::WholeCluster(judge) => judge(measurements, &mut report),
+            CheckEvaluator::WholeCluster(evaluate) => evaluate(measurements, &mut report),
         }
     }
     report

@@ -48,10 +48,11 @@ pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool
     if !machine.member_starts_at_boot {
         return Err(RebootRefusal::NotEnabledAtBoot);
     }
-    let shares: Vec<&str> = machine.other_workloads_on_machine.iter().map(String::as_str).collect();
-    match shares.is_empty() || allows_shared {
-        true => Ok(()),
-        false => Err(RebootRefusal::MachineRunsOtherWorkloads(shares.join(" and "))),
+    let workloads: Vec<&str> = machine.other_workloads_on_machine.iter().map(String::as_str).collect();
+    if workloads.is_empty() || allows_shared {
+        Ok(())
+    } else {
+        Err(RebootRefusal::MachineRunsOtherWorkloads(workloads.join(" and ")))
     }
 }
 
@@ -63,9 +64,10 @@ pub fn check_machine_may_reboot(machine: &MachineRebootInfo, allows_shared: bool
 /// If the others reach each other only through the server that is to reboot.
 pub fn check_is_not_only_ssh_relay(others: &[(&str, bool)]) -> Result<(), RebootRefusal> {
     let networks: BTreeSet<&str> = others.iter().map(|(network, _)| *network).collect();
-    match networks.len() > 1 && others.iter().all(|(_, outbound_only)| *outbound_only) {
-        true => Err(RebootRefusal::IsOnlySshRelay),
-        false => Ok(()),
+    if networks.len() > 1 && others.iter().all(|(_, outbound_only)| *outbound_only) {
+        Err(RebootRefusal::IsOnlySshRelay)
+    } else {
+        Ok(())
     }
 }
 

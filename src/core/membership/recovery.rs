@@ -132,10 +132,10 @@ impl fmt::Display for RecoveryRefusal {
                 "is named in `lost`, but the server responds. If the lost servers are back, remove `recovery` and put them back into `servers`. \
                  If only this server's data is gone, remove it from `lost` and keep it in `servers`: its member then joins again",
             ),
-            RecoveryRefusal::Unreachable(why) => write!(
+            RecoveryRefusal::Unreachable(reason) => write!(
                 f,
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
-                 server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {why}"
+                 server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {reason}"
             ),
             RecoveryRefusal::UnknownServerDeclaredLost => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
             RecoveryRefusal::VoterNotInStateResponds => f.write_str(
@@ -155,7 +155,7 @@ impl fmt::Display for RecoveryRefusal {
                  data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
             RecoveryRefusal::BelongsToOtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
-            RecoveryRefusal::MountPointInsideData(point) => write!(f, "can't have its data renamed: {}", mount_inside_data_dir::mount_inside_data_advice(point)),
+            RecoveryRefusal::MountPointInsideData(mount_point) => write!(f, "can't have its data renamed: {}", mount_inside_data_dir::mount_inside_data_advice(mount_point)),
             RecoveryRefusal::OldMachineStillHasMember => f.write_str(
                 "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
                  put the old addresses back. Then apply again",
@@ -213,51 +213,84 @@ pub(super) fn check_member_may_be_stopped<'a>(
     is_lost: bool,
     tokens: [&str; 2],
 ) -> Result<Option<&'a ServerStateForRecovery>, RecoveryRefusal> {
-    let contents = match observation {
+    let server = match observation {
         ObservedServer::Unreachable(_) if is_lost => return Ok(None),
-        ObservedServer::Unreachable(why) => return Err(RecoveryRefusal::Unreachable(why.clone())),
+        ObservedServer::Unreachable(reason) => return Err(RecoveryRefusal::Unreachable(reason.clone())),
         ObservedServer::RespondingVoterNotInState => return Err(RecoveryRefusal::VoterNotInStateResponds),
         ObservedServer::Reachable(_) if is_lost => return Err(RecoveryRefusal::ServerDeclaredLostResponds),
-        ObservedServer::Reachable(contents) if contents.adoption_is_unfinished => {
+        ObservedServer::Reachable(server) if server.adoption_is_unfinished => {
             return Err(RecoveryRefusal::AdoptionUnfinished);
         }
-        ObservedServer::Reachable(contents) => contents,
+        ObservedServer::Reachable(server) => server,
     };
-    match (
-        contents.member.member_state(&tokens),
-        &contents.mount_point_inside_data_dir,
-    ) {
-        (MemberState::BelongsToOtherCluster(token), _) => Err(RecoveryRefusal::BelongsToOtherCluster(Some(token))),
-        _ if contents.member.has_data && contents.member.cluster_token.is_none() => {
-            Err(RecoveryRefusal::BelongsToOtherCluster(None))
-        }
-        (_, Some(point)) => Err(RecoveryRefusal::MountPointInsideData(point.clone())),
-        _ => Ok(Some(contents)),
+
+    if let MemberState::BelongsToOtherCluster(token) = server.member.member_state(&tokens) {
+        return Err(RecoveryRefusal::BelongsToOtherCluster(Some(token)));
     }
+    if server.member.has_data && server.member.cluster_token.is_none() {
+        return Err(RecoveryRefusal::BelongsToOtherCluster(None));
+    }
+    if let Some(mount_point) = &server.mount_point_inside_data_dir {
+        return Err(RecoveryRefusal::MountPointInsideData(mount_point.clone()));
+    }
+    Ok(Some(server))
 }
 
 /// Decides whether the requested recovery may proceed. `servers` has the servers of the state, and the voters that the
 /// state lacks.
 pub(crate) fn decide_recovery(
-    desired: &RecoveryRequest,
+    request: &RecoveryRequest,
     servers: &BTreeMap<String, ObservedServer>,
 ) -> RecoveryDecision {
-    let mut refused: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
-    let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
+    let mut refusals: BTreeMap<String, Vec<RecoveryRefusal>> = BTreeMap::new();
+    let mut refuse = |name: &String, refusal| refusals.entry(name.clone()).or_default().push(refusal);
+    let old_members = check_servers(request, servers, &mut refuse);
+
+    let survivor = match servers.get(&request.survivor) {
+        Some(ObservedServer::Reachable(server)) => Some(server),
+        _ => None,
+    };
+    if survivor.is_none_or(|server| !server.member.has_data && !server.adoption_is_unfinished) {
+        refuse(&request.survivor, RecoveryRefusal::SurvivorHasNoData);
+    }
+    let is_recovered = survivor.is_some_and(|server| server.has_data_of_recovered_cluster);
+    if !is_recovered {
+        for name in &request.servers_declared_lost {
+            if !servers.contains_key(name) {
+                refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
+            }
+        }
+        check_quorum_is_lost(request, servers.keys().cloned().collect(), old_members, &mut refuse);
+    }
+
+    if !refusals.is_empty() {
+        return RecoveryDecision::Refused(refusals);
+    }
+    let others = servers
+        .keys()
+        .filter(|name| **name != request.survivor && !request.servers_declared_lost.contains(*name));
+    RecoveryDecision::StopOtherMembersAndRecover(others.cloned().collect())
+}
+
+/// The members of the old cluster, by server.
+struct OldMembers {
+    states: BTreeMap<String, MemberState>,
+    reports: BTreeMap<String, MembersOwnVoterReport>,
+}
+
+/// Checks each server by itself, and returns the members of the old cluster.
+fn check_servers(
+    request: &RecoveryRequest,
+    servers: &BTreeMap<String, ObservedServer>,
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) -> OldMembers {
+    let tokens = [request.old_token.as_str(), request.new_token.as_str()];
     let mut member_states = BTreeMap::new();
     let mut reports = BTreeMap::new();
     for (name, observation) in servers {
-        let ServerStateForRecovery {
-            member,
-            has_data_of_recovered_cluster,
-            reported_voters: report,
-            ..
-        } = match check_member_may_be_stopped(
-            observation,
-            desired.servers_declared_lost.contains(name),
-            [&desired.old_token, &desired.new_token],
-        ) {
-            Ok(Some(contents)) => contents,
+        let is_lost = request.servers_declared_lost.contains(name);
+        let server = match check_member_may_be_stopped(observation, is_lost, tokens) {
+            Ok(Some(server)) => server,
             Ok(None) => {
                 member_states.insert(name.clone(), MemberState::Unreachable);
                 continue;
@@ -267,11 +300,12 @@ pub(crate) fn decide_recovery(
                 continue;
             }
         };
-        let member_state = member.member_state(&[&desired.old_token, &desired.new_token]);
-        let is_survivor = *name == desired.survivor;
+
+        let member_state = server.member.member_state(&tokens);
+        let is_survivor = *name == request.survivor;
         match &member_state {
             // A survivor that an earlier run has recovered is its own leader, and no vote of the old cluster.
-            _ if *has_data_of_recovered_cluster => continue,
+            _ if server.has_data_of_recovered_cluster => continue,
             MemberState::RunningWithLeader => refuse(name, RecoveryRefusal::ClusterHasLeader),
             MemberState::CannotStart(cause)
                 if is_survivor
@@ -282,67 +316,47 @@ pub(crate) fn decide_recovery(
             _ => {}
         }
         member_states.insert(name.clone(), member_state);
-        reports.extend(report.clone().map(|report| (name.clone(), report)));
+        reports.extend(server.reported_voters.clone().map(|report| (name.clone(), report)));
     }
-    let survivor = match servers.get(&desired.survivor) {
-        Some(ObservedServer::Reachable(contents)) => Some(contents),
-        _ => None,
-    };
-    if survivor.is_none_or(|contents| !contents.member.has_data && !contents.adoption_is_unfinished) {
-        refuse(&desired.survivor, RecoveryRefusal::SurvivorHasNoData);
+    OldMembers {
+        states: member_states,
+        reports,
     }
-    let votes = member_states
+}
+
+/// Refuses the recovery if the members with data are a quorum of any set of voters that the cluster may have.
+fn check_quorum_is_lost(
+    request: &RecoveryRequest,
+    servers: BTreeSet<String>,
+    mut members: OldMembers,
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) {
+    let with_data = members
+        .states
         .iter()
         .filter(|(_, member_state)| member_state.has_data_to_vote_with());
-    let with_data: BTreeSet<String> = votes.map(|(name, _)| name.clone()).collect();
-    let mut voters = voters_without_leader::voter_set_most_favorable_to_quorum(
-        servers.keys().cloned().collect(),
-        &with_data,
-        &reports,
-    );
-    let present: BTreeSet<String> = servers
-        .keys()
-        .filter(|name| !desired.previously_removed_servers.contains(*name))
-        .cloned()
-        .collect();
-    if !voters.is_disjoint(&desired.previously_removed_servers)
-        && (&present & &with_data).len() >= quorum(present.len())
-    {
-        voters = present;
+    let with_data: BTreeSet<String> = with_data.map(|(name, _)| name.clone()).collect();
+    let current_servers = &servers - &request.previously_removed_servers;
+    let mut voters = voters_without_leader::voter_set_most_favorable_to_quorum(servers, &with_data, &members.reports);
+    let is_list_outdated = !voters.is_disjoint(&request.previously_removed_servers);
+    if is_list_outdated && current_servers.intersection(&with_data).count() >= quorum(current_servers.len()) {
+        voters = current_servers;
     }
-    let votes: Vec<&String> = voters.intersection(&with_data).collect();
-    member_states.retain(|name, _| voters.contains(name));
-    let is_recovered = survivor.is_some_and(|contents| contents.has_data_of_recovered_cluster);
-    for name in desired
-        .servers_declared_lost
-        .iter()
-        .filter(|name| !is_recovered && !servers.contains_key(*name))
-    {
-        refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
+    let voters_with_data: Vec<&String> = voters.intersection(&with_data).collect();
+    if voters_with_data.len() < quorum(voters.len()) {
+        return;
     }
-    if !is_recovered && votes.len() >= quorum(voters.len()) {
-        let quorum = RecoveryRefusal::QuorumStillHasData {
-            voters_with_data: votes.len(),
-            voters: voters.len(),
-            // A quorum of votes needs no remedy that names the cluster or a directory.
-            remedy: Remedy::choose_to_regain_quorum("", "", &member_states),
-        };
-        // One message is enough.
-        refuse(
-            votes
-                .iter()
-                .find(|name| ***name == desired.survivor)
-                .unwrap_or(&votes[0]),
-            quorum,
-        );
-    }
-    if !refused.is_empty() {
-        return RecoveryDecision::Refused(refused);
-    }
-    let others = servers
-        .keys()
-        .filter(|name| **name != desired.survivor && !desired.servers_declared_lost.contains(*name));
-    RecoveryDecision::StopOtherMembersAndRecover(others.cloned().collect())
+
+    members.states.retain(|name, _| voters.contains(name));
+    let refusal = RecoveryRefusal::QuorumStillHasData {
+        voters_with_data: voters_with_data.len(),
+        voters: voters.len(),
+        // A quorum of votes needs no remedy that names the cluster or a directory.
+        remedy: Remedy::choose_to_regain_quorum("", "", &members.states),
+    };
+    // One message is enough.
+    let survivor = voters_with_data.iter().copied().find(|name| **name == request.survivor);
+    refuse(survivor.unwrap_or(voters_with_data[0]), refusal);
 }
 
 /// How far a restarted member has applied its log. After a crash, some entries reach the database only by this replay.
@@ -375,250 +389,4 @@ impl fmt::Display for LogReplayProgress {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn recovery_request(lost: &[&str]) -> RecoveryRequest {
-        RecoveryRequest {
-            old_token: "t".into(),
-            new_token: "u".into(),
-            survivor: "a".into(),
-            servers_declared_lost: lost.iter().map(|name| (*name).to_owned()).collect(),
-            previously_removed_servers: BTreeSet::new(),
-        }
-    }
-
-    fn member_with_token(token: &str, has_data: bool) -> MemberObservation {
-        MemberObservation {
-            cluster_token: Some(token.into()),
-            has_data,
-            ..MemberObservation::default()
-        }
-    }
-
-    fn reachable_server(member: MemberObservation) -> ObservedServer {
-        ObservedServer::Reachable(ServerStateForRecovery {
-            member,
-            has_data_of_recovered_cluster: false,
-            ..ServerStateForRecovery::default()
-        })
-    }
-
-    fn server_with_data() -> ObservedServer {
-        reachable_server(member_with_token("t", true))
-    }
-
-    fn server_failing_with(cause: StartFailure) -> ObservedServer {
-        reachable_server(MemberObservation {
-            start_failure: Some(cause),
-            ..member_with_token("t", true)
-        })
-    }
-
-    fn unreachable_server() -> ObservedServer {
-        ObservedServer::Unreachable("no route".into())
-    }
-
-    fn server_map(observation: &[(&str, ObservedServer)]) -> BTreeMap<String, ObservedServer> {
-        observation
-            .iter()
-            .map(|(name, observation)| ((*name).to_owned(), observation.clone()))
-            .collect()
-    }
-
-    fn refusals_for_server(
-        desired: &RecoveryRequest,
-        observation: &[(&str, ObservedServer)],
-        name: &str,
-    ) -> Vec<RecoveryRefusal> {
-        match decide_recovery(desired, &server_map(observation)) {
-            RecoveryDecision::StopOtherMembersAndRecover(_) => Vec::new(),
-            RecoveryDecision::Refused(mut reasons) => reasons.remove(name).unwrap_or_default(),
-        }
-    }
-
-    #[test]
-    fn one_of_three_members_recovers_when_two_are_lost() {
-        let observation = [
-            ("a", server_with_data()),
-            ("b", unreachable_server()),
-            ("c", unreachable_server()),
-        ];
-        assert_eq!(
-            decide_recovery(&recovery_request(&["b", "c"]), &server_map(&observation)),
-            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::new())
-        );
-        assert_eq!(
-            refusals_for_server(&recovery_request(&["b"]), &observation, "c"),
-            [RecoveryRefusal::Unreachable("no route".into())]
-        );
-    }
-
-    #[test]
-    fn a_responding_server_cannot_be_declared_lost() {
-        let observation = [
-            ("a", server_with_data()),
-            ("b", server_with_data()),
-            ("c", unreachable_server()),
-        ];
-        assert_eq!(
-            refusals_for_server(&recovery_request(&["b", "c"]), &observation, "b"),
-            [RecoveryRefusal::ServerDeclaredLostResponds]
-        );
-        let two = RecoveryRefusal::QuorumStillHasData {
-            voters_with_data: 2,
-            voters: 3,
-            remedy: Remedy::ApplyToStartMembers,
-        };
-        assert_eq!(refusals_for_server(&recovery_request(&["c"]), &observation, "a"), [two]);
-    }
-
-    #[test]
-    fn a_member_with_damaged_files_has_no_vote_and_cannot_be_the_survivor() {
-        let files = || StartFailure::DataDamaged(super::super::data_damage::DataDamage::CorruptFiles);
-        let refused = |a, b| {
-            refusals_for_server(
-                &recovery_request(&[]),
-                &[("a", a), ("b", b), ("c", server_failing_with(files()))],
-                "a",
-            )
-        };
-        assert_eq!(refused(server_with_data(), server_failing_with(files())), []);
-        assert_eq!(
-            refused(server_failing_with(files()), server_with_data()),
-            [RecoveryRefusal::SurvivorCannotStart(files())]
-        );
-        let full = refused(server_with_data(), server_failing_with(StartFailure::DiskFull));
-        assert!(matches!(
-            &full[..],
-            [RecoveryRefusal::QuorumStillHasData {
-                remedy: Remedy::FixMemberStartFailure { .. },
-                ..
-            }]
-        ));
-        assert!(full[0].to_string().contains("Free space on the disk of b"));
-    }
-
-    #[test]
-    fn other_members_with_data_are_stopped_if_they_are_no_quorum() {
-        let observation = [
-            ("a", server_with_data()),
-            ("b", server_with_data()),
-            ("c", unreachable_server()),
-            ("d", unreachable_server()),
-            ("e", unreachable_server()),
-        ];
-        let go = decide_recovery(&recovery_request(&["c", "d", "e"]), &server_map(&observation));
-        assert_eq!(
-            go,
-            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::from(["b".to_owned()]))
-        );
-    }
-
-    /// In this scenario, server a was cut off while d and e left. Server b is stopped, and c is lost.
-    #[test]
-    fn an_outdated_member_list_does_not_hide_a_quorum() {
-        let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
-        let stale = ObservedServer::Reachable(ServerStateForRecovery {
-            member: member_with_token("t", true),
-            reported_voters: Some(MembersOwnVoterReport::Voters(names("abcde"))),
-            ..ServerStateForRecovery::default()
-        });
-        let observation = [
-            ("a", stale),
-            ("b", server_with_data()),
-            ("c", unreachable_server()),
-            ("d", unreachable_server()),
-            ("e", unreachable_server()),
-        ];
-        let imported = recovery_request(&["c", "d", "e"]);
-        assert_eq!(refusals_for_server(&imported, &observation, "a"), []);
-        let shrunk = RecoveryRequest {
-            previously_removed_servers: names("de"),
-            ..imported
-        };
-        let quorum = RecoveryRefusal::QuorumStillHasData {
-            voters_with_data: 2,
-            voters: 3,
-            remedy: Remedy::ApplyToStartMembers,
-        };
-        assert_eq!(refusals_for_server(&shrunk, &observation, "a"), [quorum]);
-    }
-
-    #[test]
-    fn an_interrupted_recovery_is_continued() {
-        let done = ObservedServer::Reachable(ServerStateForRecovery {
-            member: MemberObservation {
-                has_leader: true,
-                ..member_with_token("u", true)
-            },
-            has_data_of_recovered_cluster: true,
-            ..ServerStateForRecovery::default()
-        });
-        let fenced = reachable_server(member_with_token("u", false));
-        let observation = [("a", done), ("b", fenced), ("c", unreachable_server())];
-        assert_eq!(
-            decide_recovery(&recovery_request(&["c"]), &server_map(&observation)),
-            RecoveryDecision::StopOtherMembersAndRecover(BTreeSet::from(["b".to_owned()]))
-        );
-    }
-
-    #[test]
-    fn replay_is_complete_when_all_committed_entries_are_applied() {
-        let log = |committed_index, raft_snapshot_index, applied_index| LogReplayProgress {
-            committed_index,
-            raft_snapshot_index,
-            applied_index,
-        };
-        // The first thing that it measures may be a part: etcd applies by the megabyte.
-        assert!(
-            !log(28, 0, 0).is_fully_applied()
-                && !log(28, 0, 27).is_fully_applied()
-                && log(28, 0, 28).is_fully_applied()
-        );
-        // After a raft snapshot of everything there is nothing to apply, and nothing is ever measured.
-        assert!(log(28, 28, 0).is_fully_applied() && !log(29, 28, 0).is_fully_applied());
-        assert_eq!(log(29, 28, 0).to_string(), "it has applied 28 of 29 committed entries");
-    }
-
-    fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-        let token = prop_oneof![
-            Just(None),
-            Just(Some("t".to_owned())),
-            Just(Some("u".to_owned())),
-            Just(Some("x".to_owned()))
-        ];
-        let contents = (token, any::<bool>(), any::<bool>()).prop_map(|(token, has_data, leader)| {
-            reachable_server(MemberObservation {
-                cluster_token: token,
-                has_data,
-                has_leader: leader && has_data,
-                ..MemberObservation::default()
-            })
-        });
-        prop_oneof![2 => Just(unreachable_server()), 3 => contents]
-    }
-
-    proptest! {
-        #[test]
-        fn no_recovery_while_other_members_may_be_a_quorum(observation in prop::collection::vec((any_observed_server(), any::<bool>()), 1..8)) {
-            let servers: BTreeMap<String, ObservedServer> =
-                observation.iter().enumerate().map(|(at, (observation, _))| (["a", "b", "c", "d", "e", "f", "g"][at].to_owned(), observation.clone())).collect();
-            let lost = servers.keys().zip(&observation).filter(|(name, (_, lost))| *lost && *name != "a").map(|(name, _)| name.clone()).collect();
-            let desired = RecoveryRequest { servers_declared_lost: lost, ..recovery_request(&[]) };
-            if let RecoveryDecision::StopOtherMembersAndRecover(fenced) = decide_recovery(&desired, &servers) {
-                // No server has a leader, none is unknown, and fewer than a quorum have data.
-                let reached = servers.values().filter_map(|observation| match observation { ObservedServer::Reachable(one) => Some(one), _ => None });
-                prop_assert!(reached.clone().all(|one| !one.member.has_leader));
-                prop_assert!(reached.filter(|one| one.member.has_data).count() < quorum(servers.len()));
-                for (name, observation) in &servers {
-                    let known = matches!(observation, ObservedServer::Reachable(_));
-                    prop_assert_eq!(known, !desired.servers_declared_lost.contains(name));
-                    prop_assert_eq!(fenced.contains(name), known && name != "a");
-                }
-            }
-        }
-    }
-}
+mod tests;

@@ -68,39 +68,48 @@ pub enum Remedy {
 
 impl Remedy {
     /// Chooses the remedy for a lost quorum that risks the fewest writes. `voters` has the state of each voter by its
-    /// server, and `dir` is their data directory.
-    pub fn choose_to_regain_quorum(cluster: &str, dir: &str, voters: &BTreeMap<String, MemberState>) -> Self {
-        let servers = |desired: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
-            let found = voters.iter().filter(|(_, member_state)| desired(member_state));
-            found.map(|(name, _)| name.clone()).collect()
+    /// server, and `data_dir` is their data directory.
+    pub fn choose_to_regain_quorum(cluster: &str, data_dir: &str, voters: &BTreeMap<String, MemberState>) -> Self {
+        let servers_where = |wanted: &dyn Fn(&MemberState) -> bool| -> Vec<String> {
+            let matches = voters.iter().filter(|(_, member_state)| wanted(member_state));
+            matches.map(|(name, _)| name.clone()).collect()
         };
-        let count = |desired: MemberState| servers(&|member_state| *member_state == desired).len();
-        let running = servers(&MemberState::is_running).len();
+        let count = |wanted: MemberState| servers_where(&|member_state| *member_state == wanted).len();
+        let running = servers_where(&MemberState::is_running).len();
         let stopped = count(MemberState::Stopped);
-        let mut survivors = servers(&MemberState::has_data_to_vote_with);
-        let lost_servers: BTreeSet<String> = servers(&|one| *one == MemberState::Unreachable).into_iter().collect();
-        let needed = quorum(voters.len());
+        let mut survivors = servers_where(&MemberState::has_data_to_vote_with);
+        let lost_servers: BTreeSet<String> = servers_where(&|state| *state == MemberState::Unreachable)
+            .into_iter()
+            .collect();
+        let quorum_size = quorum(voters.len());
         // Without a member list, a server without data may be one that never had a member.
-        let may_suffice = quorum(voters.len() - count(MemberState::NoData));
-        if stopped > 0 && running + stopped >= may_suffice {
+        let smallest_quorum = quorum(voters.len() - count(MemberState::NoData));
+
+        if stopped > 0 && running + stopped >= smallest_quorum {
             return Self::ApplyToStartMembers;
         }
-        if running >= needed {
+        if running >= quorum_size {
             return Self::RepairPeerConnections;
         }
-        let repair = survivors.iter().find_map(|server| match &voters[server] {
+        let start_failure = survivors.iter().find_map(|server| match &voters[server] {
             MemberState::CannotStart(cause) => Some((server.clone(), cause.clone())),
             _ => None,
         });
-        if let Some((server, cause)) = repair.filter(|_| survivors.len() >= may_suffice || running + stopped == 0) {
+        if let Some((server, cause)) = start_failure
+            && (survivors.len() >= smallest_quorum || running + stopped == 0)
+        {
             return Self::FixMemberStartFailure { server, cause };
         }
-        if survivors.len() + lost_servers.len() >= needed {
+        if survivors.len() + lost_servers.len() >= quorum_size {
             return Self::BringServersBack { servers: lost_servers };
         }
+
         survivors.retain(|server| !matches!(voters[server], MemberState::CannotStart(_)));
         let cluster = cluster.to_owned();
-        match servers(&MemberState::start_failed_on_corrupt_files).into_iter().next() {
+        match servers_where(&MemberState::start_failed_on_corrupt_files)
+            .into_iter()
+            .next()
+        {
             _ if !survivors.is_empty() => Self::RecoverFromSurvivor {
                 cluster,
                 survivors,
@@ -110,7 +119,7 @@ impl Remedy {
             Some(server) => Self::RestoreFromDatabaseFile {
                 cluster,
                 server,
-                data_dir: dir.to_owned(),
+                data_dir: data_dir.to_owned(),
             },
             None => Self::RestoreFromSnapshot,
         }
@@ -128,9 +137,10 @@ impl Remedy {
 
 impl DataDamage {
     /// The message that explains how to repair this damage with `remedy`, and whether that is safe now: `healthy` of
-    /// the `others` take part in the cluster. If they are too few, `first` describes how the cluster gets a quorum.
-    pub fn repair_advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), first: &str) -> String {
-        let needed = quorum(others);
+    /// the `others` take part in the cluster. If they are too few, `quorum_advice` describes how the cluster gets a
+    /// quorum.
+    pub fn repair_advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), quorum_advice: &str) -> String {
+        let quorum_size = quorum(others);
         if let Self::CopyRunsOnOtherServer { copy_server } = self {
             return format!(
                 "{self} Do not replace this member. Stop the etcd service on {copy_server}. On this server, move the directory `member` out of the data \
@@ -150,16 +160,16 @@ impl DataDamage {
             );
         }
         if others == 0 {
-            return format!("{self} This is the only member of the cluster. Do not replace it. {first}");
+            return format!("{self} This is the only member of the cluster. Do not replace it. {quorum_advice}");
         }
-        if healthy < needed {
+        if healthy < quorum_size {
             return format!(
-                "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {needed} are needed for a \
-                 quorum. {first}\n\nIf this member is still damaged when the others are a quorum: {remedy}"
+                "{self} Do not replace this member yet: without it, {healthy} of {others} members would be healthy, and {quorum_size} are needed for a \
+                 quorum. {quorum_advice}\n\nIf this member is still damaged when the others are a quorum: {remedy}"
             );
         }
         format!(
-            "{self} {remedy} That is safe now: without this member, {healthy} of {others} members are healthy, and {needed} are needed for a quorum."
+            "{self} {remedy} That is safe now: without this member, {healthy} of {others} members are healthy, and {quorum_size} are needed for a quorum."
         )
     }
 }
@@ -167,7 +177,7 @@ impl DataDamage {
 fn start_failure_fix_instruction(server: &str, cause: &StartFailure) -> String {
     match cause {
         StartFailure::DiskFull => format!("Free space on the disk of {server}"),
-        StartFailure::DataDiskUnmounted(point) => format!("Mount {point} on {server}"),
+        StartFailure::DataDiskUnmounted(mount_point) => format!("Mount {mount_point} on {server}"),
         StartFailure::KilledBySignal(_) => format!("Give {server} more memory, or stop whatever kills its member"),
         StartFailure::ClockSkew => format!("Correct the clock of {server}"),
         StartFailure::DataDamaged(DataDamage::InconsistentWithPeers) => {

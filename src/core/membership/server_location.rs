@@ -18,6 +18,24 @@ pub struct ServerWithObservedMachine {
     pub responding_machine: Option<MachineIdentity>,
 }
 
+impl ServerWithObservedMachine {
+    /// Whether `machine` is known to be the one that responded for this server.
+    fn is_on(&self, machine: &MachineIdentity) -> bool {
+        let responder = self.responding_machine.as_ref();
+        machine.system_id.is_some() && responder.is_some_and(|responder| responder.system_id == machine.system_id)
+    }
+
+    fn has_interface(&self, address: IpAddr) -> bool {
+        let machine = self.responding_machine.as_ref();
+        machine.is_some_and(|machine| machine.interface_addresses.contains(&address.to_canonical()))
+    }
+
+    fn is_configured_with(&self, address: IpAddr) -> bool {
+        let mut addresses = self.public_address.into_iter().chain([self.private_address]);
+        addresses.any(|configured| configured.to_canonical() == address.to_canonical())
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineIdentity {
     /// An ID that is unique among running machines. `None` if it could not be read.
@@ -99,75 +117,69 @@ impl fmt::Display for WrongMachineError {
 pub(crate) fn find_wrong_machine_errors(
     servers: &BTreeMap<String, ServerWithObservedMachine>,
 ) -> BTreeMap<String, Vec<WrongMachineError>> {
-    let judged = servers.iter().map(|(name, server)| {
-        let wrong = server
+    let errors_by_server = servers.iter().map(|(name, server)| {
+        let errors = server
             .responding_machine
             .as_ref()
             .map(|machine| errors_for_server(name, server, machine, servers));
-        (name.clone(), wrong.unwrap_or_default())
+        (name.clone(), errors.unwrap_or_default())
     });
-    judged.filter(|(_, wrong)| !wrong.is_empty()).collect()
+    errors_by_server.filter(|(_, errors)| !errors.is_empty()).collect()
 }
 
 fn errors_for_server(
     name: &str,
     server: &ServerWithObservedMachine,
     machine: &MachineIdentity,
-    all: &BTreeMap<String, ServerWithObservedMachine>,
+    servers: &BTreeMap<String, ServerWithObservedMachine>,
 ) -> Vec<WrongMachineError> {
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if let Some(member) = machine.installed_member_name.as_ref().filter(|member| *member != name) {
         // If that server has moved too, either machine may be the original.
-        let original = all.get(member).filter(|original| !original.is_new_or_moved);
+        let original = servers.get(member).filter(|original| !original.is_new_or_moved);
         let original = original.and_then(|original| original.responding_machine.as_ref());
         let is_copy = original.is_some_and(|original| {
             original.installed_member_name == machine.installed_member_name && original.system_id != machine.system_id
         });
-        wrong.push(match is_copy {
-            true => WrongMachineError::CloneOfOtherServersMachine(member.clone()),
-            false => WrongMachineError::HoldsOtherServersMember(member.clone()),
+        errors.push(if is_copy {
+            WrongMachineError::CloneOfOtherServersMachine(member.clone())
+        } else {
+            WrongMachineError::HoldsOtherServersMember(member.clone())
         });
     }
-    if let Some(token) = machine.other_cluster_token.as_ref().filter(|_| server.is_new_or_moved) {
-        wrong.push(WrongMachineError::BelongsToOtherCluster(token.clone()));
+    if let Some(token) = &machine.other_cluster_token
+        && server.is_new_or_moved
+    {
+        errors.push(WrongMachineError::BelongsToOtherCluster(token.clone()));
     }
-    let others = || {
-        let others = all.iter().filter(|(other, _)| *other != name);
-        others.filter_map(|(other, there)| Some((other, there, there.responding_machine.as_ref()?)))
-    };
-    if machine.system_id.is_some() {
-        let same = others().filter(|(_, _, there)| there.system_id == machine.system_id);
-        wrong.extend(same.map(|(other, ..)| WrongMachineError::SameMachineAsOtherServer(other.clone())));
+
+    let others = || servers.iter().filter(|(other_name, _)| *other_name != name);
+    for (other_name, other) in others() {
+        if other.is_on(machine) {
+            errors.push(WrongMachineError::SameMachineAsOtherServer(other_name.clone()));
+        }
     }
     if machine.interface_addresses.is_empty() {
-        return wrong;
+        return errors;
     }
-    let lacks = |address: &IpAddr| !machine.interface_addresses.contains(&address.to_canonical());
+
     // Several networks may have the same private addresses.
-    if lacks(&server.private_address)
-        && let Some((other, ..)) = others().find(|(_, there, machine)| {
-            there.network == server.network
-                && machine
-                    .interface_addresses
-                    .contains(&server.private_address.to_canonical())
-        })
+    let private = server.private_address;
+    if !server.has_interface(private)
+        && let Some((owner, _)) =
+            others().find(|(_, other)| other.network == server.network && other.has_interface(private))
     {
-        wrong.push(WrongMachineError::PrivateAddressOnOtherServer(
-            server.private_address,
-            other.clone(),
-        ));
+        errors.push(WrongMachineError::PrivateAddressOnOtherServer(private, owner.clone()));
     }
     // A server that is itself configured with the address forwards connections to the servers behind it.
-    if let Some(public) = server.public_address.filter(lacks)
-        && let Some((other, ..)) = others().find(|(_, there, machine)| {
-            machine.interface_addresses.contains(&public.to_canonical())
-                && there.public_address.map(|address| address.to_canonical()) != Some(public.to_canonical())
-                && there.private_address.to_canonical() != public.to_canonical()
-        })
+    if let Some(public) = server.public_address
+        && !server.has_interface(public)
+        && let Some((owner, _)) =
+            others().find(|(_, other)| other.has_interface(public) && !other.is_configured_with(public))
     {
-        wrong.push(WrongMachineError::PublicAddressOnOtherServer(public, other.clone()));
+        errors.push(WrongMachineError::PublicAddressOnOtherServer(public, owner.clone()));
     }
-    wrong
+    errors
 }
 
 /// The name of the configured server that is on this machine, by its system ID; `None` if there is none.
@@ -175,12 +187,8 @@ pub(crate) fn server_on_same_machine<'s>(
     machine: &MachineIdentity,
     servers: &'s BTreeMap<String, ServerWithObservedMachine>,
 ) -> Option<&'s str> {
-    machine.system_id.as_ref()?;
-    let found = servers.iter().find(|(_, server)| {
-        let there = server.responding_machine.as_ref();
-        there.is_some_and(|there| there.system_id == machine.system_id)
-    });
-    found.map(|(name, _)| name.as_str())
+    let (name, _) = servers.iter().find(|(_, server)| server.is_on(machine))?;
+    Some(name)
 }
 
 #[cfg(test)]

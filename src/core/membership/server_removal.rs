@@ -84,23 +84,25 @@ impl fmt::Display for ServerRemovalRefusal {
 }
 
 /// Decides what happens to a server that is removed from `servers` of a bootstrapped cluster.
-pub(crate) fn decide_server_removal(leaving: &ServerToRemove) -> ServerRemovalDecision {
-    let there = leaving.leftovers_if_reachable.as_ref();
-    if let MemberListPresence::ListedWithId(id) = leaving.member_list_status {
+pub(crate) fn decide_server_removal(server: &ServerToRemove) -> ServerRemovalDecision {
+    let leftovers = server.leftovers_if_reachable.as_ref();
+    if let MemberListPresence::ListedWithId(id) = server.member_list_status {
         return ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberStillListed(id));
     }
-    if let Some(name) = there.and_then(|there| there.other_name_of_same_machine.clone()) {
+    if let Some(name) = leftovers.and_then(|leftovers| leftovers.other_name_of_same_machine.clone()) {
         return ServerRemovalDecision::MachineStaysUnderOtherName(name);
     }
-    match (there, leaving.member_list_status) {
-        (Some(there), MemberListPresence::NotListed) if there.member_is_running || there.member_data_dir.is_some() => {
+    match (leftovers, server.member_list_status) {
+        (Some(leftovers), MemberListPresence::NotListed)
+            if leftovers.member_is_running || leftovers.member_data_dir.is_some() =>
+        {
             ServerRemovalDecision::StopAndMoveDataAside
         }
         (None, MemberListPresence::NotListed) => ServerRemovalDecision::SkipUnreachable,
-        (Some(there), _) if there.member_is_running => {
+        (Some(leftovers), _) if leftovers.member_is_running => {
             ServerRemovalDecision::Refuse(ServerRemovalRefusal::MemberRunsWithoutQuorum)
         }
-        (Some(there), _) => match &there.member_data_dir {
+        (Some(leftovers), _) => match &leftovers.member_data_dir {
             Some(path) => ServerRemovalDecision::Refuse(ServerRemovalRefusal::HasMemberDataWithoutQuorum(path.clone())),
             None => ServerRemovalDecision::CleanUpUnlessMemberAppears,
         },

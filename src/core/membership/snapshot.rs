@@ -67,24 +67,31 @@ impl fmt::Display for SnapshotRefusal {
 /// If no member's data can be trusted to be current.
 pub fn choose_snapshot_source_member<'c>(
     candidates: &'c [SnapshotSourceCandidate],
-    desired: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<&'c SnapshotSourceCandidate, SnapshotRefusal> {
-    if let Some(desired) = desired {
-        let found = candidates.iter().find(|one| one.name == desired);
-        return found.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(desired.to_owned()));
+    if let Some(requested) = requested {
+        let member = candidates.iter().find(|candidate| candidate.name == requested);
+        return member.ok_or_else(|| SnapshotRefusal::RequestedMemberUnresponsive(requested.to_owned()));
     }
-    let names = || candidates.iter().map(|one| one.name.clone()).collect();
+    let names = || candidates.iter().map(|candidate| candidate.name.clone()).collect();
     if candidates.is_empty() {
         return Err(SnapshotRefusal::NoMemberResponds);
     }
-    if candidates.iter().all(|one| one.is_corrupt) {
+    if candidates.iter().all(|candidate| candidate.is_corrupt) {
         return Err(SnapshotRefusal::AllMembersCorrupt(names()));
     }
-    let newest = candidates.iter().map(|one| one.applied_index).max().unwrap_or(0);
-    let fit = candidates.iter().filter(|one| one.has_leader && !one.is_corrupt);
-    let best = fit.min_by_key(|one| {
-        let lags = newest.saturating_sub(one.applied_index) > MAX_SNAPSHOT_SOURCE_LAG_ENTRIES;
-        (lags, !one.is_voter, one.is_leader, &one.name)
+
+    let newest_index = candidates
+        .iter()
+        .map(|candidate| candidate.applied_index)
+        .max()
+        .unwrap_or(0);
+    let eligible = candidates
+        .iter()
+        .filter(|candidate| candidate.has_leader && !candidate.is_corrupt);
+    let best = eligible.min_by_key(|candidate| {
+        let lags = newest_index.saturating_sub(candidate.applied_index) > MAX_SNAPSHOT_SOURCE_LAG_ENTRIES;
+        (lags, !candidate.is_voter, candidate.is_leader, &candidate.name)
     });
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
 }
@@ -100,13 +107,14 @@ impl Retention {
     /// The snapshots that exceed the limits, out of a list with their ages that has the oldest first. The newest
     /// snapshot is always kept.
     pub fn snapshots_to_delete<T>(self, oldest_first: Vec<(Duration, T)>) -> Vec<T> {
-        let newer = (1..oldest_first.len()).rev();
-        let goes = |newer, age| {
-            self.max_count.is_some_and(|keep| newer >= keep) || self.max_age.is_some_and(|most| age > most)
+        let newer_count = (1..oldest_first.len()).rev();
+        let is_expired = |newer_count, age| {
+            self.max_count.is_some_and(|max_count| newer_count >= max_count)
+                || self.max_age.is_some_and(|max_age| age > max_age)
         };
-        newer
+        newer_count
             .zip(oldest_first)
-            .filter_map(|(newer, (age, one))| goes(newer, age).then_some(one))
+            .filter_map(|(newer_count, (age, snapshot))| is_expired(newer_count, age).then_some(snapshot))
             .collect()
     }
 }

@@ -173,11 +173,11 @@ impl ReachableServer<'_> {
 
     /// The installed member, unless something other than damaged data keeps it from starting.
     fn installed_member_if_startable(&self) -> Option<InstalledVersionAndQuota> {
-        let starts = matches!(
+        let can_start = matches!(
             self.contents.member.start_failure,
             None | Some(StartFailure::DataDamaged(_))
         );
-        self.rollback_facts.installed_member.filter(|_| starts)
+        self.rollback_facts.installed_member.filter(|_| can_start)
     }
 }
 
@@ -190,19 +190,19 @@ pub(crate) fn decide_rollback(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
 ) -> Result<RollbackPlan, RefusalsByServer> {
-    let mut refused = RefusalsByServer::new();
-    let mut reached = Vec::new();
-    let none = RollbackServerFacts::default();
-    let mut refuse = |name: &String, refusal| refused.entry(name.clone()).or_default().push(refusal);
+    let mut refusals = RefusalsByServer::new();
+    let mut reachable = Vec::new();
+    let no_facts = RollbackServerFacts::default();
+    let mut refuse = |name: &String, refusal| refusals.entry(name.clone()).or_default().push(refusal);
     for (name, observation) in &observed.servers {
-        let rollback_facts = observed.rollback_facts_by_server.get(name).unwrap_or(&none);
+        let rollback_facts = observed.rollback_facts_by_server.get(name).unwrap_or(&no_facts);
         match check_member_may_be_stopped(
             observation,
             rollback.servers_declared_lost.contains(name),
             [&rollback.old_token, &rollback.new_token],
         ) {
             Ok(_) if rollback_facts.old_machine_has_data => refuse(name, RecoveryRefusal::OldMachineStillHasMember),
-            Ok(contents) => reached.extend(contents.map(|contents| ReachableServer {
+            Ok(contents) => reachable.extend(contents.map(|contents| ReachableServer {
                 name,
                 contents,
                 rollback_facts,
@@ -210,111 +210,138 @@ pub(crate) fn decide_rollback(
             Err(refusal) => refuse(name, refusal),
         }
     }
-    let (begun, old): (Vec<&ReachableServer>, Vec<&ReachableServer>) = reached
+
+    let (restored_servers, old_servers): (Vec<&ReachableServer>, Vec<&ReachableServer>) = reachable
         .iter()
-        .partition(|one| one.has_data_for_token(&rollback.new_token));
-    let steps = match begun.first() {
-        Some(_) => plan_resumed_rollback(rollback, &begun, &old, &mut refuse),
-        None => {
-            for name in rollback
-                .servers_declared_lost
-                .iter()
-                .filter(|name| !observed.servers.contains_key(*name))
-            {
+        .partition(|server| server.has_data_for_token(&rollback.new_token));
+    let plan = if restored_servers.is_empty() {
+        for name in &rollback.servers_declared_lost {
+            if !observed.servers.contains_key(name) {
                 refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
             }
-            plan_new_rollback(rollback, &old, &mut refuse)
         }
+        plan_new_rollback(rollback, &old_servers, &mut refuse)
+    } else {
+        plan_resumed_rollback(rollback, &restored_servers, &old_servers, &mut refuse)
     };
-    steps.filter(|_| refused.is_empty()).ok_or(refused)
+    match plan {
+        Some(plan) if refusals.is_empty() => Ok(plan),
+        _ => Err(refusals),
+    }
 }
 
 fn plan_new_rollback(
     rollback: &RollbackRequest,
-    all: &[&ReachableServer],
+    servers: &[&ReachableServer],
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<RollbackPlan> {
-    for one in all {
-        let needed_bytes = rollback
-            .snapshot
-            .size_bytes
-            .saturating_add(INITIAL_WAL_BYTES)
-            .saturating_sub(one.rollback_facts.staged_bytes);
-        if let Some(free) = one.rollback_facts.free_bytes.filter(|free| *free < needed_bytes) {
-            refuse(
-                one.name,
-                RecoveryRefusal::NotEnoughFreeSpace {
-                    free_bytes: free,
-                    needed_bytes,
-                },
-            );
-        }
-    }
-    let first = all.iter().min_by_key(|one| {
-        let member_observation = &one.contents.member;
-        (
-            one.installed_member_if_startable().is_none(),
-            one.rollback_facts.staged_bytes == 0,
-            rollback.outbound_servers.contains(one.name),
-            !member_observation.is_running,
-            !rollback.preferred_servers.contains(one.name),
-            !member_observation.has_leader,
-        )
-    })?;
+    check_free_space(rollback, servers, refuse);
+
+    let first = choose_first_server(rollback, servers)?;
     let misfit = first
         .installed_member_if_startable()
         .map(|installed| installed.misfit(&rollback.snapshot));
     let restoring_member_status = match misfit {
         Some(None) => RestoringMemberStatus::AlreadyInstalled,
         // A cluster that works is not stopped before its snapshot is restored. One that is down takes no other change.
-        Some(Some(refusal)) if all.iter().any(|one| one.contents.member.has_leader) => {
+        Some(Some(refusal)) if servers.iter().any(|server| server.contents.member.has_leader) => {
             refuse(first.name, refusal);
             return None;
         }
         _ => RestoringMemberStatus::NotYetInstalled,
     };
-    let revisions = all.iter().flat_map(|one| {
-        let recorded = one
+
+    let revisions = servers.iter().flat_map(|server| {
+        let recorded_revision = server
             .rollback_record_for_token(&rollback.new_token)
             .map(|record| record.old_cluster_max_revision);
         [
-            one.contents.revision,
-            one.rollback_facts.stopped_member_revision,
-            recorded,
+            server.contents.revision,
+            server.rollback_facts.stopped_member_revision,
+            recorded_revision,
         ]
     });
-    let known = rollback.revision_in_terraform_state.max(rollback.snapshot.revision);
+    let known_revision = rollback.revision_in_terraform_state.max(rollback.snapshot.revision);
     Some(RollbackPlan {
-        servers_to_stop: all.iter().map(|one| one.name.clone()).collect(),
+        servers_to_stop: servers.iter().map(|server| server.name.clone()).collect(),
         restoring_member_status,
         record: RollbackRecordOnServer {
             new_cluster_token: rollback.new_token.clone(),
             snapshot_sha256: rollback.snapshot.sha256.clone(),
-            old_cluster_max_revision: revisions.flatten().fold(known, i64::max),
+            old_cluster_max_revision: revisions.flatten().fold(known_revision, i64::max),
             restoring_server: first.name.clone(),
         },
     })
 }
 
-/// The steps that continue an interrupted rollback. `begun` are the servers that already have data of the new cluster.
+fn check_free_space(
+    rollback: &RollbackRequest,
+    servers: &[&ReachableServer],
+    refuse: &mut impl FnMut(&String, RecoveryRefusal),
+) {
+    for server in servers {
+        let needed_bytes = rollback
+            .snapshot
+            .size_bytes
+            .saturating_add(INITIAL_WAL_BYTES)
+            .saturating_sub(server.rollback_facts.staged_bytes);
+        if let Some(free_bytes) = server
+            .rollback_facts
+            .free_bytes
+            .filter(|free_bytes| *free_bytes < needed_bytes)
+        {
+            refuse(
+                server.name,
+                RecoveryRefusal::NotEnoughFreeSpace {
+                    free_bytes,
+                    needed_bytes,
+                },
+            );
+        }
+    }
+}
+
+/// Chooses the server on which the new cluster begins: the one with the least serious drawbacks.
+fn choose_first_server<'a>(
+    rollback: &RollbackRequest,
+    servers: &[&'a ReachableServer<'a>],
+) -> Option<&'a ReachableServer<'a>> {
+    servers.iter().copied().min_by_key(|server| {
+        let member_observation = &server.contents.member;
+        (
+            server.installed_member_if_startable().is_none(),
+            server.rollback_facts.staged_bytes == 0,
+            rollback.outbound_servers.contains(server.name),
+            !member_observation.is_running,
+            !rollback.preferred_servers.contains(server.name),
+            !member_observation.has_leader,
+        )
+    })
+}
+
+/// The steps that continue an interrupted rollback. The `restored_servers` already have data of the new cluster.
 fn plan_resumed_rollback(
     rollback: &RollbackRequest,
-    begun: &[&ReachableServer],
+    restored_servers: &[&ReachableServer],
     others: &[&ReachableServer],
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<RollbackPlan> {
-    let record = begun
+    let record = restored_servers
         .iter()
-        .find_map(|one| one.rollback_record_for_token(&rollback.new_token));
+        .find_map(|server| server.rollback_record_for_token(&rollback.new_token));
     let Some(record) = record.filter(|record| record.snapshot_sha256 == rollback.snapshot.sha256) else {
         let sha256 = record.map(|record| record.snapshot_sha256.clone());
-        refuse(begun.first()?.name, RecoveryRefusal::RestoredFromOtherSnapshot(sha256));
+        refuse(
+            restored_servers.first()?.name,
+            RecoveryRefusal::RestoredFromOtherSnapshot(sha256),
+        );
         return None;
     };
     // A member that is joining the new cluster keeps its permit.
-    let is_old = |one: &&&ReachableServer| one.contents.member.cluster_token.as_ref() != Some(&rollback.new_token);
+    let is_old =
+        |server: &&&ReachableServer| server.contents.member.cluster_token.as_ref() != Some(&rollback.new_token);
     Some(RollbackPlan {
-        servers_to_stop: others.iter().filter(is_old).map(|one| one.name.clone()).collect(),
+        servers_to_stop: others.iter().filter(is_old).map(|server| server.name.clone()).collect(),
         restoring_member_status: RestoringMemberStatus::SnapshotAlreadyRestored,
         record: record.clone(),
     })

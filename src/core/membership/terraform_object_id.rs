@@ -26,13 +26,13 @@ impl fmt::Display for TerraformObjectId {
     }
 }
 
-/// Whether the recorded owner of a member, user or service is a newer Terraform object than `own`. Objects of older
+/// Whether the recorded owner of a member, user or service is a newer Terraform object than `object`. Objects of older
 /// provider versions have no ID, and recorded none.
 pub fn is_superseded_by_newer_object(
-    own: Option<&TerraformObjectId>,
+    object: Option<&TerraformObjectId>,
     recorded_owner: Option<&TerraformObjectId>,
 ) -> bool {
-    recorded_owner.is_some() && recorded_owner != own
+    recorded_owner.is_some() && recorded_owner != object
 }
 
 #[cfg(test)]

@@ -30,25 +30,27 @@ pub fn voter_set_most_favorable_to_quorum(
         .cloned()
         .collect();
     lists.sort_by_key(BTreeSet::len);
+
     // A member with data may have been added or promoted since a list was current.
-    let since: BTreeSet<String> = with_data
+    let possible_new_voters: BTreeSet<String> = with_data
         .iter()
-        .filter(|one| reports.get(*one).is_none_or(|report| report.voters().is_some()))
+        .filter(|name| reports.get(*name).is_none_or(|report| report.voters().is_some()))
         .cloned()
         .collect();
     // A member that reports nothing may have a newer list, without the voters that the state lacks.
-    let is_one_silent = with_data.iter().any(|one| !reports.contains_key(one));
-    let shrunk = lists
+    let is_any_silent = with_data.iter().any(|name| !reports.contains_key(name));
+    let shrunk_lists = lists
         .iter()
-        .filter(|_| is_one_silent)
-        .map(|list| &(list | &since) & &servers);
-    let mut readings = lists
+        .filter(|_| is_any_silent)
+        .map(|list| &(list | &possible_new_voters) & &servers);
+
+    let mut candidates = lists
         .iter()
         .rev()
         .cloned()
-        .chain(lists.iter().map(|list| list | &since))
-        .chain(shrunk);
-    let with_quorum = readings.find(|voters| (voters & with_data).len() >= quorum(voters.len()));
+        .chain(lists.iter().map(|list| list | &possible_new_voters))
+        .chain(shrunk_lists);
+    let with_quorum = candidates.find(|voters| (voters & with_data).len() >= quorum(voters.len()));
     with_quorum
         .or(lists.pop())
         .unwrap_or_else(|| servers.into_iter().filter(may_vote).collect())

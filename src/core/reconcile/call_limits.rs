@@ -26,16 +26,16 @@ pub struct DeadlineAndCancellation {
 }
 
 impl DeadlineAndCancellation {
-    /// Sleeps for `time`.
+    /// Sleeps for `duration`.
     ///
     /// # Errors
     ///
     /// [`Interrupted`], as soon as Terraform asks the provider to stop.
-    pub(crate) async fn sleep_unless_interrupted(&self, time: Duration) -> Result<(), Interrupted> {
+    pub(crate) async fn sleep_unless_interrupted(&self, duration: Duration) -> Result<(), Interrupted> {
         tokio::select! {
             biased;
             () = self.stop_token.cancelled() => Err(Interrupted),
-            () = tokio::time::sleep(time) => Ok(()),
+            () = tokio::time::sleep(duration) => Ok(()),
         }
     }
 

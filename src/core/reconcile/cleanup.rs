@@ -11,12 +11,12 @@ use super::cluster_change_turn::TimedOutWaitingForTurn;
 pub trait CleanupBackend: Sync {
     /// Whether the cluster was bootstrapped. Returns `None` if the reachable servers don't show it either way.
     async fn is_bootstrapped(&self) -> Option<bool>;
-    /// Removes the cluster's files from these servers, and returns the result for each, by server name. `members` says
+    /// Removes the cluster's files from these servers, and returns the result for each, by server name. `policy` says
     /// how to treat a member that is still on a server.
     async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
+        policy: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>>;
 }
 
@@ -113,7 +113,7 @@ impl CleanupOutcome {
     /// Whether the server still belongs to the cluster after the attempted cleanup.
     fn server_is_still_in_cluster(&self) -> bool {
         match self {
-            Self::Ran(cleared) => cleared.server_is_still_in_cluster(),
+            Self::Ran(report) => report.server_is_still_in_cluster(),
             Self::Unreachable(_) => false,
             Self::Failed(_) | Self::Skipped(_) => true,
         }
@@ -121,8 +121,10 @@ impl CleanupOutcome {
 }
 
 /// Returns the names of the servers that still belong to the cluster after their attempted cleanup.
-pub fn servers_still_in_cluster(left: &[(String, CleanupOutcome)]) -> BTreeSet<String> {
-    let remaining = left.iter().filter(|(_, left)| left.server_is_still_in_cluster());
+pub fn servers_still_in_cluster(outcomes: &[(String, CleanupOutcome)]) -> BTreeSet<String> {
+    let remaining = outcomes
+        .iter()
+        .filter(|(_, outcome)| outcome.server_is_still_in_cluster());
     remaining.map(|(name, _)| name.clone()).collect()
 }
 
@@ -151,30 +153,30 @@ pub async fn clean_up_all_servers<C: CleanupBackend>(
     backend: &C,
     servers: &BTreeSet<String>,
 ) -> Vec<(String, CleanupOutcome)> {
-    let members = match backend.is_bootstrapped().await {
+    let policy = match backend.is_bootstrapped().await {
         Some(false) => LeftoverMemberPolicy::StopAndMoveDataAside,
         Some(true) | None => LeftoverMemberPolicy::RefuseIfRunningAndManaged,
     };
-    clean_up_servers(backend, servers, members).await
+    clean_up_servers(backend, servers, policy).await
 }
 
 /// Removes the cluster's files from the given servers, and returns the outcome for each.
 pub(super) async fn clean_up_servers<C: CleanupBackend>(
     backend: &C,
     servers: &BTreeSet<String>,
-    members: LeftoverMemberPolicy,
+    policy: LeftoverMemberPolicy,
 ) -> Vec<(String, CleanupOutcome)> {
     if servers.is_empty() {
         return Vec::new();
     }
-    let cleared = backend.remove_cluster_files(servers, members).await.into_iter();
-    let left = cleared.map(|(name, outcome)| {
-        let left = match outcome {
-            Ok(cleared) => CleanupOutcome::Ran(cleared),
+    let results = backend.remove_cluster_files(servers, policy).await.into_iter();
+    let outcomes = results.map(|(name, result)| {
+        let outcome = match result {
+            Ok(report) => CleanupOutcome::Ran(report),
             Err(failure) if failure.cause == FailureCause::Unreachable => CleanupOutcome::Unreachable(failure.message),
             Err(failure) => CleanupOutcome::Failed(failure.message),
         };
-        (name, left)
+        (name, outcome)
     });
-    left.collect()
+    outcomes.collect()
 }

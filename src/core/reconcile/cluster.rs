@@ -34,33 +34,34 @@ pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
     /// Reads the snapshot to bootstrap the cluster from. Returns `None` if the cluster is to start empty. An error says
     /// why the snapshot can't be used.
     async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
-    /// Observes all servers, including those in `leave`, which are being removed. Also starts the preflight's test
+    /// Observes all servers, including the `removed_servers`. Also starts the preflight's test
     /// listeners on the servers of [`ClusterChange::new_or_moved_servers`] and
     /// [`ClusterChange::servers_with_new_peer_port`].
-    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> Self::RawServerObservations;
+    async fn observe_and_start_test_listeners(&self, removed_servers: &BTreeSet<String>)
+    -> Self::RawServerObservations;
     /// Extracts the facts that the decisions need from the raw observations of the servers.
     fn parse_server_observations(&self, observations: &Self::RawServerObservations) -> ObservedClusterServers;
     /// Returns the moved servers at whose new public address the member of a different server responds.
     async fn find_addresses_of_wrong_members(
         &self,
         observations: &Self::RawServerObservations,
-        staying: &ObservationsByServer,
+        desired_servers: &ObservationsByServer,
     ) -> BTreeMap<String, Vec<WrongMachineError>>;
     /// Observes these servers at their previous addresses, which are in Terraform's state. The result omits a server
     /// whose new machine turns out to have the data too.
     async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> ObservationsByServer;
     /// Dials each pair of servers whose address changes, and returns the results for the pairs whose old path works.
-    /// Pairs with a server in `empty` are left to the preflight.
+    /// Pairs with a server in `empty_servers` are left to the preflight.
     async fn test_new_peer_addresses(
         &self,
         observations: &Self::RawServerObservations,
-        empty: &BTreeSet<String>,
+        empty_servers: &BTreeSet<String>,
     ) -> Vec<NewPeerAddressTest>;
-    /// Tests the network between the servers, and the disks of the servers in `fresh`.
+    /// Tests the network between the servers, and the disks of the servers in `empty_servers`.
     async fn collect_preflight_measurements(
         &self,
         observations: &Self::RawServerObservations,
-        fresh: &BTreeSet<String>,
+        empty_servers: &BTreeSet<String>,
     ) -> PreflightMeasurements;
     /// Removes the previous member of a server in [`ClusterChange::k3s_servers_with_new_member_address`] from the
     /// member list. The default fails, and is for backends that never have such servers.
@@ -112,12 +113,17 @@ pub struct ObservedClusterServer {
 }
 
 impl ObservedClusterServer {
-    /// If the server's token is not `own`, marks the server as part of another cluster with the same name, so that its
-    /// files don't count as a member of this cluster.
-    pub fn mark_as_other_cluster_unless_token_is(&mut self, own: &str) {
-        if let Some(other) = self.cluster_files.cluster_token.as_ref().filter(|token| *token != own) {
+    /// If the server's token is not `cluster_token`, marks the server as part of another cluster with the same name, so
+    /// that its files don't count as a member of this cluster.
+    pub fn mark_as_other_cluster_unless_token_is(&mut self, cluster_token: &str) {
+        if let Some(other_token) = self
+            .cluster_files
+            .cluster_token
+            .as_ref()
+            .filter(|token| *token != cluster_token)
+        {
             self.cluster_files.has_bootstrapped_marker = false;
-            self.machine.other_cluster_token = Some(other.clone());
+            self.machine.other_cluster_token = Some(other_token.clone());
             self.machine.installed_member_name = None;
         }
     }
@@ -128,10 +134,10 @@ pub type ObservationsByServer = BTreeMap<String, Result<ObservedClusterServer, S
 
 /// Returns the IP addresses on the network interfaces of each reachable server.
 pub fn interface_addresses(servers: &ObservationsByServer) -> BTreeMap<String, BTreeSet<IpAddr>> {
-    let reached = servers
+    let reachable = servers
         .iter()
         .filter_map(|(name, observation)| Some((name.clone(), observation.as_ref().ok()?)));
-    reached
+    reachable
         .map(|(name, observation)| (name, observation.machine.interface_addresses.clone()))
         .collect()
 }
@@ -178,6 +184,42 @@ pub struct ClusterChange {
     pub servers_with_new_ssh_address: BTreeSet<String>,
     /// The k3s servers whose replacement machine gets a different member address than the previous machine had.
     pub k3s_servers_with_new_member_address: BTreeSet<String>,
+}
+
+impl ClusterChange {
+    fn change_kind(&self, is_bootstrapped: bool) -> ChangeKind {
+        let Some(prior) = &self.prior_state else {
+            return ChangeKind::Bootstrap;
+        };
+        let may_need_permits = match self.kind {
+            ClusterKind::Etcd => true,
+            ClusterKind::K3s {
+                needs_new_bootstrap_permit,
+            } => needs_new_bootstrap_permit,
+            ClusterKind::K3sWithoutEtcd => false,
+        };
+        if may_need_permits && !is_bootstrapped && !prior.is_recovering_from_quorum_loss {
+            ChangeKind::RetryBootstrap
+        } else {
+            ChangeKind::UpdatePeerAddresses
+        }
+    }
+
+    fn removed_servers(&self) -> BTreeSet<String> {
+        let prior_servers = self.prior_state.iter().flat_map(|prior| &prior.servers);
+        prior_servers
+            .filter(|name| !self.desired_servers.contains_key(*name))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether the desired servers have to be observed and checked, even if the cluster is bootstrapped.
+    fn needs_checks(&self) -> bool {
+        self.kind != ClusterKind::Etcd
+            || !self.new_or_moved_servers.is_empty()
+            || !self.servers_with_new_peer_port.is_empty()
+            || self.changes_peer_addresses
+    }
 }
 
 /// A cluster as Terraform's state records it before the change.
@@ -277,32 +319,32 @@ impl<S> Default for ReconcileClusterOutcome<S> {
 /// Creates or updates a cluster. It observes all servers, decides, and tests the network and the disks. Only then does
 /// it write the views and, for a bootstrap, the permits. Last, it cleans up the servers that are removed.
 ///
-/// If only views are to be written, an unreachable server does not keep the others from getting theirs. `timeout` is
-/// how long to wait for the cluster's lock.
+/// If only views are to be written, an unreachable server does not keep the others from getting theirs. `lock_timeout`
+/// is how long to wait for the cluster's lock.
 pub async fn reconcile_cluster<B: Backend>(
     backend: &B,
     session: &ClusterSession,
     change: &ClusterChange,
     lock_timeout: Duration,
 ) -> ReconcileClusterOutcome<B::Snapshot> {
-    let mut done = ReconcileClusterOutcome::default();
-    let establishing = ClusterReconciler {
+    let mut outcome = ReconcileClusterOutcome::default();
+    let reconciler = ClusterReconciler {
         backend,
         session,
         change,
         lock_timeout,
     };
-    if let Err(error) = establishing.run(&mut done).await {
-        done.error = Some(error);
+    if let Err(error) = reconciler.run(&mut outcome).await {
+        outcome.error = Some(error);
         // Terraform has removed members before this step, so the error says how small the cluster is now.
-        if done.is_bootstrapped {
+        if outcome.is_bootstrapped {
             let survey = backend.survey_members(None).await.ok().flatten();
             session
                 .cluster_observations
                 .record_voter_count_at_failed_step(survey.map(|survey| backend.member_list(&survey).voter_count()));
         }
     }
-    done
+    outcome
 }
 
 struct ClusterReconciler<'a, B> {
@@ -332,125 +374,114 @@ struct PlannedServerWrites<S> {
 }
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    async fn run(&self, done: &mut ReconcileClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
-        let before = self.change.prior_state.as_ref();
-        let bootstrapped = match before {
+    async fn run(&self, outcome: &mut ReconcileClusterOutcome<B::Snapshot>) -> Result<(), ReconcileClusterError> {
+        let bootstrapped = match &self.change.prior_state {
             None => Some(false),
-            Some(before) if before.is_recovering_from_quorum_loss => None,
+            Some(prior) if prior.is_recovering_from_quorum_loss => None,
             Some(_) => self.backend.is_bootstrapped().await,
         };
-        done.is_bootstrapped = bootstrapped == Some(true);
-        let desired = match before {
-            None => ChangeKind::Bootstrap,
-            Some(before) if before.is_recovering_from_quorum_loss || done.is_bootstrapped => {
-                ChangeKind::UpdatePeerAddresses
-            }
-            Some(_) => match self.change.kind {
-                ClusterKind::Etcd
-                | ClusterKind::K3s {
-                    needs_new_bootstrap_permit: true,
-                } => ChangeKind::RetryBootstrap,
-                ClusterKind::K3s {
-                    needs_new_bootstrap_permit: false,
-                }
-                | ClusterKind::K3sWithoutEtcd => ChangeKind::UpdatePeerAddresses,
-            },
-        };
+        outcome.is_bootstrapped = bootstrapped == Some(true);
+        let kind = self.change.change_kind(outcome.is_bootstrapped);
         let mut snapshot = None;
-        if desired == ChangeKind::Bootstrap {
+        if kind == ChangeKind::Bootstrap {
             snapshot = self
                 .backend
                 .read_snapshot()
                 .await
                 .map_err(ReconcileClusterError::SnapshotUnusable)?;
         }
-        let leave: BTreeSet<String> = before
-            .iter()
-            .flat_map(|before| before.servers.iter())
-            .filter(|name| !self.change.desired_servers.contains_key(*name))
-            .cloned()
-            .collect();
-        if desired == ChangeKind::UpdatePeerAddresses
-            && self.change.kind == ClusterKind::Etcd
-            && leave.is_empty()
-            && self.change.new_or_moved_servers.is_empty()
-            && self.change.servers_with_new_peer_port.is_empty()
-            && !self.change.changes_peer_addresses
-        {
-            self.write_peer_addresses_and_permits(desired, None, None, done).await;
+
+        let removed_servers = self.change.removed_servers();
+        if kind == ChangeKind::UpdatePeerAddresses && removed_servers.is_empty() && !self.change.needs_checks() {
+            self.write_peer_addresses_and_permits(kind, None, None, outcome).await;
             return Ok(());
         }
-        let observations = self.backend.observe_and_start_test_listeners(&leave).await;
-        let decided = match self
-            .run_checks_and_plan_writes((desired, bootstrapped), &observations, snapshot, done)
+
+        let observations = self.backend.observe_and_start_test_listeners(&removed_servers).await;
+        let writes = match self
+            .run_checks_and_plan_writes(kind, bootstrapped, &observations, snapshot, outcome)
             .await
         {
-            Ok(decided) => decided,
+            Ok(writes) => writes,
             Err(error) => {
                 self.backend.stop_preflight_listeners(&observations).await;
                 return Err(error);
             }
         };
-        if let Some(snapshot) = &decided.bootstrap_snapshot {
+        self.perform_writes(kind, writes, &observations, outcome).await;
+        Ok(())
+    }
+
+    /// Uploads the snapshot, writes the views and permits, and cleans up the servers that are removed.
+    async fn perform_writes(
+        &self,
+        kind: ChangeKind,
+        writes: PlannedServerWrites<B::Snapshot>,
+        observations: &B::RawServerObservations,
+        outcome: &mut ReconcileClusterOutcome<B::Snapshot>,
+    ) {
+        if let Some(snapshot) = &writes.bootstrap_snapshot {
             // From here on, the servers have files that a destroy must remove.
-            done.wrote_to_servers = true;
-            done.failed_snapshot_uploads = self.backend.upload_snapshot(snapshot).await;
+            outcome.wrote_to_servers = true;
+            outcome.failed_snapshot_uploads = self.backend.upload_snapshot(snapshot).await;
         }
-        if done.failed_snapshot_uploads.is_empty() {
-            let snapshot = decided.bootstrap_snapshot.as_ref();
-            let initial_members = &done.initial_members.clone().unwrap_or_default();
-            let permit = decided.issues_bootstrap_permits.then_some(BootstrapPermit {
+        if outcome.failed_snapshot_uploads.is_empty() {
+            let snapshot = writes.bootstrap_snapshot.as_ref();
+            let initial_members = &outcome.initial_members.clone().unwrap_or_default();
+            let permit = writes.issues_bootstrap_permits.then_some(BootstrapPermit {
                 initial_members,
                 snapshot,
             });
-            self.write_peer_addresses_and_permits(desired, Some(&observations), permit, done)
+            self.write_peer_addresses_and_permits(kind, Some(observations), permit, outcome)
                 .await;
         } else {
-            self.backend.stop_preflight_listeners(&observations).await;
+            self.backend.stop_preflight_listeners(observations).await;
         }
-        done.needs_new_bootstrap_permits = decided.issues_bootstrap_permits
-            && !(done.write_failures_by_server.is_empty() && done.failed_snapshot_uploads.is_empty());
-        done.bootstrap_snapshot = decided.bootstrap_snapshot;
-        done.removed_server_cleanup_outcomes = self
-            .clean_up_removed_servers(&decided.server_removals, decided.cluster_may_have_voters, &observations)
+
+        outcome.needs_new_bootstrap_permits = writes.issues_bootstrap_permits
+            && !(outcome.write_failures_by_server.is_empty() && outcome.failed_snapshot_uploads.is_empty());
+        outcome.bootstrap_snapshot = writes.bootstrap_snapshot;
+        outcome.removed_server_cleanup_outcomes = self
+            .clean_up_removed_servers(&writes.server_removals, writes.cluster_may_have_voters, observations)
             .await;
-        Ok(())
     }
 
     /// Extracts the facts that the decisions need from the raw observations, and flags the servers that have another
     /// cluster's token.
     fn parse_and_mark_other_cluster_servers(&self, observations: &B::RawServerObservations) -> ObservedClusterServers {
-        let mut fleet = self.backend.parse_server_observations(observations);
-        for observed in fleet
+        let mut servers = self.backend.parse_server_observations(observations);
+        for server in servers
             .desired_servers
             .values_mut()
-            .chain(fleet.removed_servers.values_mut())
+            .chain(servers.removed_servers.values_mut())
             .flatten()
         {
-            observed.mark_as_other_cluster_unless_token_is(&self.change.token);
+            server.mark_as_other_cluster_unless_token_is(&self.change.token);
         }
-        fleet
+        servers
     }
 
     async fn write_peer_addresses_and_permits(
         &self,
-        desired: ChangeKind,
+        kind: ChangeKind,
         observations: Option<&B::RawServerObservations>,
         permit: Option<BootstrapPermit<'_, B::Snapshot>>,
-        done: &mut ReconcileClusterOutcome<B::Snapshot>,
+        outcome: &mut ReconcileClusterOutcome<B::Snapshot>,
     ) {
-        done.wrote_to_servers = true;
-        for (name, outcome) in self
+        outcome.wrote_to_servers = true;
+        let results = self
             .backend
             .write_peer_addresses_and_permits(observations, permit)
-            .await
-        {
-            match outcome {
+            .await;
+        for (name, result) in results {
+            match result {
                 Ok(()) => {}
-                Err(failure) if desired == ChangeKind::UpdatePeerAddresses && failure.cause.is_connection_failure() => {
-                    done.unreachable_servers.insert(name, failure);
+                Err(failure) if kind == ChangeKind::UpdatePeerAddresses && failure.cause.is_connection_failure() => {
+                    outcome.unreachable_servers.insert(name, failure);
                 }
-                Err(failure) => drop(done.write_failures_by_server.insert(name, failure)),
+                Err(failure) => {
+                    outcome.write_failures_by_server.insert(name, failure);
+                }
             }
         }
     }

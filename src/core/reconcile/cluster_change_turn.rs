@@ -37,11 +37,11 @@ impl<L: ClusterLock> ClusterChangeTurn<L> {
         session: &ClusterSession,
         deadline: Instant,
     ) -> Result<Self, TimedOutWaitingForTurn> {
-        let place = timeout_at(deadline, session.wait_for_turn_to_change_cluster())
+        let guard = timeout_at(deadline, session.wait_for_turn_to_change_cluster())
             .await
             .map_err(|_| TimedOutWaitingForTurn)?;
         Ok(Self {
-            _process_mutex_guard: place,
+            _process_mutex_guard: guard,
             cluster_lock: None,
         })
     }
@@ -51,21 +51,21 @@ impl<L: ClusterLock> ClusterChangeTurn<L> {
         self.cluster_lock.as_ref().is_some_and(|lock| !lock.may_have_expired())
     }
 
-    /// Acquires the cluster's lock with `take`, unless the turn holds it already. Returns `true` if this call acquired
-    /// it. In that case another process may just have changed the cluster, so all earlier observations of the cluster
-    /// and of the member's server are outdated.
+    /// Acquires the cluster's lock with `acquire`, unless the turn holds it already. Returns `true` if this call
+    /// acquired it. In that case another process may just have changed the cluster, so all earlier observations of the
+    /// cluster and of the member's server are outdated.
     ///
     /// # Errors
     ///
-    /// The error of `take`.
+    /// The error of `acquire`.
     pub(crate) async fn acquire_cluster_lock_unless_held<E>(
         &mut self,
-        take: impl Future<Output = Result<L, E>>,
+        acquire: impl Future<Output = Result<L, E>>,
     ) -> Result<bool, E> {
         if self.holds_cluster_lock() {
             return Ok(false);
         }
-        self.cluster_lock = Some(take.await?);
+        self.cluster_lock = Some(acquire.await?);
         Ok(true)
     }
 

@@ -63,8 +63,8 @@ impl ClusterSession {
     }
 }
 
-fn lock_ignoring_poison<T>(facts: &Mutex<T>) -> MutexGuard<'_, T> {
-    facts.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -80,24 +80,28 @@ impl<E> From<Interrupted> for MaintenanceError<E> {
 pub async fn lock_cluster_and_survey_members<B: EtcdAdmin>(
     backend: &B,
     session: &ClusterSession,
-    own: Option<&str>,
+    own_server: Option<&str>,
     limits: &DeadlineAndCancellation,
 ) -> Result<(ClusterChangeTurn<B::Lock>, B::MemberSurvey), MaintenanceError<B::Error>> {
-    let taken = async {
+    let lock_and_survey = async {
         let mut turn = ClusterChangeTurn::wait_and_take(session, limits.deadline)
             .await
             .map_err(MaintenanceError::TimedOutWaitingForTurn)?;
-        let survey = survey_members_under_cluster_lock(backend, &mut turn, own, limits, ready(Ok(()))).await;
+        let survey = survey_members_under_cluster_lock(backend, &mut turn, own_server, limits, ready(Ok(()))).await;
         let Some(survey) = survey.map_err(MaintenanceError::StepFailed)? else {
             turn.release().await;
             return Err(MaintenanceError::NoQuorum);
         };
         Ok((turn, survey))
     };
+    let timeout = limits.time_remaining() + LOCK_WAIT_GRACE_AFTER_DEADLINE;
     tokio::select! {
         biased;
-        paused = limits.sleep_unless_interrupted(limits.time_remaining() + LOCK_WAIT_GRACE_AFTER_DEADLINE) => Err(paused.map_or(MaintenanceError::Interrupted, |()| MaintenanceError::Timeout)),
-        taken = taken => taken,
+        sleep = limits.sleep_unless_interrupted(timeout) => match sleep {
+            Ok(()) => Err(MaintenanceError::Timeout),
+            Err(Interrupted) => Err(MaintenanceError::Interrupted),
+        },
+        result = lock_and_survey => result,
     }
 }
 

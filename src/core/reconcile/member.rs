@@ -134,7 +134,7 @@ trait EtcdOrK3sMemberLogic<B: Backend>: Send {
 }
 
 async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
-    kind: K,
+    logic: K,
     backend: &B,
     session: &Arc<ClusterSession>,
     desired: &DesiredMemberOnServer,
@@ -146,39 +146,23 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
         server_observation = backend.observe_server().await?;
     }
     let owner = backend.owning_terraform_object(&server_observation);
-    let there = backend.to_observed_member(&server_observation);
-    let ours = !there.was_never_installed && there.cluster_token.as_ref() == Some(&desired.member.cluster_token);
-    let claimed = ours && backend.record_owner_on_server(owner.as_ref()).await?;
-    let run_memory = MemberRunMemory {
-        copied_data_damage: backend.detect_copied_data(&server_observation, None),
-        ..MemberRunMemory::default()
-    };
-    let mut run = MemberReconciler {
-        backend,
-        session,
-        desired,
-        limits,
-        server_observation,
-        run_memory,
-        member_status: None,
-        member_survey: None,
-        servers_to_verify_connections_with: None,
-        cluster_change_turn: None,
-        pending_restart_guard: None,
-        pending_join_guard: (there.data_dir_state != DataDirState::MemberData && there.adoption_stage.is_none())
-            .then(|| session.pending_joins.mark_member_as_joining(&desired.server)),
-        last_awaited_join_or_restart_at: None,
-        has_restarted: false,
-        started_without_data: false,
-        install_attempts: 0,
-        starts_with_existing_data: 0,
-        may_start_again_if_process_exits: !K::MAY_EXIT_WHILE_STARTING,
-        last_quorum_possible_check_at: None,
-        transient_refusal_timers: None,
-    };
-    let outcome = run.reconcile(kind).await;
-    if let (Err(_), true, Some(restarting)) = (&outcome, run.has_restarted, &run.pending_restart_guard) {
-        restarting.record_own_restart_failed();
+    let initial_state = backend.to_observed_member(&server_observation);
+    let is_our_member = !initial_state.was_never_installed
+        && initial_state.cluster_token.as_ref() == Some(&desired.member.cluster_token);
+    let changed_owner = is_our_member && backend.record_owner_on_server(owner.as_ref()).await?;
+
+    let mut run = MemberReconciler::new::<K>(backend, session, desired, limits, server_observation);
+    let has_data = initial_state.data_dir_state == DataDirState::MemberData;
+    if !has_data && initial_state.adoption_stage.is_none() {
+        run.pending_join_guard = Some(session.pending_joins.mark_member_as_joining(&desired.server));
+    }
+    let outcome = run.reconcile(logic).await;
+
+    if outcome.is_err()
+        && run.has_restarted
+        && let Some(restart_guard) = &run.pending_restart_guard
+    {
+        restart_guard.record_own_restart_failed();
     }
     session
         .member_failures
@@ -186,8 +170,8 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
     run.release_turn_and_cluster_lock().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
     if outcome.is_err()
-        && there.data_dir_state != DataDirState::MemberData
-        && there.cluster_token_in_bootstrap_permit.is_none()
+        && !has_data
+        && initial_state.cluster_token_in_bootstrap_permit.is_none()
         && !limits.is_interrupted()
     {
         let survey = backend.survey_members(None).await.ok().flatten();
@@ -195,7 +179,8 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
             .cluster_observations
             .record_voter_count_at_failed_step(survey.map(|survey| backend.member_list(&survey).voter_count()));
     }
-    let stays = match &outcome {
+
+    let keeps_ownership = match &outcome {
         Ok(_) => true,
         Err(ReconcileMemberError::Interrupted {
             member_is_running: true,
@@ -203,9 +188,9 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
         Err(ReconcileMemberError::StepFailed(error)) => backend.is_interrupt_with_member_running(error),
         Err(_) => false,
     };
-    if !stays {
+    if !keeps_ownership {
         backend.restore_previous_owner_on_server(owner.as_ref()).await;
-    } else if claimed {
+    } else if changed_owner {
         // Also if Terraform asked to stop: the previous object may be deleted while the server is down.
         backend.record_owner_in_etcd(run.member_status.as_ref()).await;
     }
@@ -259,27 +244,60 @@ struct TransientRefusalTimers {
     stale_connection_timer: StaleConnectionCloseTimer,
 }
 
-impl<B: Backend> MemberReconciler<'_, B> {
+impl<'a, B: Backend> MemberReconciler<'a, B> {
+    fn new<K: EtcdOrK3sMemberLogic<B>>(
+        backend: &'a B,
+        session: &'a Arc<ClusterSession>,
+        desired: &'a DesiredMemberOnServer,
+        limits: &'a DeadlineAndCancellation,
+        server_observation: B::ServerObservation,
+    ) -> Self {
+        let run_memory = MemberRunMemory {
+            copied_data_damage: backend.detect_copied_data(&server_observation, None),
+            ..MemberRunMemory::default()
+        };
+        Self {
+            backend,
+            session,
+            desired,
+            limits,
+            server_observation,
+            run_memory,
+            member_status: None,
+            member_survey: None,
+            servers_to_verify_connections_with: None,
+            cluster_change_turn: None,
+            pending_restart_guard: None,
+            pending_join_guard: None,
+            last_awaited_join_or_restart_at: None,
+            has_restarted: false,
+            started_without_data: false,
+            install_attempts: 0,
+            starts_with_existing_data: 0,
+            may_start_again_if_process_exits: !K::MAY_EXIT_WHILE_STARTING,
+            last_quorum_possible_check_at: None,
+            transient_refusal_timers: None,
+        }
+    }
+
     async fn reconcile<K: EtcdOrK3sMemberLogic<B>>(
         &mut self,
-        mut kind: K,
+        mut logic: K,
     ) -> Result<Option<B::PeerConnectionVerification>, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         loop {
             if self.limits.is_interrupted() {
                 return Err(self.interrupted_error());
             }
-            let step = kind.observe_and_decide_next_step(self).await?;
+            let step = logic.observe_and_decide_next_step(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
             let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await else {
                 continue;
             };
+
             match step {
                 Step::VerifyPeerConnections => {
-                    return self
-                        .verify_peer_connections(K::PEERS_MAY_NEED_RESTART_TO_RECONNECT)
-                        .await
-                        .map(Some);
+                    return self.verify_peer_connections::<K>().await.map(Some);
                 }
                 Step::FinishWithoutAwaitingQuorum | Step::Done => return Ok(None),
                 Step::Refuse(refusal @ MemberRefusal::NewMembersMustJoinBeforeRestart { .. }) => {
@@ -292,45 +310,12 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 Step::ObserveCluster => self.lock_cluster_and_survey_members().await?,
                 Step::LetOthersRestartFirst => self.let_others_restart_first().await?,
                 Step::AwaitHealth => {
-                    let answered = self.wait_until_healthy().await;
-                    self.rejoin_if_exit_was_for_stale_data(answered).await?;
+                    let outcome = self.wait_until_healthy().await;
+                    self.rejoin_if_exit_was_for_stale_data(outcome).await?;
                 }
-                Step::PerformOperation(operation) => kind.perform_operation(self, operation).await?,
-                // It exited after its restart. Another start would give the turn to the next member, as if this one
-                // were healthy.
-                Step::InstallAndStart(StartMode::ResumeWithData)
-                    if self.has_restarted && !K::MAY_EXIT_WHILE_STARTING =>
-                {
-                    return Err(backend.process_exited_error().await.into());
-                }
-                Step::InstallAndStart(StartMode::ResumeWithData | StartMode::ResumeWithOldFiles)
-                    if self.starts_with_existing_data >= MAX_STARTS_WITH_EXISTING_DATA
-                        && !K::MAY_EXIT_WHILE_STARTING =>
-                {
-                    let exited = backend.process_exited_error().await;
-                    self.rejoin_if_exit_was_for_stale_data(Err(exited.into())).await?;
-                }
-                Step::InstallAndStart(start) => {
-                    // It changes no list, and others that are to make the quorum may wait for their turn.
-                    if matches!(start, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles) {
-                        self.release_turn_and_cluster_lock().await;
-                    }
-                    if start == StartMode::Join {
-                        self.wait_until_peers_agree_on_member_list().await?;
-                    }
-                    let started = self.install_and_start(start).await;
-                    self.rejoin_if_exit_was_for_stale_data(started).await?;
-                }
-                Step::MoveRemovedMemberDataAside => {
-                    self.log("moving its old data aside");
-                    backend.stop_and_move_data_aside().await?;
-                    self.server_observation = backend.observe_server().await?;
-                    (
-                        self.run_memory.observed_cluster,
-                        self.run_memory.accepted_data_from_other_machine,
-                        self.run_memory.data_lacks_acknowledged_entries,
-                    ) = (None, false, false);
-                }
+                Step::PerformOperation(operation) => logic.perform_operation(self, operation).await?,
+                Step::InstallAndStart(mode) => self.perform_start_step::<K>(mode).await?,
+                Step::MoveRemovedMemberDataAside => self.move_data_aside().await?,
                 Step::MoveLeader => {
                     if let Some(survey) = self.consume_member_survey() {
                         backend.move_leader_away_from_own_member(&survey).await;
@@ -350,6 +335,45 @@ impl<B: Backend> MemberReconciler<'_, B> {
         }
     }
 
+    /// Installs and starts the member, unless its process keeps exiting.
+    async fn perform_start_step<K: EtcdOrK3sMemberLogic<B>>(
+        &mut self,
+        mode: StartMode,
+    ) -> Result<(), ReconcileMemberError<B::Error>> {
+        let resumes = matches!(mode, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
+        if !K::MAY_EXIT_WHILE_STARTING {
+            // It exited after its restart. Another start would give the turn to the next member, as if this one were
+            // healthy.
+            if mode == StartMode::ResumeWithData && self.has_restarted {
+                return Err(self.backend.process_exited_error().await.into());
+            }
+            if resumes && self.starts_with_existing_data >= MAX_STARTS_WITH_EXISTING_DATA {
+                let error = self.backend.process_exited_error().await;
+                return self.rejoin_if_exit_was_for_stale_data(Err(error.into())).await;
+            }
+        }
+
+        // It changes no list, and others that are to make the quorum may wait for their turn.
+        if resumes {
+            self.release_turn_and_cluster_lock().await;
+        }
+        if mode == StartMode::Join {
+            self.wait_until_peers_agree_on_member_list().await?;
+        }
+        let outcome = self.install_and_start(mode).await;
+        self.rejoin_if_exit_was_for_stale_data(outcome).await
+    }
+
+    async fn move_data_aside(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.log("moving its old data aside");
+        self.backend.stop_and_move_data_aside().await?;
+        self.server_observation = self.backend.observe_server().await?;
+        self.run_memory.observed_cluster = None;
+        self.run_memory.accepted_data_from_other_machine = false;
+        self.run_memory.data_lacks_acknowledged_entries = false;
+        Ok(())
+    }
+
     /// Returns `outcome`, but turns a failed start into `Ok` if etcd exited because the data on a new machine is stale.
     /// The member then joins again.
     ///
@@ -365,10 +389,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         {
             return outcome;
         }
-        (
-            self.run_memory.observed_cluster,
-            self.run_memory.data_lacks_acknowledged_entries,
-        ) = (None, true);
+        self.run_memory.observed_cluster = None;
+        self.run_memory.data_lacks_acknowledged_entries = true;
         Ok(())
     }
 
@@ -400,12 +422,14 @@ impl<B: Backend> MemberReconciler<'_, B> {
             .is_some_and(PendingRestartGuard::others_await_restart)
     }
 
-    async fn install_and_start(&mut self, start: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
-        self.install_attempts += u8::from(matches!(start, StartMode::KeepRunning | StartMode::Restart));
+    async fn install_and_start(&mut self, mode: StartMode) -> Result<(), ReconcileMemberError<B::Error>> {
+        if matches!(mode, StartMode::KeepRunning | StartMode::Restart) {
+            self.install_attempts += 1;
+        }
         if self.install_attempts > MAX_INSTALL_ATTEMPTS {
             return Err(self.backend.persistent_drift_error(&self.server_observation).into());
         }
-        match start {
+        match mode {
             StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => self.mark_restarted_unless_other_failed()?,
             StartMode::Bootstrap | StartMode::Join => self.started_without_data = true,
             StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => {
@@ -413,40 +437,45 @@ impl<B: Backend> MemberReconciler<'_, B> {
             }
             StartMode::KeepRunning => {}
         }
-        self.log(match start {
+        self.log(match mode {
             StartMode::Bootstrap => "starting as an initial member",
             StartMode::Join => "joining the cluster",
             StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => "starting with its data",
             StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => "restarting",
             StartMode::KeepRunning => "updating its files while it runs",
         });
-        self.may_start_again_if_process_exits &= start == StartMode::KeepRunning;
+        self.may_start_again_if_process_exits &= mode == StartMode::KeepRunning;
+
         let survey = self.member_survey.take();
         self.server_observation = self
             .backend
-            .install_and_start(&self.server_observation, start, survey.as_ref())
+            .install_and_start(&self.server_observation, mode, survey.as_ref())
             .await?;
+        self.record_start(mode);
+        Ok(())
+    }
+
+    /// Updates the run's memory after the member was installed and started.
+    fn record_start(&mut self, mode: StartMode) {
         let memory = &mut self.run_memory;
-        match start {
+        match mode {
             // The log is checked for old entries again, since the running member can be made to write a snapshot.
             StartMode::ResumeWithOldFiles => {
-                (
-                    memory.log_is_unreadable_by_desired_version,
-                    memory.started_with_old_files,
-                ) = (None, true)
+                memory.log_is_unreadable_by_desired_version = None;
+                memory.started_with_old_files = true;
             }
             StartMode::RestartToWriteRaftSnapshot => memory.log_is_unreadable_by_desired_version = Some(false),
             StartMode::Restart | StartMode::ResumeWithData => memory.minor_version_before_change = None,
             _ => {}
         }
         // The state records the verification of an earlier start, perhaps on another machine.
-        memory.must_verify_peer_connections |= start != StartMode::KeepRunning;
+        memory.must_verify_peer_connections |= mode != StartMode::KeepRunning;
         memory.cluster_is_known_to_exist |= matches!(
-            start,
+            mode,
             StartMode::Restart | StartMode::RestartToWriteRaftSnapshot | StartMode::Join
         );
-        (memory.observed_cluster, memory.reported_role) = (None, None);
-        Ok(())
+        memory.observed_cluster = None;
+        memory.reported_role = None;
     }
 
     /// Records that this run restarts the member. Fails if another member did not come back from its restart, since no
@@ -458,13 +487,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
     }
 
     fn check_no_other_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let failed = self
-            .pending_restart_guard
-            .as_ref()
-            .and_then(PendingRestartGuard::member_whose_restart_failed);
-        failed.map_or(Ok(()), |failed| {
-            Err(ReconcileMemberError::OtherMembersRestartFailed(failed))
-        })
+        let guard = self.pending_restart_guard.as_ref();
+        match guard.and_then(PendingRestartGuard::member_whose_restart_failed) {
+            Some(server) => Err(ReconcileMemberError::OtherMembersRestartFailed(server)),
+            None => Ok(()),
+        }
     }
 
     async fn perform_member_list_step<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {
@@ -473,21 +500,22 @@ impl<B: Backend> MemberReconciler<'_, B> {
         };
         let backend = self.backend;
         let list = self.backend.member_list(survey);
-        match (
-            step,
-            list.own_id,
-            list.abandoned_voter_or_other_learner(),
-            list.learner_of_other_server(),
-        ) {
-            (Step::RemoveMemberThatLostData, Some(own), ..) => {
+        match (step, list.own_id) {
+            (Step::RemoveMemberThatLostData, Some(own_id)) => {
                 backend.disconnect_peers_from_silent_member(survey).await;
-                backend.remove_from_member_list(survey, own).await?;
+                backend.remove_from_member_list(survey, own_id).await?;
             }
-            (Step::RemoveAbandonedVoterOrLearner, _, Some(other), _) => {
-                backend.remove_from_member_list(survey, other.id).await?
+            (Step::PromoteToVoter, Some(own_id)) => backend.promote_to_voter(survey, own_id).await?,
+            (Step::RemoveAbandonedVoterOrLearner, _) => {
+                if let Some(member) = list.abandoned_voter_or_other_learner() {
+                    backend.remove_from_member_list(survey, member.id).await?;
+                }
             }
-            (Step::PromoteOtherLearner, .., Some(other)) => backend.promote_to_voter(survey, other.id).await?,
-            (Step::PromoteToVoter, Some(own), ..) => backend.promote_to_voter(survey, own).await?,
+            (Step::PromoteOtherLearner, _) => {
+                if let Some(learner) = list.learner_of_other_server() {
+                    backend.promote_to_voter(survey, learner.id).await?;
+                }
+            }
             _ => {}
         }
         Ok(())

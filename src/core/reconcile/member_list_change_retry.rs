@@ -15,7 +15,7 @@ pub enum MemberListChangeUnconfirmed<E> {
     TimedOut(Option<E>),
 }
 
-/// Repeats the request `ask` until `is_listed` confirms that the member list shows the change. `is_listed` is told
+/// Repeats `request` until `is_listed` confirms that the member list shows the change. `is_listed` is told
 /// whether etcd accepted the request. During a long wait, `close_stale` closes stale connections.
 ///
 /// Only the member list counts, because a request may time out and still take effect. etcd also refuses some changes
@@ -26,7 +26,7 @@ pub enum MemberListChangeUnconfirmed<E> {
 /// [`MemberListChangeUnconfirmed`]. The change may still have been made.
 pub async fn retry_until_member_list_confirms<E: Debug, A, L, M>(
     limits: &DeadlineAndCancellation,
-    ask: impl Fn() -> A,
+    request: impl Fn() -> A,
     is_listed: impl Fn(bool) -> L,
     close_stale: impl Fn() -> M,
 ) -> Result<(), MemberListChangeUnconfirmed<E>>
@@ -35,10 +35,10 @@ where
     L: Future<Output = Result<bool, E>>,
     M: Future<Output = ()>,
 {
-    let mut waited = StaleConnectionCloseTimer::start();
+    let mut stale_timer = StaleConnectionCloseTimer::start();
     loop {
-        let asked = ask().await;
-        let last = match (is_listed(asked.is_ok()).await, asked) {
+        let response = request().await;
+        let last = match (is_listed(response.is_ok()).await, response) {
             (Ok(true), _) => return Ok(()),
             (_, Err(error)) | (Err(error), Ok(())) => Some(error),
             (Ok(false), Ok(())) => None,
@@ -47,7 +47,7 @@ where
             return Err(MemberListChangeUnconfirmed::TimedOut(last));
         }
         tracing::debug!(?last, "waiting for the member list to change");
-        waited.close_stale_connections_if_due(close_stale()).await;
+        stale_timer.close_stale_connections_if_due(close_stale()).await;
         limits
             .sleep_unless_interrupted(RETRY_INTERVAL)
             .await

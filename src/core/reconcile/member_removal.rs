@@ -1,5 +1,7 @@
 //! Removes a member: first from its cluster's member list, then from its server.
 
+mod without_etcd;
+
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
@@ -18,6 +20,8 @@ use crate::membership::leaving::{
 };
 use crate::membership::member_list::MemberList;
 
+pub use without_etcd::remove_k3s_node_without_etcd;
+
 /// How long a member's delete waits for the deletes of the cluster's other members in the same run, before it removes
 /// the member individually. Terraform requests the deletes at the same time, unless its parallelism is 1. Deletes that
 /// arrive later still count: the wait only avoids changes of the member list.
@@ -28,9 +32,7 @@ const WAIT_FOR_REPLACING_CREATES: Duration = Duration::from_millis(200);
 /// How long to wait for a missing quorum to return. An election may be needed, since the member that left last may have
 /// been the leader.
 const QUORUM_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long to wait for another server that is being replaced to run again. k3s takes half a minute to be ready. With
-/// `-parallelism=1`, the replacement is not created during the wait.
-const OTHER_SERVER_RUNNING_TIMEOUT: Duration = Duration::from_secs(60);
+
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Performs the steps of removing one member from its cluster and from its server.
@@ -55,7 +57,7 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
     /// Removes the member from its server. For [`LeaveDecision::StopAndKeepData`] it only stops the member, and for
     /// [`LeaveDecision::LeaveRunningForClusterDelete`] it only records on the server that no Terraform object owns the
     /// member.
-    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<Self::ServerRemovalOutcome, Self::Error>;
+    async fn remove_from_server(&self, decision: &LeaveDecision) -> Result<Self::ServerRemovalOutcome, Self::Error>;
 }
 
 /// The member to remove, and what Terraform plans for it and for its cluster.
@@ -112,96 +114,13 @@ pub async fn remove_member<B: Backend>(
     request: &RemovalRequest,
     limits: &DeadlineAndCancellation,
 ) -> Result<B::ServerRemovalOutcome, RemoveMemberError<B::Error>> {
-    let departure = MemberRemover {
+    let remover = MemberRemover {
         backend,
         session,
         request,
         limits,
     };
-    departure.run().await
-}
-
-/// Removes a node that is in no etcd member list, such as a k3s server with an external datastore, from its server.
-///
-/// # Errors
-///
-/// [`RemoveMemberError`]. Another attempt continues where this one stopped.
-pub async fn remove_k3s_node_without_etcd<B: Backend>(
-    backend: &B,
-    session: &ClusterSession,
-    desired: &RemovalRequest,
-    limits: &DeadlineAndCancellation,
-) -> Result<B::ServerRemovalOutcome, RemoveMemberError<B::Error>> {
-    if desired.delete_reason == DeleteReason::PermanentRemoval {
-        session.member_changes.announce_permanent_removal(&desired.server);
-    }
-    backend
-        .connect_to_server_if_reachable()
-        .await
-        .map_err(RemoveMemberError::StepFailed)?;
-    if desired.delete_reason == DeleteReason::PermanentRemoval {
-        limits.sleep_unless_interrupted(WAIT_FOR_REPLACING_CREATES).await?;
-    }
-    let _removing = session.member_changes.mark_removal_in_progress(&desired.server);
-    if desired.delete_reason == DeleteReason::PermanentRemoval
-        && backend
-            .is_owned_by_newer_terraform_object(None)
-            .await
-            .map_err(RemoveMemberError::StepFailed)?
-    {
-        return Err(RemoveMemberError::OwnedByNewerTerraformObject);
-    }
-    let turn = match desired.delete_reason {
-        DeleteReason::PermanentRemoval => None,
-        DeleteReason::Replacement => Some(await_other_server_then_take_turn(backend, session, desired, limits).await?),
-    };
-    let is_last = desired.delete_reason == DeleteReason::PermanentRemoval
-        && session
-            .member_changes
-            .are_all_removals_announced(&desired.cluster_servers);
-    let how = match desired.planned_cluster_outcome {
-        PlannedClusterOutcome::Unknown if is_last => LeaveDecision::LeaveRunningForClusterDelete,
-        _ => LeaveDecision::StopAlreadyRemovedMember,
-    };
-    let outcome = backend
-        .remove_from_server(&how)
-        .await
-        .map_err(RemoveMemberError::StepFailed);
-    if let Some(turn) = turn {
-        turn.release().await;
-    }
-    outcome
-}
-
-/// Takes the turn for removing a node that is being replaced, after waiting a limited time for another server of its
-/// cluster to run. The wait ends without an error, since Terraform may run all creates after all deletes, and the only
-/// risk is a pause in service.
-async fn await_other_server_then_take_turn<B: Backend>(
-    backend: &B,
-    session: &ClusterSession,
-    desired: &RemovalRequest,
-    limits: &DeadlineAndCancellation,
-) -> Result<ClusterChangeTurn<B::Lock>, RemoveMemberError<B::Error>> {
-    let others = desired.cluster_servers.iter().filter(|name| **name != desired.server);
-    let others: BTreeSet<String> = others.cloned().collect();
-    let until = tokio::time::Instant::now() + OTHER_SERVER_RUNNING_TIMEOUT;
-    loop {
-        let turn = ClusterChangeTurn::wait_and_take(session, limits.deadline)
-            .await
-            .map_err(RemoveMemberError::TimedOutWaitingForTurn)?;
-        let without = backend
-            .find_servers_without_needed_member(&desired.cluster_servers)
-            .await
-            .servers;
-        // If this one does not run either, there is nothing to keep.
-        let is_last = !others.is_empty() && without.is_superset(&others) && !without.contains(&desired.server);
-        if !is_last || tokio::time::Instant::now() + RETRY_INTERVAL >= until.min(limits.deadline) {
-            return Ok(turn);
-        }
-        turn.release().await;
-        backend.report_waiting_on_refusal(&LeavingRefusal::WouldReplaceLastRunningServer);
-        limits.sleep_unless_interrupted(RETRY_INTERVAL).await?;
-    }
+    remover.run().await
 }
 
 struct MemberRemover<'a, B> {
@@ -232,16 +151,17 @@ impl<B: Backend> MemberRemover<'_, B> {
             .connect_to_server_if_reachable()
             .await
             .map_err(RemoveMemberError::StepFailed)?;
-        let mut removing = None;
-        let (mut how, turn) = self.remove_from_member_list_if_needed(&mut removing).await?;
-        if how == LeaveDecision::StopAndKeepData
+
+        let mut removal_guard = None;
+        let (mut decision, turn) = self.remove_from_member_list_if_needed(&mut removal_guard).await?;
+        if decision == LeaveDecision::StopAndKeepData
             && self.request.planned_cluster_outcome == PlannedClusterOutcome::Unknown
         {
-            how = LeaveDecision::LeaveRunningForClusterDelete;
+            decision = LeaveDecision::LeaveRunningForClusterDelete;
         }
         let outcome = self
             .backend
-            .remove_from_server(&how)
+            .remove_from_server(&decision)
             .await
             .map_err(RemoveMemberError::StepFailed);
         if let Some(turn) = turn {
@@ -255,42 +175,29 @@ impl<B: Backend> MemberRemover<'_, B> {
     /// process may want to create a member there.
     async fn remove_from_member_list_if_needed<'s>(
         &'s self,
-        removing: &mut Option<RemovalInProgressGuard<'s>>,
+        removal_guard: &mut Option<RemovalInProgressGuard<'s>>,
     ) -> Result<(LeaveDecision, Option<ClusterChangeTurn<B::Lock>>), RemoveMemberError<B::Error>> {
-        let mut wait = TransientRefusalDeadline::default();
+        let mut retry_deadline = TransientRefusalDeadline::default();
         loop {
-            let mut turn = match self.wait_for_turn_or_full_teardown().await? {
-                RemovalMode::WithAllMembers => {
-                    *removing = Some(
-                        self.session
-                            .member_changes
-                            .mark_removal_in_progress(&self.request.server),
-                    );
-                    if self
-                        .backend
-                        .is_owned_by_newer_terraform_object(None)
-                        .await
-                        .map_err(RemoveMemberError::StepFailed)?
-                    {
-                        return Err(RemoveMemberError::OwnedByNewerTerraformObject);
-                    }
-                    return Ok((LeaveDecision::StopAndKeepData, None));
-                }
-                RemovalMode::Individually(turn) => turn,
-            };
+            let mode = self.wait_for_turn_or_full_teardown().await?;
             // Announced before the check for a successor, so that a create that comes later waits.
-            *removing = Some(
+            *removal_guard = Some(
                 self.session
                     .member_changes
                     .mark_removal_in_progress(&self.request.server),
             );
+            let RemovalMode::Individually(mut turn) = mode else {
+                self.check_not_superseded(None).await?;
+                return Ok((LeaveDecision::StopAndKeepData, None));
+            };
+
             match self.remove_individually(&mut turn).await {
                 Ok(Some(LeaveDecision::Refuse(refusal))) => {
                     turn.release().await;
-                    if !refusal.is_transient() || !wait.should_keep_waiting(&refusal, self.limits) {
+                    if !refusal.is_transient() || !retry_deadline.should_keep_waiting(&refusal, self.limits) {
                         return Err(RemoveMemberError::Refused(refusal));
                     }
-                    *removing = None;
+                    *removal_guard = None;
                     self.backend.report_waiting_on_refusal(&refusal);
                     self.limits.sleep_unless_interrupted(RETRY_INTERVAL).await?;
                 }
@@ -303,9 +210,9 @@ impl<B: Backend> MemberRemover<'_, B> {
                 // The cluster has changed, so it is decided again.
                 Ok(Some(LeaveDecision::RemoveAbandonedMemberFirst) | None) => {
                     turn.release().await;
-                    *removing = None;
+                    *removal_guard = None;
                 }
-                Ok(Some(how)) => return Ok((how, Some(turn))),
+                Ok(Some(decision)) => return Ok((decision, Some(turn))),
                 Err(RemoveMemberError::OwnedByNewerTerraformObject) => {
                     turn.release().await;
                     return Err(RemoveMemberError::OwnedByNewerTerraformObject);
@@ -315,11 +222,7 @@ impl<B: Backend> MemberRemover<'_, B> {
                     // The deletes of the other members may have arrived meanwhile, so a step that needs a quorum no
                     // longer gets one.
                     if self.may_stop_with_all_members()
-                        && (self
-                            .session
-                            .member_changes
-                            .are_all_removals_announced(&self.request.cluster_servers)
-                            || self.should_only_stop_as_teardown_began())
+                        && (self.are_all_removals_announced() || self.should_only_stop_as_teardown_began())
                     {
                         return Ok((LeaveDecision::StopAndKeepData, None));
                     }
@@ -332,7 +235,7 @@ impl<B: Backend> MemberRemover<'_, B> {
     /// Waits until this member gets its turn, or until all other members are being removed too, and returns which
     /// happened first.
     async fn wait_for_turn_or_full_teardown(&self) -> Result<RemovalMode<B::Lock>, RemoveMemberError<B::Error>> {
-        let alone = async {
+        let wait_for_turn = async {
             if self.request.delete_reason == DeleteReason::PermanentRemoval {
                 self.limits
                     .sleep_unless_interrupted(WAIT_FOR_OTHER_MEMBER_DELETES)
@@ -341,39 +244,46 @@ impl<B: Backend> MemberRemover<'_, B> {
             let turn = ClusterChangeTurn::wait_and_take(self.session, self.limits.deadline).await;
             turn.map_err(RemoveMemberError::TimedOutWaitingForTurn)
         };
-        let together = async {
-            match self.may_stop_with_all_members() {
-                true => loop {
-                    self.session
-                        .member_changes
-                        .wait_until_all_removals_announced(&self.request.cluster_servers)
-                        .await;
-                    // Creates of the same members begin at the same time, if only their resource has another name.
-                    tokio::time::sleep(WAIT_FOR_REPLACING_CREATES).await;
-                    if self.may_stop_with_all_members()
-                        && self
-                            .session
-                            .member_changes
-                            .are_all_removals_announced(&self.request.cluster_servers)
-                    {
-                        break;
-                    }
-                    if !self.may_stop_with_all_members() {
-                        std::future::pending::<()>().await;
-                    }
-                },
-                false => std::future::pending().await,
-            }
-        };
-        let way = tokio::select! {
+        let mode = tokio::select! {
             biased;
-            () = together => RemovalMode::WithAllMembers,
-            turn = alone => RemovalMode::Individually(turn?),
+            () = self.wait_for_full_teardown() => RemovalMode::WithAllMembers,
+            turn = wait_for_turn => RemovalMode::Individually(turn?),
         };
         if self.limits.is_interrupted() {
             return Err(RemoveMemberError::Interrupted);
         }
-        Ok(way)
+        Ok(mode)
+    }
+
+    /// Waits until all members are being removed. Never returns if this member may not stop together with them.
+    async fn wait_for_full_teardown(&self) {
+        while self.may_stop_with_all_members() {
+            self.session
+                .member_changes
+                .wait_until_all_removals_announced(&self.request.cluster_servers)
+                .await;
+            // Creates of the same members begin at the same time, if only their resource has another name.
+            tokio::time::sleep(WAIT_FOR_REPLACING_CREATES).await;
+            if self.may_stop_with_all_members() && self.are_all_removals_announced() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn are_all_removals_announced(&self) -> bool {
+        self.session
+            .member_changes
+            .are_all_removals_announced(&self.request.cluster_servers)
+    }
+
+    /// Fails if a newer Terraform object has taken over the member.
+    async fn check_not_superseded(&self, survey: Option<&B::MemberSurvey>) -> Result<(), RemoveMemberError<B::Error>> {
+        match self.backend.is_owned_by_newer_terraform_object(survey).await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(RemoveMemberError::OwnedByNewerTerraformObject),
+            Err(error) => Err(RemoveMemberError::StepFailed(error)),
+        }
     }
 
     fn may_stop_with_all_members(&self) -> bool {
@@ -386,19 +296,19 @@ impl<B: Backend> MemberRemover<'_, B> {
             || self.session.shared_plan_info.plan_keeps_cluster()
     }
 
+    /// Decides how the member leaves, and changes the member list. Returns `None` if that has to be decided again.
     async fn remove_individually(
         &self,
         turn: &mut ClusterChangeTurn<B::Lock>,
     ) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
-        let own = Some(self.request.server.as_str());
-        let survey = survey_members_under_cluster_lock(self.backend, turn, own, self.limits, ready(Ok(()))).await;
+        let own_server = Some(self.request.server.as_str());
+        let survey =
+            survey_members_under_cluster_lock(self.backend, turn, own_server, self.limits, ready(Ok(()))).await;
         let survey = survey.map_err(RemoveMemberError::StepFailed)?;
         if self.request.delete_reason == DeleteReason::PermanentRemoval {
-            let successor = self.backend.is_owned_by_newer_terraform_object(survey.as_ref()).await;
-            if successor.map_err(RemoveMemberError::StepFailed)? {
-                return Err(RemoveMemberError::OwnedByNewerTerraformObject);
-            }
+            self.check_not_superseded(survey.as_ref()).await?;
         }
+
         let list = survey.as_ref().map(|survey| self.backend.member_list(survey));
         let decision = match self.decide_leave(list.as_ref()).await {
             LeaveDecision::Refuse(LeavingRefusal::NoQuorum) if self.should_only_stop_as_teardown_began() => {
@@ -407,71 +317,87 @@ impl<B: Backend> MemberRemover<'_, B> {
             decision => decision,
         };
         tracing::debug!(server = self.request.server, ?decision, "leaving");
+
         let (Some(survey), Some(list)) = (&survey, &list) else {
             return Ok(Some(decision));
         };
         match &decision {
             LeaveDecision::StopAndKeepData => self.session.member_changes.record_member_list_before_teardown(list),
             LeaveDecision::RemoveAbandonedMemberFirst => {
-                if let Some(other) = list.abandoned_initial_voter() {
-                    self.remove_from_member_list(survey, other.id).await?;
+                if let Some(voter) = list.abandoned_initial_voter() {
+                    self.remove_from_member_list(survey, voter.id).await?;
                 }
             }
-            LeaveDecision::RemoveFromMemberListAndStop => {
-                // A destroy needs no data, and a member that is down outvotes no damage.
-                let running = list.own_entry().filter(|own| own.is_voter && own.is_healthy);
-                // The delete of a replacement is told nothing of the cluster's plan.
-                let is_destroyed = self.request.planned_cluster_outcome == PlannedClusterOutcome::MayBeDestroyed
-                    && self.may_stop_with_all_members();
-                if let Some(own) = running.filter(|_| !is_destroyed) {
-                    if let Some(pair) = list.pair_bridged_by(Some(own.id)) {
-                        return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::BridgesCut(pair))));
-                    }
-                    match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
-                        VoterDataComparison::Different(found) if !found.allows_removal_of_member(own.id) => {
-                            return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::VotersDataDiffers(found))));
-                        }
-                        VoterDataComparison::TookTooLongForMemberSurvey => return Ok(None),
-                        VoterDataComparison::Same | VoterDataComparison::Different(_) => {}
-                    }
-                }
-                let removable = self
-                    .backend
-                    .check_removable_from_server(!self.may_stop_with_all_members())
-                    .await;
-                removable.map_err(RemoveMemberError::StepFailed)?;
-                self.backend.move_leader_away_from_own_member(survey).await;
-                // The others were observed to reach this leader. They may not reach each other.
-                if list.own_member_is_leader() {
-                    let now = self
-                        .backend
-                        .survey_members(own)
-                        .await
-                        .map_err(RemoveMemberError::StepFailed)?;
-                    let now = now.map(|survey| self.backend.member_list(&survey));
-                    match self.decide_leave(now.as_ref()).await {
-                        LeaveDecision::RemoveFromMemberListAndStop => {}
-                        refusal @ LeaveDecision::Refuse(_) => return Ok(Some(refusal)),
-                        _ => return Ok(None),
-                    }
-                }
-                self.backend.disconnect_peers_from_silent_member(survey).await;
-                if let Some(id) = list.own_id {
-                    tracing::info!("{}: leaving the cluster", self.request.server);
-                    self.remove_from_member_list(survey, id).await?;
-                }
-            }
+            LeaveDecision::RemoveFromMemberListAndStop => return self.leave_cluster(survey, list).await,
             _ => {}
         }
         Ok(Some(decision))
+    }
+
+    /// Runs the last checks, hands over the leadership, and removes the member from the list. Returns `None` if the
+    /// removal has to be decided again.
+    async fn leave_cluster(
+        &self,
+        survey: &B::MemberSurvey,
+        list: &MemberList,
+    ) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
+        // A destroy needs no data, and a member that is down outvotes no damage.
+        let healthy_voter = list.own_entry().filter(|member| member.is_voter && member.is_healthy);
+        // The delete of a replacement is told nothing of the cluster's plan.
+        let is_destroyed = self.request.planned_cluster_outcome == PlannedClusterOutcome::MayBeDestroyed
+            && self.may_stop_with_all_members();
+        if let Some(member) = healthy_voter
+            && !is_destroyed
+        {
+            if let Some(pair) = list.pair_bridged_by(Some(member.id)) {
+                return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::BridgesCut(pair))));
+            }
+            match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
+                VoterDataComparison::Different(divergence) if !divergence.allows_removal_of_member(member.id) => {
+                    return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::VotersDataDiffers(
+                        divergence,
+                    ))));
+                }
+                VoterDataComparison::TookTooLongForMemberSurvey => return Ok(None),
+                VoterDataComparison::Same | VoterDataComparison::Different(_) => {}
+            }
+        }
+        let removable = self
+            .backend
+            .check_removable_from_server(!self.may_stop_with_all_members())
+            .await;
+        removable.map_err(RemoveMemberError::StepFailed)?;
+
+        self.backend.move_leader_away_from_own_member(survey).await;
+        // The others were observed to reach this leader. They may not reach each other.
+        if list.own_member_is_leader() {
+            let new_survey = self
+                .backend
+                .survey_members(Some(&self.request.server))
+                .await
+                .map_err(RemoveMemberError::StepFailed)?;
+            let new_list = new_survey.map(|survey| self.backend.member_list(&survey));
+            match self.decide_leave(new_list.as_ref()).await {
+                LeaveDecision::RemoveFromMemberListAndStop => {}
+                refusal @ LeaveDecision::Refuse(_) => return Ok(Some(refusal)),
+                _ => return Ok(None),
+            }
+        }
+
+        self.backend.disconnect_peers_from_silent_member(survey).await;
+        if let Some(id) = list.own_id {
+            tracing::info!("{}: leaving the cluster", self.request.server);
+            self.remove_from_member_list(survey, id).await?;
+        }
+        Ok(Some(LeaveDecision::RemoveFromMemberListAndStop))
     }
 
     /// Whether this member is only to be stopped, because other members in this run were already stopped with their
     /// data in place, which ended the quorum. The decision uses the member list that a quorum confirmed before they
     /// stopped.
     fn should_only_stop_as_teardown_began(&self) -> bool {
-        let ending = self.session.member_changes.member_list_before_teardown();
-        ending.is_some_and(|list| {
+        let last_list = self.session.member_changes.member_list_before_teardown();
+        last_list.is_some_and(|list| {
             self.decide_leave_given_unneeded_servers(Some(&list), &ServersWithoutNeededMember::default())
                 == LeaveDecision::StopAndKeepData
         })
@@ -480,23 +406,23 @@ impl<B: Backend> MemberRemover<'_, B> {
     fn decide_leave_given_unneeded_servers(
         &self,
         list: Option<&MemberList>,
-        without: &ServersWithoutNeededMember,
+        unneeded: &ServersWithoutNeededMember,
     ) -> LeaveDecision {
-        let leaving = self.session.member_changes.members_to_remove_permanently();
-        let run = PlannedMembershipChanges {
+        let leaving_servers = self.session.member_changes.members_to_remove_permanently();
+        let changes = PlannedMembershipChanges {
             plan_keeps_cluster: self.plan_keeps_cluster(),
-            leaving_servers: &leaving,
+            leaving_servers: &leaving_servers,
             created_or_updated_servers: &self.session.member_changes.created_or_updated_members(),
-            servers_without_member: &without.servers,
-            earlier_destroy_was_interrupted: without.any_member_is_stopped_with_data,
+            servers_without_member: &unneeded.servers,
+            earlier_destroy_was_interrupted: unneeded.any_member_is_stopped_with_data,
         };
-        let mut others = self.request.cluster_servers.difference(&leaving);
-        let others_run = others.any(|name| *name != self.request.server && !without.servers.contains(name));
+        let mut others = self.request.cluster_servers.difference(&leaving_servers);
+        let others_run = others.any(|name| *name != self.request.server && !unneeded.servers.contains(name));
         let peers = list.map(MemberList::to_members_for_leave_decision);
         decide_leave(
             &self.request.server,
             self.request.delete_reason,
-            &run,
+            &changes,
             peers.as_deref(),
             others_run,
         )
@@ -542,11 +468,11 @@ struct TransientRefusalDeadline {
 impl TransientRefusalDeadline {
     fn should_keep_waiting(&mut self, refusal: &LeavingRefusal, limits: &DeadlineAndCancellation) -> bool {
         let now = tokio::time::Instant::now();
-        let until = *self.deadline.get_or_insert(now + QUORUM_WAIT_TIMEOUT);
+        let deadline = *self.deadline.get_or_insert(now + QUORUM_WAIT_TIMEOUT);
         match refusal {
             // The members that are to join need turns of their own for that, and time.
             LeavingRefusal::NewMembersNotJoinedYet { .. } => now + RETRY_INTERVAL < limits.deadline,
-            _ => now + RETRY_INTERVAL < until.min(limits.deadline),
+            _ => now + RETRY_INTERVAL < deadline.min(limits.deadline),
         }
     }
 }

@@ -15,24 +15,46 @@ pub trait Backend: Sync {
     type WalReplayProcess: Send;
 
     /// Observes all servers that the cluster had.
-    async fn observe(&self, desired: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
+    async fn observe(&self, request: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
     /// Permanently stops the members on these servers, and renames their data. Returns the servers on which that
     /// failed.
     async fn stop_members_and_rename_data(
         &self,
-        desired: &RecoveryRequest,
+        request: &RecoveryRequest,
         servers: &BTreeSet<String>,
     ) -> BTreeMap<String, ServerFailure>;
     /// Makes the survivor apply its write-ahead log to its database. After a crash, acknowledged writes may exist only
     /// in the log.
-    async fn replay_survivor_wal(&self, desired: &RecoveryRequest) -> Result<Self::WalReplayProcess, String>;
+    async fn replay_survivor_wal(&self, request: &RecoveryRequest) -> Result<Self::WalReplayProcess, StepError>;
     /// Creates a single-member cluster from the survivor's database, and starts it.
     async fn rebuild_from_survivor(
         &self,
-        desired: &RecoveryRequest,
-        reader: Self::WalReplayProcess,
-    ) -> Result<(), String>;
-    async fn wait_until_survivor_leads(&self, desired: &RecoveryRequest) -> Result<(), String>;
+        request: &RecoveryRequest,
+        replay: Self::WalReplayProcess,
+    ) -> Result<(), StepError>;
+    async fn wait_until_survivor_leads(&self, request: &RecoveryRequest) -> Result<(), StepError>;
+}
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why a step of a recovery or a rollback failed on the first server of the new cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    #[error("its member was started to replay its write-ahead log, but does not respond: {0}")]
+    ReplayUnresponsive(Cause),
+    #[error("its member is still replaying its write-ahead log: {0}")]
+    ReplayTimedOut(recovery::LogReplayProgress),
+    #[error("its member was started with the recovered data, but did not become the leader: {0}")]
+    NotLeader(Cause),
+    /// An error of the backend, such as a failed connection or script.
+    #[error(transparent)]
+    Backend(Cause),
+}
+
+impl StepError {
+    pub fn backend(cause: impl Into<Cause>) -> Self {
+        Self::Backend(cause.into())
+    }
 }
 
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
@@ -46,10 +68,10 @@ pub enum RecoveryError {
     StoppingOldMembersFailed(BTreeMap<String, ServerFailure>),
     /// The snapshot of a rollback could not be restored. This attempt stopped no member.
     #[strum(serialize = "snapshot-not-restored")]
-    RestoreFailed(String),
+    RestoreFailed(StepError),
     /// A step failed on the survivor, or on the first server of a rollback.
     #[strum(serialize = "survivor-failed")]
-    SurvivorStepFailed(String),
+    SurvivorStepFailed(StepError),
 }
 
 /// Recovers a cluster from quorum loss. The other members are stopped before the survivor continues, because together
@@ -58,25 +80,25 @@ pub enum RecoveryError {
 /// # Errors
 ///
 /// [`RecoveryError`]. Another attempt continues where this one stopped.
-pub async fn recover<B: Backend>(backend: &B, desired: &RecoveryRequest) -> Result<(), RecoveryError> {
-    let others = match recovery::decide_recovery(desired, &backend.observe(desired).await) {
-        RecoveryDecision::StopOtherMembersAndRecover(others) => others,
+pub async fn recover<B: Backend>(backend: &B, request: &RecoveryRequest) -> Result<(), RecoveryError> {
+    let other_servers = match recovery::decide_recovery(request, &backend.observe(request).await) {
+        RecoveryDecision::StopOtherMembersAndRecover(other_servers) => other_servers,
         RecoveryDecision::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
     };
-    let reader = backend
-        .replay_survivor_wal(desired)
+    let replay = backend
+        .replay_survivor_wal(request)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)?;
-    let failed = backend.stop_members_and_rename_data(desired, &others).await;
-    if !failed.is_empty() {
-        return Err(RecoveryError::StoppingOldMembersFailed(failed));
+    let failures = backend.stop_members_and_rename_data(request, &other_servers).await;
+    if !failures.is_empty() {
+        return Err(RecoveryError::StoppingOldMembersFailed(failures));
     }
     backend
-        .rebuild_from_survivor(desired, reader)
+        .rebuild_from_survivor(request, replay)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)?;
     backend
-        .wait_until_survivor_leads(desired)
+        .wait_until_survivor_leads(request)
         .await
         .map_err(RecoveryError::SurvivorStepFailed)
 }

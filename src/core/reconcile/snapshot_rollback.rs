@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 use super::cleanup::ServerFailure;
-use super::quorum_loss_recovery::RecoveryError;
+use super::quorum_loss_recovery::{RecoveryError, StepError};
 use crate::membership::snapshot_rollback::{
     self, ObservedServers, RestoringMemberStatus, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
 };
@@ -17,16 +17,16 @@ use crate::membership::snapshot_rollback::{
 pub trait Backend: Sync {
     async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
     /// Uploads the snapshot to the first server of the new cluster.
-    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
     /// Restores the snapshot next to the data of the first member, which keeps running.
-    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
     /// Writes the rollback's record on the servers, permanently stops their members, and renames their data. Returns
     /// the servers on which that failed.
-    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure>;
+    async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure>;
     /// Starts the first member with the restored data, and waits until it has a leader.
-    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
     /// Writes the permit that lets the first server bootstrap a single-member cluster from the snapshot.
-    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String>;
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
 }
 
 #[derive(Debug)]
@@ -58,25 +58,25 @@ async fn attempt<B: Backend>(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
 ) -> Result<RollbackRecordOnServer, RecoveryError> {
-    let steps = snapshot_rollback::decide_rollback(rollback, observed).map_err(RecoveryError::Refused)?;
-    let record = &steps.record;
-    if steps.restoring_member_status != RestoringMemberStatus::SnapshotAlreadyRestored {
+    let plan = snapshot_rollback::decide_rollback(rollback, observed).map_err(RecoveryError::Refused)?;
+    let record = &plan.record;
+    if plan.restoring_member_status != RestoringMemberStatus::SnapshotAlreadyRestored {
         backend
             .upload_snapshot(record)
             .await
             .map_err(RecoveryError::RestoreFailed)?;
     }
-    if steps.restoring_member_status == RestoringMemberStatus::AlreadyInstalled {
+    if plan.restoring_member_status == RestoringMemberStatus::AlreadyInstalled {
         backend
             .restore_snapshot(record)
             .await
             .map_err(RecoveryError::RestoreFailed)?;
     }
-    let failed = backend.stop_members_and_rename_data(&steps).await;
-    if !failed.is_empty() {
-        return Err(RecoveryError::StoppingOldMembersFailed(failed));
+    let failures = backend.stop_members_and_rename_data(&plan).await;
+    if !failures.is_empty() {
+        return Err(RecoveryError::StoppingOldMembersFailed(failures));
     }
-    match steps.restoring_member_status {
+    match plan.restoring_member_status {
         RestoringMemberStatus::AlreadyInstalled => backend
             .start_restored_member(record)
             .await
@@ -89,5 +89,5 @@ async fn attempt<B: Backend>(
         // failure.
         RestoringMemberStatus::SnapshotAlreadyRestored => drop(backend.start_restored_member(record).await),
     }
-    Ok(steps.record)
+    Ok(plan.record)
 }

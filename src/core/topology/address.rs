@@ -39,29 +39,34 @@ impl IpOrDnsName {
     #[must_use]
     pub fn suggest_correction(text: &str) -> Option<String> {
         type StripFn = fn(&str) -> Option<&str>;
-        let ways: [(&str, StripFn); 6] = [
+        let decorations: [(&str, StripFn); 6] = [
             ("spaces or line breaks", |text| {
                 Some(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
             }),
-            ("a scheme", |text| Some(text.split_once("://")?.1.trim_end_matches('/'))),
-            ("a prefix length", |text| Some(text.split_once('/')?.0)),
+            ("a scheme", |text| {
+                text.split_once("://").map(|(_, rest)| rest.trim_end_matches('/'))
+            }),
+            ("a prefix length", |text| {
+                text.split_once('/').map(|(address, _)| address)
+            }),
             ("a port", |text| {
-                let host = text.rsplit_once(':')?.0;
+                let (host, _) = text.rsplit_once(':')?;
                 (host.ends_with(']') || !host.contains(':')).then_some(host)
             }),
             ("brackets", |text| text.strip_prefix('[')?.strip_suffix(']')),
             ("a trailing dot", |text| text.strip_suffix('.')),
         ];
+
         let mut bare = text;
-        let mut found = Vec::new();
-        for (what, strip) in ways {
+        let mut stripped = Vec::new();
+        for (decoration, strip) in decorations {
             if let Some(shorter) = strip(bare).filter(|shorter| *shorter != bare) {
                 bare = shorter;
-                found.push(what);
+                stripped.push(decoration);
             }
         }
-        let is_right = bare.parse::<IpAddr>().is_ok() || HostName::parse(bare).is_ok();
-        (is_right && !found.is_empty()).then(|| format!("{text:?} has {}. Write {bare:?}", found.join(" and ")))
+        let is_valid = bare.parse::<IpAddr>().is_ok() || HostName::parse(bare).is_ok();
+        (is_valid && !stripped.is_empty()).then(|| format!("{text:?} has {}. Write {bare:?}", stripped.join(" and ")))
     }
 
     /// The address with an IPv4-mapped IPv6 address converted to IPv4. Other addresses and names are unchanged.

@@ -62,12 +62,15 @@ impl AdvertisedClientUrlKind {
     /// other networks.
     #[must_use]
     pub fn servers_advertising_unroutable_ip(self, topology: &Topology) -> Vec<&str> {
+        if !topology.has_several_networks() {
+            return Vec::new();
+        }
         let is_private = |server: &&Server| {
             let address = server.private_address.into();
             server.public_address != Some(address)
                 && self.client_url(topology, server) == Self::PrivateAddresses.client_url(topology, server)
         };
-        let servers = topology.servers().values().filter(|_| topology.has_several_networks());
+        let servers = topology.servers().values();
         servers.filter(is_private).map(|server| server.name.as_str()).collect()
     }
 }

@@ -57,7 +57,7 @@ impl fmt::Display for DialResult {
             Self::TimedOut(seconds) => write!(f, "no answer within {seconds} s"),
             Self::NoRoute => f.write_str("no route to host"),
             Self::NeitherBashNorNcInstalled => f.write_str("the test needs bash or nc on the server that connects"),
-            Self::Failed(why) => f.write_str(why),
+            Self::Failed(reason) => f.write_str(reason),
         }
     }
 }

@@ -107,27 +107,28 @@ fn largest_connected_group<'a>(voters: impl Iterator<Item = &'a VoterPlacement>)
 impl FailureDomains {
     /// Computes the losses that a cluster with these voters tolerates.
     pub fn new(voters: impl IntoIterator<Item = VoterPlacement>) -> Self {
-        let all: Vec<VoterPlacement> = voters.into_iter().collect();
+        let placements: Vec<VoterPlacement> = voters.into_iter().collect();
         let mut by_network: BTreeMap<&NetworkName, usize> = BTreeMap::new();
-        for voter in &all {
+        for voter in &placements {
             *by_network.entry(&voter.network).or_default() += 1;
         }
-        let voters = all.len();
+        let voters = placements.len();
         let quorum_size = quorum(voters);
         let mut warnings = Vec::new();
         if voters > 0 && voters.is_multiple_of(2) {
             warnings.push(FailureDomainWarning::EvenVoters { voters });
         }
-        let several = by_network.len() > 1;
+
+        let has_several_networks = by_network.len() > 1;
         let mut networks_whose_loss_keeps_quorum = Vec::new();
         let mut networks_needed_for_quorum = Vec::new();
         for (network, voters_in_network) in by_network {
-            if largest_connected_group(all.iter().filter(|voter| voter.network != *network)) >= quorum_size {
+            if largest_connected_group(placements.iter().filter(|voter| voter.network != *network)) >= quorum_size {
                 networks_whose_loss_keeps_quorum.push(network.clone());
                 continue;
             }
             // Too few relays have their own warning.
-            if several && voters - voters_in_network < quorum_size {
+            if has_several_networks && voters - voters_in_network < quorum_size {
                 warnings.push(FailureDomainWarning::NetworkLossBreaksQuorum {
                     network: network.clone(),
                     voters_in_network,
@@ -136,14 +137,15 @@ impl FailureDomains {
             }
             networks_needed_for_quorum.push(network.clone());
         }
+
         // In the worst case all relays are lost first, and then servers of the largest network.
-        let relays = all.iter().filter(|voter| !voter.outbound_only).count();
-        let largest = largest_connected_group(all.iter().filter(|voter| voter.outbound_only));
-        let by_links = match relays {
+        let relays = placements.iter().filter(|voter| !voter.outbound_only).count();
+        let group_without_relays = largest_connected_group(placements.iter().filter(|voter| voter.outbound_only));
+        let tolerated_by_links = match relays {
             0 => usize::MAX,
-            _ => (relays - 1).max((largest + relays).saturating_sub(quorum_size)),
+            _ => (relays - 1).max((group_without_relays + relays).saturating_sub(quorum_size)),
         };
-        let tolerated_server_failures = voters.saturating_sub(quorum_size).min(by_links);
+        let tolerated_server_failures = voters.saturating_sub(quorum_size).min(tolerated_by_links);
         if tolerated_server_failures < voters.saturating_sub(quorum_size) {
             warnings.push(FailureDomainWarning::TooFewSshRelays {
                 relays,

@@ -40,22 +40,24 @@ impl VirtualAddressPool {
     /// # Errors
     /// [`TranslationError::InvalidPool`].
     pub fn parse(text: &str) -> Result<Self, TranslationError> {
-        let bad = |reason| TranslationError::InvalidPool {
+        let invalid = |reason| TranslationError::InvalidPool {
             text: text.to_owned(),
             reason,
         };
-        let (address, bits) = text.split_once('/').ok_or(bad("it has no /"))?;
-        let address: Ipv4Addr = address.parse().map_err(|_| bad("it is not an IPv4 range"))?;
-        let bits: u8 = bits.parse().map_err(|_| bad("its prefix length is not a number"))?;
-        if !(8..=30).contains(&bits) {
-            return Err(bad("its prefix length has to be between 8 and 30"));
+        let (address, prefix_length) = text.split_once('/').ok_or(invalid("it has no /"))?;
+        let address: Ipv4Addr = address.parse().map_err(|_| invalid("it is not an IPv4 range"))?;
+        let prefix_length: u8 = prefix_length
+            .parse()
+            .map_err(|_| invalid("its prefix length is not a number"))?;
+        if !(8..=30).contains(&prefix_length) {
+            return Err(invalid("its prefix length has to be between 8 and 30"));
         }
         let pool = Self {
             network_address: u32::from(address),
-            prefix_length: bits,
+            prefix_length,
         };
         if pool.network_address & pool.host_mask() != 0 {
-            return Err(bad("its address is not the first address of the range"));
+            return Err(invalid("its address is not the first address of the range"));
         }
         Ok(pool)
     }
@@ -173,61 +175,9 @@ impl K3sAddressTranslation {
         assigned: &BTreeMap<ServerName, Ipv4Addr>,
         join_ports: &[u16],
     ) -> Result<Self, Vec<TranslationError>> {
-        let mut errors = Vec::new();
-        for range in DEFAULT_POD_AND_SERVICE_CIDRS {
-            if VirtualAddressPool::parse(range).is_ok_and(|range| range.overlaps(pool)) {
-                errors.push(TranslationError::PoolOverlapsKubernetesRange { range });
-            }
-        }
         let servers = topology.servers();
-        for server in servers.values() {
-            check_server_is_translatable(server, pool, &mut errors);
-            if server.outbound_only
-                && !servers
-                    .values()
-                    .any(|other| other.can_be_ssh_relay() && other.network != server.network)
-            {
-                errors.push(TranslationError::NoSshRelay {
-                    server: server.name.clone(),
-                });
-            }
-        }
-        if !errors.is_empty() {
-            return Err(errors);
-        }
-        let private = |server: &Server| ipv4_addresses(server).map(|place| place.private);
-        let mut taken: BTreeSet<Ipv4Addr> = assigned.values().copied().collect();
-        for server in servers.values() {
-            taken.extend(
-                ipv4_addresses(server)
-                    .into_iter()
-                    .flat_map(|place| [Some(place.private), place.public])
-                    .flatten(),
-            );
-        }
-        let mut member_addresses = BTreeMap::new();
-        for (name, server) in servers {
-            let Some(own) = private(server) else { continue };
-            let shared = servers
-                .iter()
-                .any(|(other, one)| other != name && private(one) == Some(own))
-                || assigned.iter().any(|(other, address)| other != name && *address == own);
-            let address = match assigned.get(name) {
-                Some(address) => Some(*address),
-                None if !shared => Some(own),
-                None => pool.host_addresses().find(|address| !taken.contains(address)),
-            };
-            match address {
-                Some(address) => {
-                    taken.insert(address);
-                    member_addresses.insert(name.clone(), address);
-                }
-                None => errors.push(TranslationError::PoolExhausted { server: name.clone() }),
-            }
-        }
-        if !errors.is_empty() {
-            return Err(errors);
-        }
+        check_translatable(servers, pool)?;
+        let member_addresses = assign_member_addresses(servers, pool, assigned)?;
         Ok(Self {
             cluster_name: topology.cluster_name().clone(),
             servers: servers.clone(),
@@ -277,22 +227,22 @@ impl K3sAddressTranslation {
     /// address.
     #[must_use]
     pub fn virtual_member_address(&self, server: &ServerName) -> Option<Ipv4Addr> {
-        let place = ipv4_addresses(self.servers.get(server)?)?;
+        let ips = ipv4_addresses(self.servers.get(server)?)?;
         let member = *self.member_addresses.get(server)?;
-        (member != place.private).then_some(member)
+        (member != ips.private).then_some(member)
     }
 
     /// The servers whose member address is the private address of a neighbor in the same network, each with that
     /// neighbor and the address. Such a server takes the neighbor's packets for its own.
     #[must_use]
     pub fn servers_using_a_neighbors_private_ip(&self) -> Vec<(&ServerName, &ServerName, Ipv4Addr)> {
-        let shadowed = self.servers.iter().filter_map(|(name, server)| {
+        let conflicts = self.servers.iter().filter_map(|(name, server)| {
             let address = self.virtual_member_address(name)?;
-            let mut near = self.servers.values().filter(|other| other.network == server.network);
-            let neighbor = near.find(|other| as_ipv4(other.private_address) == Some(address))?;
+            let mut neighbors = self.servers.values().filter(|other| other.network == server.network);
+            let neighbor = neighbors.find(|other| as_ipv4(other.private_address) == Some(address))?;
             Some((name, &neighbor.name, address))
         });
-        shadowed.collect()
+        conflicts.collect()
     }
 
     /// The real address at which `viewer` reaches each member, by server. For the viewer itself, it is its member
@@ -318,11 +268,15 @@ impl K3sAddressTranslation {
     /// source or destination.
     #[must_use]
     pub fn subject_alternative_names(&self, server: &ServerName) -> Vec<IpAddr> {
-        let Some(one) = self.servers.get(server) else {
+        let Some(config) = self.servers.get(server) else {
             return Vec::new();
         };
-        let mut names = vec![one.private_address];
-        for address in one.public_ip().into_iter().chain(one.egress_addresses.iter().copied()) {
+        let mut names = vec![config.private_address];
+        for address in config
+            .public_ip()
+            .into_iter()
+            .chain(config.egress_addresses.iter().copied())
+        {
             if !names.contains(&address) {
                 names.push(address);
             }
@@ -357,6 +311,79 @@ fn ipv4_addresses(server: &Server) -> Option<PrivateAndPublicIpv4> {
     })
 }
 
+fn check_translatable(
+    servers: &BTreeMap<ServerName, Server>,
+    pool: VirtualAddressPool,
+) -> Result<(), Vec<TranslationError>> {
+    let mut errors = Vec::new();
+    for range in DEFAULT_POD_AND_SERVICE_CIDRS {
+        if VirtualAddressPool::parse(range).is_ok_and(|range| range.overlaps(pool)) {
+            errors.push(TranslationError::PoolOverlapsKubernetesRange { range });
+        }
+    }
+
+    for server in servers.values() {
+        check_server_is_translatable(server, pool, &mut errors);
+        if server.outbound_only
+            && !servers
+                .values()
+                .any(|other| other.can_be_ssh_relay() && other.network != server.network)
+        {
+            errors.push(TranslationError::NoSshRelay {
+                server: server.name.clone(),
+            });
+        }
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    Ok(())
+}
+
+/// Gives each member its earlier address, or else its server's private one if that is unique, or one from the pool.
+fn assign_member_addresses(
+    servers: &BTreeMap<ServerName, Server>,
+    pool: VirtualAddressPool,
+    assigned: &BTreeMap<ServerName, Ipv4Addr>,
+) -> Result<BTreeMap<ServerName, Ipv4Addr>, Vec<TranslationError>> {
+    let private_ip_of = |server: &Server| ipv4_addresses(server).map(|ips| ips.private);
+    let mut taken: BTreeSet<Ipv4Addr> = assigned.values().copied().collect();
+    for ips in servers.values().filter_map(ipv4_addresses) {
+        taken.insert(ips.private);
+        taken.extend(ips.public);
+    }
+
+    let mut errors = Vec::new();
+    let mut member_addresses = BTreeMap::new();
+    for (name, server) in servers {
+        let Some(private_ip) = private_ip_of(server) else {
+            continue;
+        };
+        let is_shared = servers
+            .iter()
+            .any(|(other, other_server)| other != name && private_ip_of(other_server) == Some(private_ip))
+            || assigned
+                .iter()
+                .any(|(other, address)| other != name && *address == private_ip);
+        let address = match assigned.get(name) {
+            Some(address) => Some(*address),
+            None if !is_shared => Some(private_ip),
+            None => pool.host_addresses().find(|address| !taken.contains(address)),
+        };
+        match address {
+            Some(address) => {
+                taken.insert(address);
+                member_addresses.insert(name.clone(), address);
+            }
+            None => errors.push(TranslationError::PoolExhausted { server: name.clone() }),
+        }
+    }
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    Ok(member_addresses)
+}
+
 fn check_server_is_translatable(server: &Server, pool: VirtualAddressPool, errors: &mut Vec<TranslationError>) {
     let addresses = [
         (AddressField::Private, Some(server.private_address)),
@@ -373,8 +400,9 @@ fn check_server_is_translatable(server: &Server, pool: VirtualAddressPool, error
             Some(_) => {}
         }
     }
+
     let [client, peer] = K3S_ETCD_CLIENT_AND_PEER_PORTS;
-    for (field, port, fixed) in [
+    for (field, port, fixed_port) in [
         (ServerField::PeerPort, server.peer_port, peer),
         (ServerField::ClientPort, server.client_port, client),
     ] {
@@ -384,7 +412,7 @@ fn check_server_is_translatable(server: &Server, pool: VirtualAddressPool, error
                     server: server.name.clone(),
                 });
             }
-        } else if port != fixed {
+        } else if port != fixed_port {
             let server = server.name.clone();
             errors.push(TranslationError::NonDefaultEtcdPort { server, field, port });
         }

@@ -14,6 +14,9 @@ pub const MIN_ELECTION_TIMEOUT_MS: u32 = 50;
 /// (`embed/config.go`).
 pub const MIN_HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 5;
 
+/// The ratio that etcd's tuning guide recommends.
+const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 10;
+
 /// The election timeout that k3s gives its embedded etcd.
 pub const K3S_ELECTION_TIMEOUT_MS: u32 = 5000;
 
@@ -45,7 +48,7 @@ impl RaftTiming {
             0.0
         };
         let heartbeat = round_to_multiple(longest, 10);
-        let election = round_up_to_multiple(10.0 * longest, 100);
+        let election = round_up_to_multiple(f64::from(HEARTBEATS_PER_ELECTION_TIMEOUT) * longest, 100);
         Self {
             heartbeat_interval_ms: heartbeat.max(ETCD_DEFAULT_TIMING.heartbeat_interval_ms),
             election_timeout_ms: election.clamp(ETCD_DEFAULT_TIMING.election_timeout_ms, MAX_ELECTION_TIMEOUT_MS),
@@ -74,7 +77,7 @@ impl RaftTiming {
                 heartbeat_interval_ms: heartbeat_ms,
                 election_timeout_ms: self
                     .election_timeout_ms
-                    .max(heartbeat_ms.saturating_mul(10))
+                    .max(heartbeat_ms.saturating_mul(HEARTBEATS_PER_ELECTION_TIMEOUT))
                     .min(MAX_ELECTION_TIMEOUT_MS),
             },
             (None, Some(election_ms)) => Self {

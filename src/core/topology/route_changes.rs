@@ -18,7 +18,7 @@ pub struct ChangedPeerRoute {
 /// The directed pairs that are in both topologies, and get another address or port. The local end of a link hides the
 /// addresses, so such a pair counts if the addresses of either server change.
 pub fn changed_peer_routes(before: &Topology, after: &Topology) -> Vec<ChangedPeerRoute> {
-    let route = |from: &Server, to: &Server| {
+    let changed_route = |from: &Server, to: &Server| {
         let from_name = from.name.as_str();
         let to_name = to.name.as_str();
         let old = before.peer_endpoint_dialed_from(from_name, to_name).ok()?;
@@ -42,7 +42,7 @@ pub fn changed_peer_routes(before: &Topology, after: &Topology) -> Vec<ChangedPe
     let pairs = servers().flat_map(|from| servers().map(move |to| (from, to)));
     pairs
         .filter(|(from, to)| from.name != to.name)
-        .filter_map(|(from, to)| route(from, to))
+        .filter_map(|(from, to)| changed_route(from, to))
         .collect()
 }
 

@@ -67,8 +67,8 @@ impl Server {
     /// right for servers that have both.
     #[must_use]
     pub fn wildcard_address(&self) -> IpAddr {
-        let v6 = self.private_address.is_ipv6() || self.public_ip().is_some_and(|address| address.is_ipv6());
-        if v6 {
+        let has_ipv6 = self.private_address.is_ipv6() || self.public_ip().is_some_and(|address| address.is_ipv6());
+        if has_ipv6 {
             IpAddr::from(std::net::Ipv6Addr::UNSPECIFIED)
         } else {
             IpAddr::from(std::net::Ipv4Addr::UNSPECIFIED)
@@ -91,9 +91,10 @@ impl Server {
     /// SSH.
     #[must_use]
     pub fn forwarded_sshd_port_on_relay(&self) -> Option<u16> {
+        const PORT_OFFSET: u16 = 10_000;
         let port = self.peer_port;
-        let near = port.checked_add(10_000).unwrap_or_else(|| port - 10_000);
-        (self.outbound_only && self.ssh_link_forwards_own_sshd).then_some(near)
+        let forwarded_port = port.checked_add(PORT_OFFSET).unwrap_or_else(|| port - PORT_OFFSET);
+        (self.outbound_only && self.ssh_link_forwards_own_sshd).then_some(forwarded_port)
     }
 
     /// Whether servers of `network` reach this server's member through an SSH link that it keeps open.

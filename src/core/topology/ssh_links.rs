@@ -97,7 +97,7 @@ impl SshLinkTraffic<'_> {
         };
         // Servers that can be reached all have one port. So each gets a loopback address that is as stable as its
         // member's.
-        let near = match members
+        let local_ip = match members
             .get(&server.name)
             .filter(|_| !server.outbound_only)
             .map(Ipv4Addr::octets)
@@ -106,10 +106,10 @@ impl SshLinkTraffic<'_> {
             None => Ipv4Addr::LOCALHOST,
         };
         K3S_FORWARDED_PORTS_AND_OFFSETS
-            .map(|(own, distance)| {
+            .map(|(target_port, offset)| {
                 (
-                    (near, port.saturating_add(distance)).into(),
-                    ssh_link_loopback_endpoint(own),
+                    (local_ip, port.saturating_add(offset)).into(),
+                    ssh_link_loopback_endpoint(target_port),
                 )
             })
             .into()
@@ -117,11 +117,16 @@ impl SshLinkTraffic<'_> {
 
     /// The port forwards that lead to `peer` through `relay`; `None` if that relay does not lead there.
     fn forwards_through_relay(self, relay: &Server, peer: &Server) -> Option<Vec<(SocketAddr, SocketAddr)>> {
-        let ends = self.forwards_to_server(peer);
+        let forwards = self.forwards_to_server(peer);
         if peer.is_reached_by_ssh_link_from(&relay.network) {
-            return Some(ends.into_iter().map(|(near, _)| (near, near)).collect());
+            return Some(
+                forwards
+                    .into_iter()
+                    .map(|(local_end, _)| (local_end, local_end))
+                    .collect(),
+            );
         }
-        (relay.name == peer.name || matches!(self, Self::EtcdPeers)).then_some(ends)
+        (relay.name == peer.name || matches!(self, Self::EtcdPeers)).then_some(forwards)
     }
 }
 
@@ -129,83 +134,108 @@ impl SshLinkTraffic<'_> {
 #[must_use]
 pub fn ssh_links_by_server(topology: &Topology, traffic: SshLinkTraffic<'_>) -> BTreeMap<ServerName, SshLinksOfServer> {
     let servers = || topology.servers().values();
-    let mut all: BTreeMap<ServerName, SshLinksOfServer> = BTreeMap::new();
-    for own in servers().filter(|server| server.outbound_only) {
+    let mut links_by_server: BTreeMap<ServerName, SshLinksOfServer> = BTreeMap::new();
+    for outbound in servers().filter(|server| server.outbound_only) {
         for relay in servers().filter(|server| server.can_be_ssh_relay()) {
-            let Ok(address) = peer_address_dialed_by(own, relay) else {
-                continue;
-            };
-            let at = Endpoint {
-                address,
-                port: traffic.relay_ssh_port(),
-            };
-            let route = |forwards| SshRelayConnection {
-                relay_endpoint: at.clone(),
-                forwards,
-            };
-            let links = all.entry(own.name.clone()).or_default();
-            let mut allowed_connect_targets = BTreeSet::new();
-            for peer in servers().filter(|peer| traffic.goes_through_ssh_link(own, peer)) {
-                let Some(forwards) = traffic.forwards_through_relay(relay, peer) else {
-                    continue;
-                };
-                allowed_connect_targets.extend(forwards.iter().map(|(_, far)| *far));
-                links
-                    .peers_reached_via_relays
-                    .entry(peer.name.clone())
-                    .or_default()
-                    .insert(relay.name.clone(), route(forwards));
-            }
-            if own.is_reached_by_ssh_link_from(&relay.network) {
-                links
-                    .connections_to_relays
-                    .insert(relay.name.clone(), route(traffic.forwards_to_server(own)));
-            } else if allowed_connect_targets.is_empty() {
-                continue;
-            }
-            let allowed_listen_ports = traffic
-                .forwards_to_server(own)
-                .into_iter()
-                .map(|(near, _)| near.port())
-                .chain(own.forwarded_sshd_port_on_relay())
-                .collect();
-            all.entry(relay.name.clone())
-                .or_default()
-                .accepted_servers_with_permissions
-                .insert(
-                    own.name.clone(),
-                    RelayPermissions {
-                        allowed_listen_ports,
-                        allowed_connect_targets,
-                    },
-                );
+            add_link(&mut links_by_server, topology, traffic, outbound, relay);
         }
     }
-    all.retain(|_, links| *links != SshLinksOfServer::default());
+    links_by_server.retain(|_, links| *links != SshLinksOfServer::default());
+
     for viewer in servers() {
-        let Some(links) = all.get_mut(&viewer.name) else {
+        let Some(links) = links_by_server.get_mut(&viewer.name) else {
             continue;
         };
-        let linked = servers().filter(|peer| traffic.goes_through_ssh_link(viewer, peer));
-        links.local_forwarded_endpoints_by_peer = linked
-            .filter_map(|peer| Some((peer.name.clone(), traffic.forwards_to_server(peer).first()?.0)))
+        let linked_peers = servers().filter(|peer| traffic.goes_through_ssh_link(viewer, peer));
+        links.local_forwarded_endpoints_by_peer = linked_peers
+            .filter_map(|peer| {
+                let (local_end, _) = *traffic.forwards_to_server(peer).first()?;
+                Some((peer.name.clone(), local_end))
+            })
             .collect();
     }
-    all
+    links_by_server
+}
+
+/// Adds what an `outbound_only` server and one relay need of each other.
+fn add_link(
+    links_by_server: &mut BTreeMap<ServerName, SshLinksOfServer>,
+    topology: &Topology,
+    traffic: SshLinkTraffic<'_>,
+    outbound: &Server,
+    relay: &Server,
+) {
+    let Ok(address) = peer_address_dialed_by(outbound, relay) else {
+        return;
+    };
+    let relay_endpoint = Endpoint {
+        address,
+        port: traffic.relay_ssh_port(),
+    };
+    let route = |forwards| SshRelayConnection {
+        relay_endpoint: relay_endpoint.clone(),
+        forwards,
+    };
+
+    let links = links_by_server.entry(outbound.name.clone()).or_default();
+    let mut allowed_connect_targets = BTreeSet::new();
+    for peer in topology
+        .servers()
+        .values()
+        .filter(|peer| traffic.goes_through_ssh_link(outbound, peer))
+    {
+        let Some(forwards) = traffic.forwards_through_relay(relay, peer) else {
+            continue;
+        };
+        allowed_connect_targets.extend(forwards.iter().map(|(_, destination)| *destination));
+        links
+            .peers_reached_via_relays
+            .entry(peer.name.clone())
+            .or_default()
+            .insert(relay.name.clone(), route(forwards));
+    }
+    if outbound.is_reached_by_ssh_link_from(&relay.network) {
+        links
+            .connections_to_relays
+            .insert(relay.name.clone(), route(traffic.forwards_to_server(outbound)));
+    } else if allowed_connect_targets.is_empty() {
+        return;
+    }
+
+    let allowed_listen_ports = traffic
+        .forwards_to_server(outbound)
+        .into_iter()
+        .map(|(local_end, _)| local_end.port())
+        .chain(outbound.forwarded_sshd_port_on_relay())
+        .collect();
+    links_by_server
+        .entry(relay.name.clone())
+        .or_default()
+        .accepted_servers_with_permissions
+        .insert(
+            outbound.name.clone(),
+            RelayPermissions {
+                allowed_listen_ports,
+                allowed_connect_targets,
+            },
+        );
 }
 
 /// For each server that is `outbound_only`, the relays that accept its SSH links.
 #[must_use]
 pub fn relays_by_outbound_only_server(topology: &Topology) -> BTreeMap<ServerName, Vec<ServerName>> {
-    let all = ssh_links_by_server(topology, SshLinkTraffic::EtcdPeers);
-    let of = |name: &ServerName| {
-        all.iter()
+    let links_by_server = ssh_links_by_server(topology, SshLinkTraffic::EtcdPeers);
+    let relays_of = |name: &ServerName| {
+        links_by_server
+            .iter()
             .filter(|(_, links)| links.accepted_servers_with_permissions.contains_key(name))
             .map(|(relay, _)| relay.clone())
             .collect()
     };
     let outbound = topology.servers().values().filter(|server| server.outbound_only);
-    outbound.map(|server| (server.name.clone(), of(&server.name))).collect()
+    outbound
+        .map(|server| (server.name.clone(), relays_of(&server.name)))
+        .collect()
 }
 
 /// The local end of an SSH link: this port at the loopback address of the server that dials.

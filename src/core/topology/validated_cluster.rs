@@ -65,18 +65,7 @@ impl Topology {
         if servers.is_empty() {
             errors.push(TopologyError::NoServers);
         }
-        let mut counts: BTreeMap<&ServerName, usize> = BTreeMap::new();
-        for server in &servers {
-            *counts.entry(&server.name).or_default() += 1;
-        }
-        for (name, count) in counts {
-            if count > 1 {
-                errors.push(TopologyError::DuplicateName {
-                    name: name.clone(),
-                    count,
-                });
-            }
-        }
+        check_names_are_unique(&servers, &mut errors);
         let mut sorted: Vec<&Server> = servers.iter().collect();
         sorted.sort_by(|a, b| a.name.cmp(&b.name));
         for server in &sorted {
@@ -89,7 +78,10 @@ impl Topology {
         if !errors.is_empty() {
             return Err(errors);
         }
-        let servers = servers.into_iter().map(|s| (s.name.clone(), s)).collect();
+        let servers = servers
+            .into_iter()
+            .map(|server| (server.name.clone(), server))
+            .collect();
         Ok(Self {
             cluster_name,
             domain,
@@ -150,9 +142,9 @@ impl Topology {
             if !view.initial_cluster_with_addresses.is_empty() {
                 view.initial_cluster_with_addresses.push(',');
             }
-            let stable = self.domain.stable_dns_name_of(&peer.name);
+            let stable_name = self.domain.stable_dns_name_of(&peer.name);
             let port = peer.peer_port;
-            let (url, note) = match &address {
+            let (url, comment) = match &address {
                 IpOrDnsName::Ip(_) => {
                     let endpoint = Endpoint {
                         address: address.clone(),
@@ -160,14 +152,11 @@ impl Topology {
                     };
                     (format!("{}://{endpoint}", self.scheme), String::new())
                 }
-                IpOrDnsName::Name(name) => (
-                    self.url_with_stable_dns_name(peer, |peer| peer.peer_port),
-                    format!(" # {name}"),
-                ),
+                IpOrDnsName::Name(name) => (self.url_with_stable_dns_name(peer, port), format!(" # {name}")),
             };
             view.initial_cluster_with_addresses
                 .push_str(&format!("{}={url}", peer.name));
-            view.hosts_lines.push(format!("{address} {stable}{note}"));
+            view.hosts_lines.push(format!("{address} {stable_name}{comment}"));
             view.addresses.insert(peer.name.clone(), address);
         }
         Ok(view)
@@ -178,7 +167,8 @@ impl Topology {
     /// # Errors
     /// [`PeerAddressError::UnknownServer`] if there is no such server.
     pub fn stable_peer_url(&self, server: &ServerName) -> Result<String, PeerAddressError> {
-        Ok(self.url_with_stable_dns_name(self.server(server)?, |s| s.peer_port))
+        let server = self.server(server)?;
+        Ok(self.url_with_stable_dns_name(server, server.peer_port))
     }
 
     /// The client URL of a server's member, with its stable name.
@@ -186,7 +176,8 @@ impl Topology {
     /// # Errors
     /// [`PeerAddressError::UnknownServer`] if there is no such server.
     pub fn stable_client_url(&self, server: &ServerName) -> Result<String, PeerAddressError> {
-        Ok(self.url_with_stable_dns_name(self.server(server)?, |s| s.client_port))
+        let server = self.server(server)?;
+        Ok(self.url_with_stable_dns_name(server, server.client_port))
     }
 
     /// The value of `initial-cluster` with stable names, which is the same on all initial members. They use it for
@@ -196,7 +187,13 @@ impl Topology {
         let entries: Vec<String> = self
             .servers
             .values()
-            .map(|s| format!("{}={}", s.name, self.url_with_stable_dns_name(s, |s| s.peer_port)))
+            .map(|server| {
+                format!(
+                    "{}={}",
+                    server.name,
+                    self.url_with_stable_dns_name(server, server.peer_port)
+                )
+            })
             .collect();
         entries.join(",")
     }
@@ -222,12 +219,12 @@ impl Topology {
     /// # Errors
     /// [`PeerAddressError::UnknownServer`] if there is none.
     pub fn find_server(&self, name: &str) -> Result<(&ServerName, &Server), PeerAddressError> {
-        let found = self.servers.iter().find(|(server, _)| server.as_str() == name);
-        found.ok_or_else(|| {
-            let known: Vec<&str> = self.servers.keys().map(ServerName::as_str).collect();
+        let entry = self.servers.iter().find(|(server, _)| server.as_str() == name);
+        entry.ok_or_else(|| {
+            let names: Vec<&str> = self.servers.keys().map(ServerName::as_str).collect();
             PeerAddressError::UnknownServer {
                 name: name.to_owned(),
-                known_servers: known.join(", "),
+                known_servers: names.join(", "),
             }
         })
     }
@@ -239,7 +236,8 @@ impl Topology {
     /// If there is no such server, or no address by which `from` reaches `to`.
     pub fn peer_endpoint_dialed_from(&self, from: &str, to: &str) -> Result<Endpoint, PeerAddressError> {
         let (_, peer) = self.find_server(to)?;
-        let address = super::server::peer_address_dialed_by(self.find_server(from)?.1, peer)?;
+        let (_, viewer) = self.find_server(from)?;
+        let address = super::server::peer_address_dialed_by(viewer, peer)?;
         Ok(Endpoint {
             address,
             port: peer.peer_port,
@@ -247,18 +245,33 @@ impl Topology {
     }
 
     fn server(&self, name: &ServerName) -> Result<&Server, PeerAddressError> {
-        Ok(self.find_server(name.as_str())?.1)
+        self.find_server(name.as_str()).map(|(_, server)| server)
     }
 
-    fn url_with_stable_dns_name(&self, server: &Server, port: impl Fn(&Server) -> u16) -> String {
+    fn url_with_stable_dns_name(&self, server: &Server, port: u16) -> String {
         let name = self.domain.stable_dns_name_of(&server.name);
-        format!("{}://{name}:{}", self.scheme, port(server))
+        format!("{}://{name}:{}", self.scheme, port)
+    }
+}
+
+fn check_names_are_unique(servers: &[Server], errors: &mut Vec<TopologyError>) {
+    let mut counts: BTreeMap<&ServerName, usize> = BTreeMap::new();
+    for server in servers {
+        *counts.entry(&server.name).or_default() += 1;
+    }
+    for (name, count) in counts {
+        if count > 1 {
+            errors.push(TopologyError::DuplicateName {
+                name: name.clone(),
+                count,
+            });
+        }
     }
 }
 
 fn check_addresses_and_ports(server: &Server, errors: &mut Vec<TopologyError>) {
     let mut addresses = vec![(AddressField::Private, server.private_address)];
-    addresses.extend(server.public_ip().map(|a| (AddressField::Public, a)));
+    addresses.extend(server.public_ip().map(|ip| (AddressField::Public, ip)));
     for (index, egress) in server.egress_addresses.iter().enumerate() {
         addresses.push((AddressField::Egress(index), *egress));
     }
@@ -272,6 +285,7 @@ fn check_addresses_and_ports(server: &Server, errors: &mut Vec<TopologyError>) {
             });
         }
     }
+
     for (field, port) in [
         (ServerField::PeerPort, server.peer_port),
         (ServerField::ClientPort, server.client_port),
@@ -323,9 +337,12 @@ fn why_address_is_unusable(address: IpAddr) -> Option<&'static str> {
 
 /// Checks that every server has a public address or is `outbound_only`, if there are several networks. Every server is
 /// dialed by every other one, so only a single network needs no public addresses.
-fn check_required_public_addresses(sorted: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
-    for server in sorted.iter().filter(|s| s.public_address.is_none() && !s.outbound_only) {
-        if let Some(viewer) = sorted.iter().find(|v| v.network != server.network) {
+fn check_required_public_addresses(servers: &[&Server], scheme: Scheme, errors: &mut Vec<TopologyError>) {
+    for server in servers
+        .iter()
+        .filter(|server| server.public_address.is_none() && !server.outbound_only)
+    {
+        if let Some(viewer) = servers.iter().find(|viewer| viewer.network != server.network) {
             errors.push(TopologyError::NoPublicAddress {
                 has_tls: scheme != Scheme::Http,
                 server: server.name.clone(),
@@ -337,34 +354,35 @@ fn check_required_public_addresses(sorted: &[&Server], scheme: Scheme, errors: &
 
 /// Checks that each `outbound_only` server has a relay for its SSH links, and a peer port that nothing else in the
 /// cluster uses.
-fn check_ssh_link_relays_and_ports(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
-    let relays = sorted.iter().any(|server| server.can_be_ssh_relay());
+fn check_ssh_link_relays_and_ports(servers: &[&Server], errors: &mut Vec<TopologyError>) {
+    let has_relay = servers.iter().any(|server| server.can_be_ssh_relay());
     let ports = |server: &Server| [server.peer_port, server.client_port];
-    let in_use: BTreeSet<u16> = sorted.iter().flat_map(|server| ports(server)).collect();
-    for server in sorted.iter().filter(|server| server.outbound_only) {
-        let mut viewers = sorted
+    let ports_in_use: BTreeSet<u16> = servers.iter().flat_map(|server| ports(server)).collect();
+    for server in servers.iter().filter(|server| server.outbound_only) {
+        let mut viewers = servers
             .iter()
             .filter(|viewer| server.is_reached_by_ssh_link_from(&viewer.network));
         let Some(viewer) = viewers.next() else { continue };
-        if !relays {
+        if !has_relay {
             errors.push(TopologyError::NoSshRelay {
                 server: server.name.clone(),
                 dialing_server: viewer.name.clone(),
             });
         }
+
         let port = server.peer_port;
-        let mut others = sorted.iter().filter(|other| other.name != server.name);
+        let mut others = servers.iter().filter(|other| other.name != server.name);
         let other = match others.find(|other| ports(other).contains(&port)) {
             Some(other) => Some(other.name.to_string()),
             None => (port == SSH_LINK_PORT).then(|| "The SSH link service".to_owned()),
         };
         if let Some(other) = other {
-            let free = (2383..=u16::MAX).find(|port| !in_use.contains(port));
+            let free_port = (SSH_LINK_PORT + 1..=u16::MAX).find(|port| !ports_in_use.contains(port));
             errors.push(TopologyError::SshLinkPortConflict {
                 server: server.name.clone(),
                 port,
                 conflicting_server_or_service: other,
-                suggested_port: free.unwrap_or(SSH_LINK_PORT),
+                suggested_port: free_port.unwrap_or(SSH_LINK_PORT),
             });
         }
     }
@@ -372,16 +390,16 @@ fn check_ssh_link_relays_and_ports(sorted: &[&Server], errors: &mut Vec<Topology
 
 /// Checks that no two servers have the same endpoint in any view. A view depends only on the viewer's network, so one
 /// viewer from each network is enough: the work grows with networks × servers.
-fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyError>) {
+fn check_endpoints_are_distinct(servers: &[&Server], errors: &mut Vec<TopologyError>) {
     let mut seen_networks: BTreeSet<&NetworkName> = BTreeSet::new();
     let mut reported: BTreeSet<(&ServerName, &ServerName, Endpoint)> = BTreeSet::new();
-    for viewer in sorted {
+    for viewer in servers {
         if !seen_networks.insert(&viewer.network) {
             continue;
         }
-        let mut taken: BTreeMap<Endpoint, (&Server, ServerField)> = BTreeMap::new();
+        let mut endpoint_owners: BTreeMap<Endpoint, (&Server, ServerField)> = BTreeMap::new();
         // The local ends of links have ports of their own.
-        for server in sorted
+        for server in servers
             .iter()
             .filter(|server| !server.is_reached_by_ssh_link_from(&viewer.network))
         {
@@ -396,8 +414,8 @@ fn check_endpoints_are_distinct(sorted: &[&Server], errors: &mut Vec<TopologyErr
                     address: address.clone(),
                     port,
                 };
-                let Some((first, first_port_field)) = taken.get(&endpoint).copied() else {
-                    taken.insert(endpoint, (server, port_field));
+                let Some((first, first_port_field)) = endpoint_owners.get(&endpoint).copied() else {
+                    endpoint_owners.insert(endpoint, (server, port_field));
                     continue;
                 };
                 // One server twice, or two servers of one name: that is already reported as its own error.

@@ -28,14 +28,14 @@ pub(crate) async fn observe_certificates(
     let script = &Script::new("observing the certificates")
         .set("cluster", &cluster.name)
         .include(REPORT_CERTIFICATES_SCRIPT);
-    let observed = run_on_each_server(
+    let observations = run_on_each_server(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
         ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await.map(ObservedCertificates) },
     );
-    observed.await
+    observations.await
 }
 
 impl ObservedCertificates {
@@ -50,18 +50,14 @@ impl ObservedCertificates {
     }
 
     pub(crate) fn are_all_signed_by(&self, cas: &ClusterCas) -> bool {
-        [
-            ("peer", &cas.peer),
-            ("peer-client", &cas.peer),
-            ("server", &cas.client),
-            ("operator", &cas.client),
-        ]
-        .into_iter()
-        .all(|(name, ca)| {
-            let leaf = certificates::reported_pem(&self.0, name).and_then(|pem| parse(pem).ok());
-            let issuer = parse(&ca.certificate);
-            matches!((leaf, issuer), (Some(leaf), Ok(issuer)) if leaf.names_as_issuer(&issuer))
-        })
+        let is_signed_by = |file: &str, ca_pem: &str| {
+            let leaf = certificates::reported_pem(&self.0, file).and_then(|pem| parse(pem).ok());
+            matches!((leaf, parse(ca_pem)), (Some(leaf), Ok(issuer)) if leaf.names_as_issuer(&issuer))
+        };
+        is_signed_by("peer", &cas.peer.certificate)
+            && is_signed_by("peer-client", &cas.peer.certificate)
+            && is_signed_by("server", &cas.client.certificate)
+            && is_signed_by("operator", &cas.client.certificate)
     }
 
     /// The serial numbers of the member's own certificates, by file.

@@ -50,14 +50,14 @@ async fn observe_servers(
     cluster: &ClusterModel,
     topology: &Topology,
 ) -> ResultsByServer<ServerObservation> {
-    let observed = run_on_each_server(
+    let observations = run_on_each_server(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
         ConnectMode::FailFast,
         |name, host| async move { observe(&host, topology, name, None).await },
     );
-    observed.await
+    observations.await
 }
 
 /// The backend that removes the files of a cluster in the state from its servers.
@@ -77,25 +77,26 @@ impl CleanupBackend for ClusterCleanup<'_> {
     async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
+        policy: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let PriorCluster { cluster, topology, .. } = self.prior_cluster;
         let mut servers = cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let cleared = run_on_each_server(
+        let reports = run_on_each_server(
             self.connections,
             &servers,
             self.connect_timeout,
             ConnectMode::FailFast,
-            |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), members).await },
-        );
-        let cleared = cleared.await;
-        let gone = |name: &str| {
-            cleared
+            |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), policy).await },
+        )
+        .await;
+
+        let is_cleaned = |name: &str| {
+            reports
                 .get(name)
-                .is_some_and(|outcome| matches!(outcome, Ok(cleared) if cleared.is_fully_cleaned()))
+                .is_some_and(|outcome| matches!(outcome, Ok(report) if report.is_fully_cleaned()))
         };
-        let linking = SshLinkReconciler {
+        let link_reconciler = SshLinkReconciler {
             connections: self.connections,
             cluster,
             topology,
@@ -105,7 +106,7 @@ impl CleanupBackend for ClusterCleanup<'_> {
             links_of_leaving_servers: BTreeMap::new(),
             timeout: self.connect_timeout,
         };
-        linking.remove_from_servers(gone).await;
-        errors_to_server_failures(cleared)
+        link_reconciler.remove_from_servers(is_cleaned).await;
+        errors_to_server_failures(reports)
     }
 }

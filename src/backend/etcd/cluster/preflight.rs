@@ -19,13 +19,20 @@ use crate::fleet::servers::connections::{ConnectMode, Connections};
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::fleet::ssh_links::{self, FailedSshLink};
-use crate::host::{Host, PATH_USABILITY_SHELL_FUNCTIONS, RunError, Script, ScriptOutput};
+use crate::host::{Host, PATH_USABILITY_SHELL_FUNCTIONS, Script, ScriptOutput};
 use listener_keep_alive::ListenerKeepAliveTasks;
 
 /// The timeout for opening a connection, in seconds. It is long enough to resend a lost first packet twice.
 const DIAL_TIMEOUT_SECS: u64 = 5;
 /// How long to try to reach a server to stop its preflight listener. The listener also exits by itself.
 const STOP_LISTENER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The peers that one server dials.
+#[derive(Default)]
+struct DialTargets {
+    test_listeners: Vec<DialTarget>,
+    running_members: Vec<DialTarget>,
+}
 
 pub(crate) struct Preflight<'a> {
     connections: &'a Connections,
@@ -68,24 +75,29 @@ impl<'a> Preflight<'a> {
     /// Extends the script that observes a server, so that it also runs the checks and starts the listener, all in
     /// parallel.
     pub(super) fn add_check_and_listener_steps(&self, script: Script, server: &str) -> Script {
-        let fresh = self.new_servers.contains(server);
-        let moved = self.servers_with_new_peer_port.contains(server);
-        let Some((_, place)) = self.topology.find_server(server).ok().filter(|_| fresh || moved) else {
+        let is_new = self.new_servers.contains(server);
+        let has_new_port = self.servers_with_new_peer_port.contains(server);
+        if !is_new && !has_new_port {
+            return script;
+        }
+        let Ok((_, location)) = self.topology.find_server(server) else {
             return script;
         };
-        let mut script = match fresh {
-            true => script.line(HAS_NO_MEMBER_SCRIPT),
+        let mut script = if is_new {
+            script.line(HAS_NO_MEMBER_SCRIPT)
+        } else {
             // Its member runs at another port.
-            false => script.line("is_free() { true; }"),
+            script.line("is_free() { true; }")
         };
+
         let checks = CHECKS.iter().filter(|check| self.settings.is_check_enabled(check.name));
         let probes: Vec<_> = checks.filter_map(|check| check.probe_script.as_ref()).collect();
-        if fresh && !probes.is_empty() {
-            let data = self.settings.data_dir.clone();
+        if is_new && !probes.is_empty() {
+            let data_dir = self.settings.data_dir.clone();
             script = script
                 .set(
                     "disk_of",
-                    data.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())),
+                    data_dir.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())),
                 )
                 .include(PATH_USABILITY_SHELL_FUNCTIONS);
             for probe in probes {
@@ -93,15 +105,16 @@ impl<'a> Preflight<'a> {
                 script = script.line(probe.script).line(call);
             }
         }
+
         if self.needs_listeners() {
-            let place = place.peer_listen_address();
+            let address = location.peer_listen_address();
             script = script
                 .set("preflight_unit", listener_unit_name(self.topology.cluster_name()))
-                .set("listen", place.to_string())
-                .set("port", place.port().to_string())
+                .set("listen", address.to_string())
+                .set("port", address.port().to_string())
                 .set(
                     "answer",
-                    network_probe::test_listener_response_script(server, place.port()),
+                    network_probe::test_listener_response_script(server, address.port()),
                 )
                 .set("nonce", &self.listener_nonce)
                 .line(network_probe::START_TEST_LISTENER_SCRIPT);
@@ -124,10 +137,11 @@ impl<'a> Preflight<'a> {
 
     /// Removes the ports in use from the observations if the user has disabled that check.
     pub(super) fn clear_ports_in_use_if_check_is_off(&self, observed: &mut ResultsByServer<ServerObservation>) {
+        if self.settings.is_check_enabled(PORTS.name) {
+            return;
+        }
         for observation in observed.values_mut().flatten() {
-            if !self.settings.is_check_enabled(PORTS.name) {
-                observation.cluster_files.ports_in_use.clear();
-            }
+            observation.cluster_files.ports_in_use.clear();
         }
     }
 
@@ -136,82 +150,99 @@ impl<'a> Preflight<'a> {
     pub(crate) async fn dial_peers_and_collect_measurements(
         &self,
         observed: &ResultsByServer<ServerObservation>,
-        fresh: &BTreeSet<String>,
-        down: &[FailedSshLink],
-        within: Duration,
+        empty_servers: &BTreeSet<String>,
+        failed_links: &[FailedSshLink],
+        timeout: Duration,
     ) -> PreflightMeasurements {
         let names = CHECKS.iter().map(|check| check.name);
-        let mut findings = PreflightMeasurements {
+        let mut measurements = PreflightMeasurements {
             disabled_checks: names.filter(|name| !self.settings.is_check_enabled(name)).collect(),
             ..PreflightMeasurements::default()
         };
         let mut scripts = BTreeMap::new();
         for (name, outcome) in observed {
             let Ok(observation) = outcome else { continue };
-            let Ok((_, place)) = self.topology.find_server(name) else {
+            let Ok((_, location)) = self.topology.find_server(name) else {
                 continue;
             };
-            let is_fresh = fresh.contains(name);
-            let checked = is_fresh.then(|| observation.preflight_measurements.clone());
-            let server = ServerMeasurements {
-                network: place.network.to_string(),
-                is_about_to_get_member: is_fresh,
-                clock_offset_and_uncertainty_ms: observation
-                    .clock_offset
-                    .map(|clock| (clock.server_minus_local_ms, clock.uncertainty_ms)),
-                ports_in_use: if is_fresh || self.servers_with_new_peer_port.contains(name) {
-                    observation.cluster_files.ports_in_use.clone()
-                } else {
-                    Vec::new()
-                },
-                ..checked.unwrap_or_default()
-            };
-            findings.servers.insert(name.clone(), server);
-            let mut plain = Vec::new();
-            let mut probes = Vec::new();
-            for (target, listens) in self.plan_dials_from_server(name, (observed, fresh), &mut findings.pairs) {
-                if listens { &mut probes } else { &mut plain }.push(target);
-            }
-            if !plain.is_empty() || !probes.is_empty() {
-                scripts.insert(name.clone(), self.dial_script(&probes, &plain));
+            let server = self.server_measurements(name, location.network.to_string(), observation, empty_servers);
+            measurements.servers.insert(name.clone(), server);
+            let targets = self.plan_dials_from_server(name, observed, empty_servers, &mut measurements.pairs);
+            if !targets.test_listeners.is_empty() || !targets.running_members.is_empty() {
+                scripts.insert(
+                    name.clone(),
+                    self.dial_script(&targets.test_listeners, &targets.running_members),
+                );
             }
         }
-        let servers = self
-            .cluster
-            .servers
-            .iter()
-            .filter(|(name, _)| scripts.contains_key(*name));
-        let servers = servers.map(|(name, model)| (name.clone(), model.clone())).collect();
-        let scripts = &scripts;
-        let outputs = run_on_each_server(
-            self.connections,
-            &servers,
-            within,
-            ConnectMode::FailFast,
-            |name, host| async move {
-                let Some(script) = scripts.get(name) else {
-                    return Ok::<Option<ScriptOutput>, RunError>(None);
-                };
-                host.run_checked(script).await.map(Some)
-            },
-        )
-        .await;
+
+        let outputs = self.run_scripts(&scripts, timeout).await;
         self.listener_keep_alive_tasks.stop_all();
         for (name, outcome) in outputs {
             match outcome {
-                Ok(Some(output)) => self.record_dial_results(&name, &output, observed, &mut findings),
-                Ok(None) => {}
+                Ok(output) => self.record_dial_results(&name, &output, observed, &mut measurements),
+
                 Err(error) => {
-                    for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
+                    for pair in measurements.pairs.iter_mut().filter(|pair| pair.from == name) {
                         pair.outcome = DialOutcome::NotTested(error.to_string());
                     }
                 }
             }
         }
-        findings.use_shorter_round_trip_both_ways();
-        ssh_links::mark_dialed_pairs_with_failed_links(down, &mut findings.pairs);
-        findings.firewalls_by_server = self.detect_firewalls_of_failed_dials(&findings.pairs, within).await;
-        findings
+
+        measurements.use_shorter_round_trip_both_ways();
+        ssh_links::mark_dialed_pairs_with_failed_links(failed_links, &mut measurements.pairs);
+        measurements.firewalls_by_server = self
+            .detect_firewalls_of_failed_dials(&measurements.pairs, timeout)
+            .await;
+        measurements
+    }
+
+    /// Selects what the checks evaluate of a server. Most of that applies only to a server without a member.
+    fn server_measurements(
+        &self,
+        name: &str,
+        network: String,
+        observation: &ServerObservation,
+        empty_servers: &BTreeSet<String>,
+    ) -> ServerMeasurements {
+        let is_empty = empty_servers.contains(name);
+        let probe_results = if is_empty {
+            observation.preflight_measurements.clone()
+        } else {
+            ServerMeasurements::default()
+        };
+        ServerMeasurements {
+            network,
+            is_about_to_get_member: is_empty,
+            clock_offset_and_uncertainty_ms: observation
+                .clock_offset
+                .map(|clock| (clock.server_minus_local_ms, clock.uncertainty_ms)),
+            ports_in_use: if is_empty || self.servers_with_new_peer_port.contains(name) {
+                observation.cluster_files.ports_in_use.clone()
+            } else {
+                Vec::new()
+            },
+            ..probe_results
+        }
+    }
+
+    /// Runs each script on the server that is its key, all at once.
+    async fn run_scripts(
+        &self,
+        scripts: &BTreeMap<String, Script>,
+        timeout: Duration,
+    ) -> ResultsByServer<ScriptOutput> {
+        let mut servers = self.cluster.servers.clone();
+        servers.retain(|name, _| scripts.contains_key(name));
+        run_on_each_server(
+            self.connections,
+            &servers,
+            timeout,
+            ConnectMode::FailFast,
+            |name, host| async move { host.run_checked(&scripts[name]).await },
+        )
+        .await
     }
 
     /// Detects the firewall on each server that another one could not reach. A preflight without such failures needs no
@@ -219,7 +250,7 @@ impl<'a> Preflight<'a> {
     async fn detect_firewalls_of_failed_dials(
         &self,
         pairs: &[PeerPortDialTest],
-        within: Duration,
+        timeout: Duration,
     ) -> BTreeMap<String, Firewall> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| {
@@ -234,7 +265,7 @@ impl<'a> Preflight<'a> {
         let responses = run_on_each_server(
             self.connections,
             &servers,
-            within,
+            timeout,
             ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await },
         )
@@ -245,53 +276,58 @@ impl<'a> Preflight<'a> {
             .collect()
     }
 
-    /// Returns the servers that `from` has to dial, each with `true` if a preflight listener is there instead of a
-    /// running etcd. Adds each pair to `pairs`, with the reason if it can't be tested.
+    /// Returns the servers that `from` has to dial. Adds each pair to `pairs`, with the reason if it can't be tested.
     fn plan_dials_from_server(
         &self,
         from: &str,
-        (observed, fresh): (&ResultsByServer<ServerObservation>, &BTreeSet<String>),
+        observed: &ResultsByServer<ServerObservation>,
+        empty_servers: &BTreeSet<String>,
         pairs: &mut Vec<PeerPortDialTest>,
-    ) -> Vec<(DialTarget, bool)> {
-        let mut targets = Vec::new();
+    ) -> DialTargets {
+        let mut targets = DialTargets::default();
         if !self.settings.tests_peer_ports() {
             return targets;
         }
         for (to, outcome) in observed.iter().filter(|(to, _)| *to != from) {
-            let Ok(there) = outcome else { continue };
-            if ![from, to].iter().any(|name| fresh.contains(*name)) && !self.servers_with_new_peer_port.contains(to) {
+            let Ok(peer) = outcome else { continue };
+            if !empty_servers.contains(from)
+                && !empty_servers.contains(to)
+                && !self.servers_with_new_peer_port.contains(to)
+            {
                 continue;
             }
-            let Ok(place) = self.topology.peer_endpoint_dialed_from(from, to) else {
+            let Ok(endpoint) = self.topology.peer_endpoint_dialed_from(from, to) else {
                 continue;
             };
-            let outcome = match (&there.listener_arch_or_error, there.member_is_running) {
+            let outcome = match (&peer.listener_arch_or_error, peer.member_is_running) {
                 (Some(Ok(_)), _) | (None, true) => DialOutcome::NotTested("the test gave no result".to_owned()),
-                (Some(Err(why)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {why}")),
+                (Some(Err(reason)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {reason}")),
                 (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
-            let listens = matches!(there.listener_arch_or_error, Some(Ok(_)));
-            pairs.push(dialing::dialed_pair(self.topology, (from, to), &place, outcome));
-            if listens || (there.listener_arch_or_error.is_none() && there.member_is_running) {
-                let target = DialTarget {
-                    server_name: to.clone(),
-                    port: place.port,
-                    address: place.address,
-                };
-                targets.push((target, listens));
+            pairs.push(dialing::dialed_pair(self.topology, (from, to), &endpoint, outcome));
+
+            let target = DialTarget {
+                server_name: to.clone(),
+                port: endpoint.port,
+                address: endpoint.address,
+            };
+            match peer.listener_arch_or_error {
+                Some(Ok(_)) => targets.test_listeners.push(target),
+                None if peer.member_is_running => targets.running_members.push(target),
+                _ => {}
             }
         }
         targets
     }
 
-    fn dial_script(&self, probes: &[DialTarget], plain: &[DialTarget]) -> Script {
+    fn dial_script(&self, test_listeners: &[DialTarget], running_members: &[DialTarget]) -> Script {
         let script = Script::new("testing the network")
-            .set("probes", dialing::format_targets_for_script(probes))
+            .set("probes", dialing::format_targets_for_script(test_listeners))
             .set("nonce", &self.listener_nonce)
             .set("seconds", DIAL_TIMEOUT_SECS.to_string());
-        let script =
-            dialing::add_dns_resolution_steps(script, probes, "probes").line(network_probe::DIAL_TEST_LISTENERS_SCRIPT);
-        dialing::add_dial_steps_with_extra_targets(script, plain, "$plain", DIAL_TIMEOUT_SECS, 1).line("wait")
+        let script = dialing::add_dns_resolution_steps(script, test_listeners, "probes")
+            .line(network_probe::DIAL_TEST_LISTENERS_SCRIPT);
+        dialing::add_dial_steps_with_extra_targets(script, running_members, "$plain", DIAL_TIMEOUT_SECS, 1).line("wait")
     }
 
     fn record_dial_results(
@@ -299,38 +335,45 @@ impl<'a> Preflight<'a> {
         name: &str,
         output: &ScriptOutput,
         observed: &ResultsByServer<ServerObservation>,
-        findings: &mut PreflightMeasurements,
+        measurements: &mut PreflightMeasurements,
     ) {
-        let dialed = dialing::parse_dial_results(output, DIAL_TIMEOUT_SECS);
-        let times = self.settings.measures_round_trips();
-        for pair in findings.pairs.iter_mut().filter(|pair| pair.from == name) {
-            let listening = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
-            let machine = listening.and_then(|observed| observed.listener_arch_or_error.as_ref()?.as_ref().ok());
-            let plain = dialed.get(&pair.to).map(output_parsing::to_connect_attempt);
-            network_probe::record_dial_outcome(pair, output, machine.map(String::as_str), plain, times);
+        let dial_results = dialing::parse_dial_results(output, DIAL_TIMEOUT_SECS);
+        let measures_round_trips = self.settings.measures_round_trips();
+        for pair in measurements.pairs.iter_mut().filter(|pair| pair.from == name) {
+            let peer = observed.get(&pair.to).and_then(|outcome| outcome.as_ref().ok());
+            let peer_arch = peer.and_then(|observed| observed.listener_arch_or_error.as_ref()?.as_ref().ok());
+            let connect_attempt = dial_results.get(&pair.to).map(output_parsing::to_connect_attempt);
+            network_probe::record_dial_outcome(
+                pair,
+                output,
+                peer_arch.map(String::as_str),
+                connect_attempt,
+                measures_round_trips,
+            );
         }
     }
 
     /// Stops the preflight's listeners when no later step will. This includes servers whose observation failed, since
     /// their listener may have started first.
-    pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, within: Duration) {
+    pub(super) async fn stop_listeners(&self, observed: &ResultsByServer<ServerObservation>, timeout: Duration) {
         self.listener_keep_alive_tasks.stop_all();
-        let began = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
+        let may_have_listener = |outcome: &Result<ServerObservation, ServerStepError>| match outcome {
             Ok(observed) => observed.listener_arch_or_error.is_some(),
             Err(ServerStepError::ScriptFailed(_)) => true,
             Err(ServerStepError::SshConnectionFailed(_)) => false,
         };
-        let listening = self.cluster.servers.iter().filter(|(name, _)| {
-            self.servers_with_test_listener.contains(*name) && observed.get(*name).is_some_and(began)
+        let with_listener = self.cluster.servers.iter().filter(|(name, _)| {
+            self.servers_with_test_listener.contains(*name) && observed.get(*name).is_some_and(may_have_listener)
         });
-        let servers = listening.map(|(name, model)| (name.clone(), model.clone())).collect();
-        let script = self.add_stop_listener_steps(Script::new("ending the preflight"));
-        let script = &script;
+        let servers = with_listener
+            .map(|(name, model)| (name.clone(), model.clone()))
+            .collect();
+        let script = &self.add_stop_listener_steps(Script::new("ending the preflight"));
         // If this fails, the listener exits by itself.
         run_on_each_server(
             self.connections,
             &servers,
-            within.min(STOP_LISTENER_TIMEOUT),
+            timeout.min(STOP_LISTENER_TIMEOUT),
             ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await },
         )

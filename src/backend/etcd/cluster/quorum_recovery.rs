@@ -1,6 +1,7 @@
 //! Performs the steps of a recovery from quorum loss. [`crate::core::reconcile::quorum_loss_recovery`] decides which
 //! steps run, and when.
 
+use crate::core::reconcile::quorum_loss_recovery::StepError;
 use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ use crate::fleet::members::{observe_service, pre_adoption_service};
 use crate::fleet::servers::dialing::{DialTarget, dial_peers};
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
-use crate::host::{FileToWrite, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
+use crate::host::{FileToWrite, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ShellFragment};
 
 const FENCE_MEMBER_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("fence.sh"), &[PRIVILEGE_FUNCTIONS, READ_CONFIG_FUNCTIONS]);
@@ -47,18 +48,13 @@ impl QuorumRecoveryBackend<'_> {
         };
         let servers: Vec<String> = self.prior_cluster.servers.keys().cloned().collect();
         let responses = &etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let asked = servers.iter().map(|name| async move {
-            let own = responses.iter().find(|(one, ..)| one == name);
-            let status = own.map(|(.., status)| status.clone());
-            (
-                name.clone(),
-                (
-                    status,
-                    local_member_list::query_local_member_list(etcd_client, name, responses).await,
-                ),
-            )
+        let queries = servers.iter().map(|name| async move {
+            let response = responses.iter().find(|(server, ..)| server == name);
+            let status = response.map(|(.., status)| status.clone());
+            let member_list = local_member_list::query_local_member_list(etcd_client, name, responses).await;
+            (name.clone(), (status, member_list))
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(queries).await.into_iter().collect()
     }
 
     /// Checks whether the voters whose servers the state lacks are alive. The provider has no login for them, so the
@@ -70,17 +66,16 @@ impl QuorumRecoveryBackend<'_> {
         mut ports: BTreeMap<String, u16>,
         addresses: &BTreeMap<String, String>,
     ) -> BTreeMap<String, ObservedServer> {
-        let (domain, Ok(from)) = (
-            format!(".{}", self.topology.domain().as_str()),
-            self.prior_cluster.server(survivor),
-        ) else {
+        let Ok(dialer) = self.prior_cluster.server(survivor) else {
             return BTreeMap::new();
         };
+        let domain = format!(".{}", self.topology.domain().as_str());
         if ports.is_empty() {
             let names = addresses.keys().filter_map(|name| name.strip_suffix(&domain));
-            ports.extend(names.map(|name| (name.to_owned(), from.peer_port)));
+            ports.extend(names.map(|name| (name.to_owned(), dialer.peer_port)));
         }
         ports.retain(|name, _| !self.prior_cluster.servers.contains_key(name));
+
         let targets = ports.iter().filter_map(|(name, &port)| {
             let address = addresses.get(&format!("{name}{domain}"))?.parse().ok()?;
             let name = ServerName::parse(name).ok()?.to_string();
@@ -90,176 +85,186 @@ impl QuorumRecoveryBackend<'_> {
                 port,
             })
         });
-        let dialed = dial_peers(self.connections, from, &targets.collect::<Vec<_>>()).await;
-        let observed = ports.into_keys().map(|name| match dialed.get(&name) {
+        let dial_results = dial_peers(self.connections, dialer, &targets.collect::<Vec<_>>()).await;
+        let voters = ports.into_keys().map(|name| match dial_results.get(&name) {
             Some(DialResult::Open(_)) => (name, ObservedServer::RespondingVoterNotInState),
             _ => (
                 name,
                 ObservedServer::Unreachable("it is a voting member, and the state does not have its server".to_owned()),
             ),
         });
-        observed.collect()
+        voters.collect()
     }
 
-    /// Observes all servers of the old cluster. `after` is the new cluster's token. Voters that the state lacks are
+    /// Observes all servers of the old cluster. Voters that the state lacks are
     /// dialed from the `survivor`, or else from any server that knows its peers' addresses.
     pub(super) async fn observe_servers(
         &self,
-        after: &str,
+        new_token: &str,
         survivor: Option<&String>,
     ) -> BTreeMap<String, ObservedServer> {
-        let topology = self.topology;
-        let unit = &unit_name(topology.cluster_name());
-        let observed = run_on_each_server(
+        let observations = run_on_each_server(
             self.connections,
             &self.prior_cluster.servers,
             self.connect_timeout,
             ConnectMode::FailFast,
-            |name, host| async move {
-                // Only this observation waits for a first start, and knows the token of a server whose token file is
-                // damaged.
-                let observed = observe(&host, topology, name, None).await?;
-                let contents = observed.cluster_files;
-                let mut member = observe_service::observe_member_service(&host, self.prior_cluster, unit)
-                    .await?
-                    .member_observation;
-                member.cluster_token = contents.cluster_token;
-                member.has_data &= contents.member_data_dir.is_some();
-                let script = Script::new("checking the member's data")
-                    .set("cluster", &self.prior_cluster.name)
-                    .set("unit", unit);
-                let of_data = host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT)).await?;
-                let old = match &self.prior_cluster.adopted_from {
-                    Some(service) => {
-                        pre_adoption_service::observe_pre_adoption_service(
-                            &host,
-                            &self.prior_cluster.name,
-                            service,
-                            None,
-                        )
-                        .await?
-                    }
-                    None => pre_adoption_service::ObservedPreAdoptionService::default(),
-                };
-                Ok((
-                    ServerStateForRecovery {
-                        member,
-                        has_data_of_recovered_cluster: contents.member_data_dir.is_some()
-                            && restore::cluster_token_of_restored_data(&of_data) == Some(after),
-                        mount_point_inside_data_dir: mounts::mount_point_inside_data(&of_data),
-                        revision: None,
-                        adoption_is_unfinished: old
-                            .is_adoption_unfinished(self.private_state.servers_done_with_adoption.contains(name)),
-                        reported_voters: None,
-                    },
-                    observed.peer_addresses_in_hosts_file,
-                ))
-            },
+            |name, host| async move { self.observe_server(&host, name, new_token).await },
         );
-        let (observed, mut responses) = tokio::join!(observed, self.query_statuses_and_member_lists());
-        let ports = responses
-            .values()
-            .flat_map(|(_, reported)| reported)
-            .flat_map(|reported| reported.voter_peer_ports.clone())
-            .collect();
-        let dialer = observed.iter().find_map(|(name, observed)| {
-            let (_, addresses) = observed.as_ref().ok()?;
-            (survivor.map_or(!addresses.is_empty(), |survivor| survivor == name)).then_some((name, addresses))
+        let (observations, mut responses) = tokio::join!(observations, self.query_statuses_and_member_lists());
+
+        let member_lists = responses.values().flat_map(|(_, member_list)| member_list);
+        let ports = member_lists.flat_map(|list| list.voter_peer_ports.clone()).collect();
+        let dialer = observations.iter().find_map(|(name, observation)| {
+            let (_, addresses) = observation.as_ref().ok()?;
+            let is_dialer = match survivor {
+                Some(survivor) => survivor == name,
+                None => !addresses.is_empty(),
+            };
+            is_dialer.then_some((name, addresses))
         });
-        let other_servers = match dialer {
+        let unknown_voters = match dialer {
             Some((name, addresses)) => self.dial_voters_not_in_state(name, ports, addresses).await,
             None => BTreeMap::new(),
         };
-        let seen = observed.into_iter().map(|(name, outcome)| {
-            let seen = match outcome {
-                Ok((mut contents, _)) => match &contents.member.start_failure {
-                    // Its data is not lost unless the user says so, and it can't be moved aside.
-                    Some(StartFailure::DataDiskUnmounted(point)) => {
-                        ObservedServer::Unreachable(unmounted_disk::unmounted_disk_advice(point))
-                    }
-                    _ => {
-                        let (status, reported) = responses.remove(&name).unwrap_or_default();
-                        contents.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
-                        contents.revision = status.map(|status| status.revision);
-                        contents.reported_voters = reported.map(|reported| reported.membership_report);
-                        ObservedServer::Reachable(contents)
-                    }
-                },
+
+        let servers = observations.into_iter().map(|(name, observation)| {
+            let (status, member_list) = responses.remove(&name).unwrap_or_default();
+            let server = match observation {
+                Ok((state, _)) => with_member_responses(state, status, member_list),
                 Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
-            (name, seen)
+            (name, server)
         });
-        seen.chain(other_servers).collect()
+        servers.chain(unknown_voters).collect()
+    }
+
+    /// Returns what scripts show of a server's member, and the peers' addresses in its hosts file.
+    async fn observe_server(
+        &self,
+        host: &Host,
+        name: &str,
+        new_token: &str,
+    ) -> Result<(ServerStateForRecovery, BTreeMap<String, String>), RunError> {
+        let cluster = self.prior_cluster;
+        let unit = &unit_name(self.topology.cluster_name());
+        // Only this observation waits for a first start, and knows the token of a server whose token file is damaged.
+        let observation = observe(host, self.topology, name, None).await?;
+        let files = observation.cluster_files;
+        let mut member = observe_service::observe_member_service(host, cluster, unit)
+            .await?
+            .member_observation;
+        member.cluster_token = files.cluster_token;
+        member.has_data &= files.member_data_dir.is_some();
+
+        let script = Script::new("checking the member's data")
+            .set("cluster", &cluster.name)
+            .set("unit", unit);
+        let data_facts = host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT)).await?;
+        let old_service = match &cluster.adopted_from {
+            Some(service) => {
+                pre_adoption_service::observe_pre_adoption_service(host, &cluster.name, service, None).await?
+            }
+            None => pre_adoption_service::ObservedPreAdoptionService::default(),
+        };
+
+        let state = ServerStateForRecovery {
+            member,
+            has_data_of_recovered_cluster: files.member_data_dir.is_some()
+                && restore::cluster_token_of_restored_data(&data_facts) == Some(new_token),
+            mount_point_inside_data_dir: mounts::mount_point_inside_data(&data_facts),
+            revision: None,
+            adoption_is_unfinished: old_service
+                .is_adoption_unfinished(self.private_state.servers_done_with_adoption.contains(name)),
+            reported_voters: None,
+        };
+        Ok((state, observation.peer_addresses_in_hosts_file))
     }
 
     /// Stops the members of these servers permanently, moves their data aside, and writes the new `token`, after the
     /// rollback `record` if there is one. Returns the servers on which that failed.
     pub(super) async fn stop_members_and_move_data_aside(
         &self,
-        fenced: &BTreeSet<String>,
+        names: &BTreeSet<String>,
         token: &str,
         record: Option<&FileToWrite>,
     ) -> BTreeMap<String, ServerFailure> {
         let mut servers = self.prior_cluster.servers.clone();
-        servers.retain(|name, _| fenced.contains(name));
+        servers.retain(|name, _| names.contains(name));
         let directory = format!("/etc/etcd/{}", self.prior_cluster.name);
-        let script = Script::new("stopping the member of the old cluster")
+        let mut script = Script::new("stopping the member of the old cluster")
             .set("cluster", &self.prior_cluster.name)
             .set("stamp", file_name_timestamp())
             .set("directory", &directory)
             .include(PRIVILEGE_FUNCTIONS)
             .line(CREATE_CLUSTER_DIR_SCRIPT);
-        let script = record
-            .into_iter()
-            .fold(script, Script::write_file)
+        if let Some(record) = record {
+            script = script.write_file(record);
+        }
+        let script = &script
             .include(FENCE_MEMBER_SCRIPT)
             .write_file(&root_only_one_line_file(format!("{directory}/token"), token));
-        let script = &script;
-        let done = run_on_each_server(
+
+        let results = run_on_each_server(
             self.connections,
             &servers,
             self.connect_timeout,
             ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await.map(drop) },
         );
-        let failed = done
+        let failures = results
             .await
             .into_iter()
             .filter_map(|(name, outcome)| Some((name, outcome.err()?.into())));
-        failed.collect()
+        failures.collect()
     }
+}
+
+/// Completes the state of a reachable server with the responses of its member.
+fn with_member_responses(
+    mut state: ServerStateForRecovery,
+    status: Option<Status>,
+    member_list: Option<LocalMemberList>,
+) -> ObservedServer {
+    // Its data is not lost unless the user says so, and it can't be moved aside.
+    if let Some(StartFailure::DataDiskUnmounted(mount_point)) = &state.member.start_failure {
+        return ObservedServer::Unreachable(unmounted_disk::unmounted_disk_advice(mount_point));
+    }
+    state.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
+    state.revision = status.map(|status| status.revision);
+    state.reported_voters = member_list.map(|list| list.membership_report);
+    ObservedServer::Reachable(state)
 }
 
 #[async_trait]
 impl Backend for QuorumRecoveryBackend<'_> {
     type WalReplayProcess = survivor_rebuild::WalReplayProcess;
 
-    async fn observe(&self, desired: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
-        self.observe_servers(&desired.new_token, Some(&desired.survivor)).await
+    async fn observe(&self, request: &RecoveryRequest) -> BTreeMap<String, ObservedServer> {
+        self.observe_servers(&request.new_token, Some(&request.survivor)).await
     }
 
     async fn stop_members_and_rename_data(
         &self,
-        desired: &RecoveryRequest,
-        fenced: &BTreeSet<String>,
+        request: &RecoveryRequest,
+        names: &BTreeSet<String>,
     ) -> BTreeMap<String, ServerFailure> {
-        self.stop_members_and_move_data_aside(fenced, &desired.new_token, None)
+        self.stop_members_and_move_data_aside(names, &request.new_token, None)
             .await
     }
 
-    async fn replay_survivor_wal(&self, desired: &RecoveryRequest) -> Result<Self::WalReplayProcess, String> {
-        survivor_rebuild::replay_raft_log(self, desired).await
+    async fn replay_survivor_wal(&self, request: &RecoveryRequest) -> Result<Self::WalReplayProcess, StepError> {
+        survivor_rebuild::replay_raft_log(self, request).await
     }
 
     async fn rebuild_from_survivor(
         &self,
-        desired: &RecoveryRequest,
-        reader: Self::WalReplayProcess,
-    ) -> Result<(), String> {
-        survivor_rebuild::rebuild_as_single_member_cluster(self, desired, reader).await
+        request: &RecoveryRequest,
+        replay: Self::WalReplayProcess,
+    ) -> Result<(), StepError> {
+        survivor_rebuild::rebuild_as_single_member_cluster(self, request, replay).await
     }
 
-    async fn wait_until_survivor_leads(&self, desired: &RecoveryRequest) -> Result<(), String> {
-        survivor_rebuild::wait_for_leader(self, &desired.survivor).await
+    async fn wait_until_survivor_leads(&self, request: &RecoveryRequest) -> Result<(), StepError> {
+        survivor_rebuild::wait_for_leader(self, &request.survivor).await
     }
 }

@@ -11,7 +11,10 @@ use super::cleanup::{ClusterCleanup, PriorCluster};
 use super::observation::ServerObservation;
 use super::preflight::Preflight;
 use super::restore::BootstrapSnapshot;
-use super::server_scripts::{has_wal, observe_with_optional_certificate, write_peer_addresses_and_permit};
+use super::server_scripts::{
+    ClientCertificate, has_wal, observe_with_optional_certificate, write_peer_addresses_and_permit,
+};
+use super::unknown_hosts_entries::hosts_lines_of_possible_members;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
@@ -68,11 +71,11 @@ pub(crate) struct ServerObservations {
 }
 
 fn to_decision_input(servers: &ResultsByServer<ServerObservation>) -> cluster::ObservationsByServer {
-    let observed = servers.iter().map(|(name, outcome)| {
-        let observed = outcome.as_ref().map(ServerObservation::to_decision_input);
-        (name.clone(), observed.map_err(ToString::to_string))
+    let inputs = servers.iter().map(|(name, outcome)| {
+        let input = outcome.as_ref().map(ServerObservation::to_decision_input);
+        (name.clone(), input.map_err(ToString::to_string))
     });
-    observed.collect()
+    inputs.collect()
 }
 
 /// Returns `tls.ca_rotation`, which rotates the keys of the SSH links together with the CAs.
@@ -80,37 +83,56 @@ fn ca_rotation_trigger(cluster: &ClusterModel) -> Option<&str> {
     cluster.tls.as_ref()?.ca_rotation.as_deref()
 }
 
+/// Describes an SSH link that is down as a failure of its `outbound_only` server.
+fn link_failure(link: &FailedSshLink) -> ServerFailure {
+    let message = if link.may_be_blocked_by_firewall {
+        format!(
+            "the member on {} can't be reached from {}: {}",
+            link.target_server, link.source_server, link.reason
+        )
+    } else {
+        format!(
+            "the SSH link from {} to {} does not work: {}",
+            link.outbound_only_server, link.relay_server, link.reason
+        )
+    };
+    ServerFailure {
+        cause: FailureCause::StepFailed,
+        message,
+    }
+}
+
 impl<'a> ClusterBackend<'a> {
     pub(crate) fn new(
         connections: &'a Connections,
         (cluster, topology): (&'a ClusterModel, &'a Topology),
-        previous: Option<ClusterCleanup<'a>>,
+        cleanup: Option<ClusterCleanup<'a>>,
         (new_or_readdressed_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
-        within: Duration,
+        timeout: Duration,
         nonce: String,
     ) -> Self {
-        let before = previous
+        let servers_with_prior_ssh_links = cleanup
             .as_ref()
-            .map(|previous| servers_with_links(&previous.prior_cluster.topology));
-        let kept = previous.as_ref().map(|previous| {
+            .map(|cleanup| servers_with_links(&cleanup.prior_cluster.topology));
+        let links_to_keep = cleanup.as_ref().map(|cleanup| {
             crate::fleet::ssh_links::lockout_protection::links_needed_for_cleanup(
                 connections,
-                &previous.prior_cluster.cluster,
-                &previous.prior_cluster.topology,
+                &cleanup.prior_cluster.cluster,
+                &cleanup.prior_cluster.topology,
                 SshLinkTraffic::EtcdPeers,
                 cluster,
             )
         });
         Self {
             ssh_link_reconciler: SshLinkReconciler {
-                links_of_leaving_servers: kept.unwrap_or_default(),
+                links_of_leaving_servers: links_to_keep.unwrap_or_default(),
                 connections,
                 cluster,
                 topology,
                 tunneled_traffic: SshLinkTraffic::EtcdPeers,
                 key_rotation_trigger: ca_rotation_trigger(cluster),
-                servers_with_prior_ssh_links: before.unwrap_or_default(),
-                timeout: within,
+                servers_with_prior_ssh_links: servers_with_prior_ssh_links.unwrap_or_default(),
+                timeout,
             },
             failed_ssh_links: OnceLock::new(),
             borrowed_client_certificates: Mutex::default(),
@@ -125,19 +147,19 @@ impl<'a> ClusterBackend<'a> {
             connections,
             cluster,
             topology,
-            prior_cluster_cleanup: previous,
+            prior_cluster_cleanup: cleanup,
             new_or_readdressed_servers,
             servers_with_new_peer_port,
-            connect_timeout: within,
+            connect_timeout: timeout,
         }
     }
 
     /// Describes this create or update as the input of the cluster loop.
     pub(crate) fn to_cluster_change(&self, is_recovering_from_quorum_loss: bool) -> ClusterChange {
-        let before = self.prior_cluster().map(|before| cluster::PriorClusterState {
-            servers: before.cluster.servers.keys().cloned().collect(),
-            initial_members: before.cluster.initial_member_servers(),
-            needs_new_bootstrap_permits: before.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits,
+        let prior_state = self.prior_cluster().map(|prior| cluster::PriorClusterState {
+            servers: prior.cluster.servers.keys().cloned().collect(),
+            initial_members: prior.cluster.initial_member_servers(),
+            needs_new_bootstrap_permits: prior.bootstrap_phase == BootstrapPhase::NeedsNewBootstrapPermits,
             is_recovering_from_quorum_loss,
         });
         ClusterChange {
@@ -149,34 +171,39 @@ impl<'a> ClusterBackend<'a> {
                 |name| self.new_or_readdressed_servers.contains(name),
                 |_| None,
             ),
-            prior_state: before,
+            prior_state,
             new_or_moved_servers: self.new_or_readdressed_servers.clone(),
             servers_with_new_peer_port: self.servers_with_new_peer_port.clone(),
             changes_peer_addresses: !self.changed_peer_routes().is_empty(),
-            servers_with_new_ssh_address: (self.prior_cluster().iter())
-                .flat_map(|before| servers_with_changed_ssh_route(&before.cluster.servers, &self.cluster.servers))
+            servers_with_new_ssh_address: self
+                .prior_cluster()
+                .iter()
+                .flat_map(|prior| servers_with_changed_ssh_route(&prior.cluster.servers, &self.cluster.servers))
                 .collect(),
         }
     }
 
     fn changed_peer_routes(&self) -> Vec<ChangedPeerRoute> {
-        let before = self.prior_cluster().into_iter();
-        before
-            .flat_map(|before| route_changes::changed_peer_routes(&before.topology, self.topology))
-            .collect()
+        match self.prior_cluster() {
+            Some(prior) => route_changes::changed_peer_routes(&prior.topology, self.topology),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the probe that identifies by its peer certificate which member responds at an address. `None` for a new
     /// cluster, or without TLS.
-    fn member_identity_probe(&self, staying: &cluster::ObservationsByServer) -> Option<MemberIdentityProbe<'a>> {
+    fn member_identity_probe(
+        &self,
+        desired_servers: &cluster::ObservationsByServer,
+    ) -> Option<MemberIdentityProbe<'a>> {
         let cas = self.prior_cluster()?.cluster.certificate_authorities.as_ref()?;
         let topology = self.topology;
         let names = topology.servers().keys();
-        let reached = staying.iter().filter_map(|(name, observed)| {
-            let observed = observed.as_ref().ok()?;
+        let member_runs = desired_servers.iter().filter_map(|(name, observation)| {
+            let observation = observation.as_ref().ok()?;
             Some((
                 name.clone(),
-                observed.member_is_running && observed.machine.installed_member_name.as_ref() == Some(name),
+                observation.member_is_running && observation.machine.installed_member_name.as_ref() == Some(name),
             ))
         });
         Some(MemberIdentityProbe {
@@ -187,28 +214,27 @@ impl<'a> ClusterBackend<'a> {
             servers_by_certificate_name: names
                 .map(|name| (topology.domain().stable_dns_name_of(name), name.to_string()))
                 .collect(),
-            member_runs_by_reachable_server: reached.collect(),
+            member_runs_by_reachable_server: member_runs.collect(),
         })
     }
 
     /// Runs the preflight on the new servers, and leaves nothing on them. Use it before a change whose first step can't
     /// be undone.
     pub(crate) async fn preflight_new_servers(&self) -> PreflightReport {
-        let look = Backend::observe_and_start_test_listeners(self, &BTreeSet::new()).await;
-        let findings = Backend::collect_preflight_measurements(self, &look, &self.new_or_readdressed_servers).await;
-        self.stop_preflight_listeners(&look).await;
-        evaluate_checks(&findings)
+        let observations = Backend::observe_and_start_test_listeners(self, &BTreeSet::new()).await;
+        let measurements =
+            Backend::collect_preflight_measurements(self, &observations, &self.new_or_readdressed_servers).await;
+        self.stop_preflight_listeners(&observations).await;
+        evaluate_checks(&measurements)
     }
 
     pub(crate) fn prior_cluster(&self) -> Option<&'a PriorCluster> {
-        self.prior_cluster_cleanup
-            .as_ref()
-            .map(|previous| previous.prior_cluster)
+        self.prior_cluster_cleanup.as_ref().map(|cleanup| cleanup.prior_cluster)
     }
 
     /// Returns the named servers as the prior state has them.
     fn prior_server_models(&self, names: &BTreeSet<String>) -> BTreeMap<String, ServerModel> {
-        let servers = self.prior_cluster().map(|before| before.cluster.servers.clone());
+        let servers = self.prior_cluster().map(|prior| prior.cluster.servers.clone());
         let mut servers = servers.unwrap_or_default();
         servers.retain(|name, _| names.contains(name));
         servers
@@ -217,8 +243,8 @@ impl<'a> ClusterBackend<'a> {
     /// Creates the SSH links on the first call, and returns those that did not come up.
     async fn create_ssh_links_once(&self) -> &[FailedSshLink] {
         if self.failed_ssh_links.get().is_none() {
-            let down = self.ssh_link_reconciler.reconcile().await;
-            let _ = self.failed_ssh_links.set(down);
+            let failed_links = self.ssh_link_reconciler.reconcile().await;
+            let _ = self.failed_ssh_links.set(failed_links);
         }
         self.failed_ssh_links.get().map_or(&[], Vec::as_slice)
     }
@@ -234,19 +260,19 @@ impl<'a> ClusterBackend<'a> {
         if self.failed_ssh_links.get().is_none() {
             return;
         }
-        let before = self.prior_cluster();
-        let stays = |name: &str| before.is_some_and(|before| before.cluster.servers.contains_key(name));
+        let prior = self.prior_cluster();
+        let stays = |name: &str| prior.is_some_and(|prior| prior.cluster.servers.contains_key(name));
         self.ssh_link_reconciler.remove_from_servers(|name| !stays(name)).await;
-        if let Some(before) = before {
-            let previous = SshLinkReconciler {
-                cluster: &before.cluster,
-                topology: &before.topology,
-                key_rotation_trigger: ca_rotation_trigger(&before.cluster),
+        if let Some(prior) = prior {
+            let prior_links = SshLinkReconciler {
+                cluster: &prior.cluster,
+                topology: &prior.topology,
+                key_rotation_trigger: ca_rotation_trigger(&prior.cluster),
                 servers_with_prior_ssh_links: servers_with_links(self.topology),
                 links_of_leaving_servers: BTreeMap::new(),
                 ..self.ssh_link_reconciler
             };
-            previous.reconcile().await;
+            prior_links.reconcile().await;
         }
     }
 
@@ -254,10 +280,10 @@ impl<'a> ClusterBackend<'a> {
         &self,
         servers: &BTreeMap<String, ServerModel>,
         preflight: Option<&Preflight<'_>>,
-        borrow: bool,
+        certificate: ClientCertificate,
     ) -> ResultsByServer<ServerObservation> {
         let topology = self.topology;
-        let observed = run_on_each_server(
+        let observations = run_on_each_server(
             self.connections,
             servers,
             self.connect_timeout,
@@ -266,10 +292,10 @@ impl<'a> ClusterBackend<'a> {
                 if let Some(preflight) = preflight {
                     preflight.keep_listener_alive(&host, name);
                 }
-                observe_with_optional_certificate(&host, topology, name, preflight, borrow).await
+                observe_with_optional_certificate(&host, topology, name, preflight, certificate).await
             },
         );
-        observed.await
+        observations.await
     }
 }
 
@@ -277,7 +303,7 @@ impl<'a> ClusterBackend<'a> {
 impl CleanupBackend for ClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match &self.prior_cluster_cleanup {
-            Some(previous) => previous.is_bootstrapped().await,
+            Some(cleanup) => cleanup.is_bootstrapped().await,
             None => Some(false),
         }
     }
@@ -285,10 +311,10 @@ impl CleanupBackend for ClusterBackend<'_> {
     async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
+        policy: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         match &self.prior_cluster_cleanup {
-            Some(previous) => previous.remove_cluster_files(servers, members).await,
+            Some(cleanup) => cleanup.remove_cluster_files(servers, policy).await,
             None => BTreeMap::new(),
         }
     }
@@ -301,7 +327,7 @@ impl EtcdAdmin for ClusterBackend<'_> {
     type Error = String;
 
     async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
-        let Some(before) = self.prior_cluster() else {
+        let Some(prior) = self.prior_cluster() else {
             return Ok(None);
         };
         let borrowed = self
@@ -309,14 +335,14 @@ impl EtcdAdmin for ClusterBackend<'_> {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let borrow = |borrowed: Option<BorrowedClientCertificate>| {
-            EtcdClient::with_borrowed_certificate(self.connections, &before.cluster, &before.topology, borrowed)
+        let client_with = |borrowed: Option<BorrowedClientCertificate>| {
+            EtcdClient::with_borrowed_certificate(self.connections, &prior.cluster, &prior.topology, borrowed)
         };
-        let etcd_client = borrowed.into_iter().find_map(|borrowed| borrow(Some(borrowed)));
-        let Some(etcd_client) = etcd_client.or_else(|| borrow(None)) else {
+        let etcd_client = borrowed.into_iter().find_map(|borrowed| client_with(Some(borrowed)));
+        let Some(etcd_client) = etcd_client.or_else(|| client_with(None)) else {
             return Ok(None);
         };
-        Ok(survey_cluster_for_member(&etcd_client, "", None, &before.topology).await)
+        Ok(survey_cluster_for_member(&etcd_client, "", None, &prior.topology).await)
     }
 
     fn member_list(&self, survey: &Survey) -> MemberList {
@@ -335,47 +361,53 @@ impl Backend for ClusterBackend<'_> {
     type Snapshot = BootstrapSnapshot;
 
     async fn read_snapshot(&self) -> Result<Option<BootstrapSnapshot>, String> {
-        BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster).await
+        BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster)
+            .await
+            .map_err(|error| error.to_string())
     }
 
-    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> ServerObservations {
-        let leaving = self.prior_server_models(leave);
-        let borrow = !leave.is_empty();
-        let (mut desired_servers, leaving) = tokio::join!(
-            self.observe_servers(&self.cluster.servers, Some(&self.preflight), borrow),
-            self.observe_servers(&leaving, None, borrow)
+    async fn observe_and_start_test_listeners(&self, removed_names: &BTreeSet<String>) -> ServerObservations {
+        let removed_servers = self.prior_server_models(removed_names);
+        let certificate = if removed_names.is_empty() {
+            ClientCertificate::Skip
+        } else {
+            ClientCertificate::Borrow
+        };
+        let (mut desired_servers, removed_servers) = tokio::join!(
+            self.observe_servers(&self.cluster.servers, Some(&self.preflight), certificate),
+            self.observe_servers(&removed_servers, None, certificate)
         );
         self.preflight.clear_ports_in_use_if_check_is_off(&mut desired_servers);
-        let observed = desired_servers.values().chain(leaving.values()).flatten();
-        let borrowed = observed
+        let observed = desired_servers.values().chain(removed_servers.values()).flatten();
+        let certificates = observed
             .filter_map(|observed| observed.borrowed_client_certificate.clone())
             .collect();
         *self
             .borrowed_client_certificates
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = borrowed;
+            .unwrap_or_else(PoisonError::into_inner) = certificates;
         ServerObservations {
             desired_servers,
-            removed_servers: leaving,
+            removed_servers,
         }
     }
 
-    fn parse_server_observations(&self, look: &ServerObservations) -> ObservedClusterServers {
+    fn parse_server_observations(&self, observations: &ServerObservations) -> ObservedClusterServers {
         ObservedClusterServers {
             k3s_servers: BTreeMap::new(),
-            desired_servers: to_decision_input(&look.desired_servers),
-            removed_servers: to_decision_input(&look.removed_servers),
+            desired_servers: to_decision_input(&observations.desired_servers),
+            removed_servers: to_decision_input(&observations.removed_servers),
         }
     }
 
     async fn find_addresses_of_wrong_members(
         &self,
         _: &Self::RawServerObservations,
-        staying: &cluster::ObservationsByServer,
+        desired_servers: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<WrongMachineError>> {
-        match self.member_identity_probe(staying) {
-            Some(responding) => {
-                responding
+        match self.member_identity_probe(desired_servers) {
+            Some(probe) => {
+                probe
                     .find_addresses_of_wrong_members(&self.new_or_readdressed_servers)
                     .await
             }
@@ -384,58 +416,58 @@ impl Backend for ClusterBackend<'_> {
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
-        let mut old = self
-            .observe_servers(&self.prior_server_models(names), None, false)
+        let mut old_machines = self
+            .observe_servers(&self.prior_server_models(names), None, ClientCertificate::Skip)
             .await;
         // A new machine may have the member's volume, in a data directory that only the old machine's files name.
-        let mut new = self.cluster.servers.clone();
-        let old_data = &old;
-        new.retain(|name, _| names.contains(name));
+        let mut new_machines = self.cluster.servers.clone();
+        let old_observations = &old_machines;
+        new_machines.retain(|name, _| names.contains(name));
         let has_data = run_on_each_server(
             self.connections,
-            &new,
+            &new_machines,
             self.connect_timeout,
             ConnectMode::FailFast,
             |name, host| async move {
-                match old_data
+                match old_observations
                     .get(name)
-                    .and_then(|observed| observed.as_ref().ok()?.cluster_files.member_data_dir.as_ref())
+                    .and_then(|observation| observation.as_ref().ok()?.cluster_files.member_data_dir.as_ref())
                 {
-                    Some(data) => has_wal(&host, data).await,
+                    Some(data_dir) => has_wal(&host, data_dir).await,
                     None => Ok(false),
                 }
             },
-        );
-        let has_data = has_data.await;
-        old.retain(|name, _| !matches!(has_data.get(name), Some(Ok(true))));
-        to_decision_input(&old)
+        )
+        .await;
+        old_machines.retain(|name, _| !matches!(has_data.get(name), Some(Ok(true))));
+        to_decision_input(&old_machines)
     }
 
     async fn test_new_peer_addresses(
         &self,
-        look: &ServerObservations,
-        empty: &BTreeSet<String>,
+        observations: &ServerObservations,
+        empty_servers: &BTreeSet<String>,
     ) -> Vec<NewPeerAddressTest> {
         if !self.cluster.preflight.clone().unwrap_or_default().tests_peer_ports() {
             return Vec::new();
         }
         let mut routes = self.changed_peer_routes();
         routes.retain(|route| {
-            !empty.contains(&route.from)
-                && !empty.contains(&route.to)
+            !empty_servers.contains(&route.from)
+                && !empty_servers.contains(&route.to)
                 && !self.servers_with_new_peer_port.contains(&route.to)
         });
-        let staying = to_decision_input(&look.desired_servers);
-        let new_paths = NewPeerAddressTester {
+        let desired_servers = to_decision_input(&observations.desired_servers);
+        let tester = NewPeerAddressTester {
             prepare_dials: &std::convert::identity,
             connections: self.connections,
             desired_servers: &self.cluster.servers,
             topology: self.topology,
-            interface_addresses_by_server: cluster::interface_addresses(&staying),
-            member_identity_probe: self.member_identity_probe(&staying),
+            interface_addresses_by_server: cluster::interface_addresses(&desired_servers),
+            member_identity_probe: self.member_identity_probe(&desired_servers),
             timeout: self.connect_timeout,
         };
-        let mut paths = new_paths.test_routes(&routes).await;
+        let mut paths = tester.test_routes(&routes).await;
         // Making the new links ends the old ones, so that comes last.
         if paths.iter().any(|path| path.dial_test.uses_ssh_link)
             && !peer_address_change::report_unreachable_new_addresses(&paths).has_errors()
@@ -450,25 +482,30 @@ impl Backend for ClusterBackend<'_> {
 
     async fn collect_preflight_measurements(
         &self,
-        look: &ServerObservations,
-        fresh: &BTreeSet<String>,
+        observations: &ServerObservations,
+        empty_servers: &BTreeSet<String>,
     ) -> PreflightMeasurements {
         tracing::info!("testing the connections between the servers");
-        let started = Instant::now();
-        let down = self.create_ssh_links_once().await;
-        let findings = self
+        let started_at = Instant::now();
+        let failed_links = self.create_ssh_links_once().await;
+        let measurements = self
             .preflight
-            .dial_peers_and_collect_measurements(&look.desired_servers, fresh, down, self.connect_timeout)
+            .dial_peers_and_collect_measurements(
+                &observations.desired_servers,
+                empty_servers,
+                failed_links,
+                self.connect_timeout,
+            )
             .await;
-        let millis = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let millis = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::debug!(millis, servers = self.cluster.servers.len(), "preflight");
-        findings
+        measurements
     }
 
-    async fn stop_preflight_listeners(&self, look: &ServerObservations) {
+    async fn stop_preflight_listeners(&self, observations: &ServerObservations) {
         tokio::join!(
             self.preflight
-                .stop_listeners(&look.desired_servers, self.connect_timeout),
+                .stop_listeners(&observations.desired_servers, self.connect_timeout),
             self.restore_prior_ssh_links()
         );
     }
@@ -481,65 +518,43 @@ impl Backend for ClusterBackend<'_> {
 
     async fn write_peer_addresses_and_permits(
         &self,
-        look: Option<&ServerObservations>,
+        observations: Option<&ServerObservations>,
         permit: Option<BootstrapPermit<'_, BootstrapSnapshot>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
         let cluster = self.cluster;
         let topology = self.topology;
-        let preflight = look.map(|_| &self.preflight);
-        let order = permit
+        let preflight = observations.map(|_| &self.preflight);
+        let instructions = permit
             .as_ref()
             .and_then(|permit| Some(permit.snapshot?.restore_instructions(cluster, topology)));
         let permit = permit.map(|permit| BootstrapPermit {
             initial_members: permit.initial_members,
-            snapshot: order.as_ref(),
+            snapshot: instructions.as_ref(),
         });
-        let down = self.create_ssh_links_once().await;
+        let failed_links = self.create_ssh_links_once().await;
         // A new bootstrap and a recovery make a new member list.
-        let kept = &match self
-            .prior_cluster()
-            .filter(|before| permit.is_none() && before.cluster.token() == cluster.token())
-        {
-            Some(before) => {
-                super::unknown_hosts_entries::hosts_lines_of_possible_members(
-                    self.connections,
-                    (cluster, topology),
-                    before,
-                    self.connect_timeout,
-                )
-                .await
+        let extra_lines = &match self.prior_cluster() {
+            Some(prior) if permit.is_none() && prior.cluster.token() == cluster.token() => {
+                hosts_lines_of_possible_members(self.connections, cluster, topology, prior, self.connect_timeout).await
             }
-            None => BTreeMap::new(),
+            _ => BTreeMap::new(),
         };
-        let written = run_on_each_server(
+
+        let results = run_on_each_server(
             self.connections,
             &cluster.servers,
             self.connect_timeout,
             ConnectMode::FailFast,
             |name, host| async move {
-                let kept = kept.get(name).map_or(&[][..], Vec::as_slice);
-                write_peer_addresses_and_permit(&host, topology, name, cluster.token(), permit, preflight, kept).await
+                let extra_lines = extra_lines.get(name).map_or(&[][..], Vec::as_slice);
+                write_peer_addresses_and_permit(&host, topology, name, cluster.token(), permit, preflight, extra_lines)
+                    .await
             },
         );
-        let mut written = errors_to_server_failures(written.await);
-        for link in down {
-            let why = format!(
-                "the SSH link from {} to {} does not work: {}",
-                link.outbound_only_server, link.relay_server, link.reason
-            );
-            let why = match link.may_be_blocked_by_firewall {
-                true => format!(
-                    "the member on {} can't be reached from {}: {}",
-                    link.target_server, link.source_server, link.reason
-                ),
-                false => why,
-            };
-            let failure = ServerFailure {
-                cause: FailureCause::StepFailed,
-                message: why,
-            };
-            written.insert(link.outbound_only_server.clone(), Err(failure));
+        let mut results = errors_to_server_failures(results.await);
+        for link in failed_links {
+            results.insert(link.outbound_only_server.clone(), Err(link_failure(link)));
         }
-        written
+        results
     }
 }

@@ -2,7 +2,7 @@
 
 use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
-use super::server_scripts::{observe_bootstrapped_server, observe_with_optional_certificate};
+use super::server_scripts::{ClientCertificate, observe_bootstrapped_server, observe_with_optional_certificate};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap_phase::BootstrapPhase;
 use crate::core::topology::Topology;
@@ -17,27 +17,27 @@ pub(crate) async fn observe_for_refresh(
     topology: &Topology,
     phase: BootstrapPhase,
 ) -> ResultsByServer<ServerObservation> {
-    let observed = run_on_each_server(
+    let observations = run_on_each_server(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
         ConnectMode::FailFast,
         |name, host| async move {
-            let opening = PendingClientPortTunnel::start(&host, topology, name);
+            let tunnel = PendingClientPortTunnel::start(&host, topology, name);
             let mut observation = match phase {
                 BootstrapPhase::Bootstrapped => observe_bootstrapped_server(&host, topology, name).await?,
                 BootstrapPhase::BootstrapPermitsIssued | BootstrapPhase::NeedsNewBootstrapPermits => {
-                    observe_with_optional_certificate(&host, topology, name, None, true).await?
+                    observe_with_optional_certificate(&host, topology, name, None, ClientCertificate::Borrow).await?
                 }
             };
-            let borrowed = observation.borrowed_client_certificate.take();
-            if let Some(opening) = opening.filter(|_| observation.member_is_running) {
-                opening
-                    .connect_in_background(connections, cluster, topology, name, borrowed)
+            let certificate = observation.borrowed_client_certificate.take();
+            if let Some(tunnel) = tunnel.filter(|_| observation.member_is_running) {
+                tunnel
+                    .connect_in_background(connections, cluster, topology, name, certificate)
                     .await;
             }
             Ok(observation)
         },
     );
-    observed.await
+    observations.await
 }

@@ -26,15 +26,12 @@ impl BootstrapSnapshot {
     /// # Errors
     ///
     /// If the file is damaged, truncated, or not a snapshot.
-    pub(crate) async fn fetch(stores: &Stores, cluster: &ClusterModel) -> Result<Option<Self>, String> {
+    pub(crate) async fn fetch(stores: &Stores, cluster: &ClusterModel) -> anyhow::Result<Option<Self>> {
         let Some(restore) = &cluster.restore else {
             return Ok(None);
         };
         Ok(Some(Self {
-            snapshot: stores
-                .fetch_decrypt_and_verify(&restore.snapshot_file)
-                .await
-                .map_err(|error| error.to_string())?,
+            snapshot: stores.fetch_decrypt_and_verify(&restore.snapshot_file).await?,
             revision_bump: restore.bump_revision.filter(|bump| *bump > 0),
         }))
     }
@@ -60,25 +57,20 @@ impl BootstrapSnapshot {
         &self,
         connections: &Connections,
         cluster: &ClusterModel,
-        within: Duration,
+        timeout: Duration,
     ) -> BTreeMap<String, String> {
-        let Ok(name) = ClusterName::parse(&cluster.name) else {
+        let Ok(cluster_name) = &ClusterName::parse(&cluster.name) else {
             return BTreeMap::new();
         };
-        let brought = cluster.servers.iter().map(|(server, model)| {
-            let name = &name;
-            async move {
-                let brought = async {
-                    let host = connections
-                        .connect(model, within, ConnectMode::FailFast)
-                        .await
-                        .map_err(|error| error.to_string())?;
-                    upload_snapshot(&host, name, &self.snapshot).await
-                };
-                Some((server.clone(), brought.await.err()?))
-            }
+        let upload_to = |server| async move {
+            let host = connections.connect(server, timeout, ConnectMode::FailFast).await?;
+            upload_snapshot(&host, cluster_name, &self.snapshot).await
+        };
+        let failures = cluster.servers.iter().map(|(name, server)| async move {
+            let error = upload_to(server).await.err()?;
+            Some((name.clone(), error.to_string()))
         });
-        join_all(brought).await.into_iter().flatten().collect()
+        join_all(failures).await.into_iter().flatten().collect()
     }
 }
 
@@ -87,14 +79,14 @@ pub(super) async fn upload_snapshot(
     host: &Host,
     cluster: &ClusterName,
     snapshot: &VerifiedLocalSnapshot,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     // The snapshot and the restored data may be on the same disk.
-    let needed = (snapshot.snapshot_info.size / 1024 + 1) * 2;
-    let prepare = Script::new("making room for the snapshot")
+    let needed_kib = (snapshot.snapshot_info.size / 1024 + 1) * 2;
+    let script = Script::new("making room for the snapshot")
         .set("folder", snapshot_upload_dir(cluster))
-        .set("needed", needed.to_string())
+        .set("needed", needed_kib.to_string())
         .line(include_str!("make_room.sh"));
-    host.run_checked(&prepare).await.map_err(|error| error.to_string())?;
+    host.run_checked(&script).await?;
     let upload = Upload {
         local_path: snapshot.file.clone(),
         remote_path: remote_snapshot_path(cluster),
@@ -102,7 +94,8 @@ pub(super) async fn upload_snapshot(
         sha256: snapshot.snapshot_info.sha256.clone(),
         skip_if_present: true,
     };
-    host.upload(&upload).await.map(drop).map_err(|error| error.to_string())
+    host.upload(&upload).await?;
+    Ok(())
 }
 
 pub(super) fn remote_snapshot_path(cluster: &ClusterName) -> String {

@@ -62,6 +62,13 @@ const CLEANUP_SCRIPT: ShellFragment = ShellFragment::commands(
     ],
 );
 
+/// Whether an observation also reads the server's client certificate, for connecting to the members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClientCertificate {
+    Borrow,
+    Skip,
+}
+
 /// Observes the cluster's files and data on one server. Changes nothing, except that a `preflight` starts its listener
 /// there.
 ///
@@ -74,11 +81,10 @@ pub(crate) async fn observe(
     server: &str,
     preflight: Option<&Preflight<'_>>,
 ) -> Result<ServerObservation, RunError> {
-    observe_with_optional_certificate(host, topology, server, preflight, false).await
+    observe_with_optional_certificate(host, topology, server, preflight, ClientCertificate::Skip).await
 }
 
-/// Observes one server like [`observe`]. With `borrow`, it also reads the server's client certificate for connecting to
-/// the members.
+/// Observes one server like [`observe`], and borrows its client certificate on request.
 ///
 /// # Errors
 ///
@@ -88,13 +94,13 @@ pub(super) async fn observe_with_optional_certificate(
     topology: &Topology,
     server: &str,
     preflight: Option<&Preflight<'_>>,
-    borrow: bool,
+    certificate: ClientCertificate,
 ) -> Result<ServerObservation, RunError> {
     let ports = topology
         .find_server(server)
         .map(|(_, server)| format!("{} {}", server.peer_port, server.client_port))
         .unwrap_or_default();
-    run_observe_script(host, topology, server, preflight, borrow, ports).await
+    run_observe_script(host, topology, server, preflight, certificate, ports).await
 }
 
 /// Observes a server of a bootstrapped cluster, and borrows its client certificate. Skips the search for processes on
@@ -104,7 +110,7 @@ pub(super) async fn observe_bootstrapped_server(
     topology: &Topology,
     server: &str,
 ) -> Result<ServerObservation, RunError> {
-    run_observe_script(host, topology, server, None, true, String::new()).await
+    run_observe_script(host, topology, server, None, ClientCertificate::Borrow, String::new()).await
 }
 
 async fn run_observe_script(
@@ -112,7 +118,7 @@ async fn run_observe_script(
     topology: &Topology,
     server: &str,
     preflight: Option<&Preflight<'_>>,
-    borrow: bool,
+    certificate: ClientCertificate,
     ports: String,
 ) -> Result<ServerObservation, RunError> {
     let cluster = topology.cluster_name();
@@ -133,7 +139,7 @@ async fn run_observe_script(
             .include(REPORT_STOPPED_UNITS_SCRIPT);
         script = ssh_links::add_observe_steps(script, topology, SshLinkTraffic::EtcdPeers);
     }
-    if borrow {
+    if certificate == ClientCertificate::Borrow {
         script = script
             .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
             .line("lend \"$etc/pki\"");
@@ -159,20 +165,35 @@ fn ssh_link_and_dns_units(topology: &Topology, server: &str) -> Vec<String> {
     units
 }
 
-fn parse_observation(output: &ScriptOutput, topology: &Topology, received: SystemTime) -> ServerObservation {
-    let names = topology.server_names_by_stable_dns_name();
-    let mut peer_addresses_in_hosts_file: BTreeMap<String, String> = BTreeMap::new();
-    for line in hosts_file::BlockEntry::parse_all(output) {
-        let address = line.configured_dns_name_or_address();
-        let server = names
-            .get(line.member_host_name)
-            .map_or(line.member_host_name, |server| server.as_str());
-        peer_addresses_in_hosts_file
-            .entry(server.to_owned())
-            .and_modify(|all| *all = format!("{all}, {address}"))
-            .or_insert_with(|| address.to_owned());
+fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: SystemTime) -> ServerObservation {
+    let machine_identity =
+        machine_identity::parse_machine_identity(output, |name| Some(server_text_sanitizing::sanitize_name(name)));
+    let member_is_running = UnitProperties::for_main_unit(output).main_pid().is_some();
+    ServerObservation {
+        cluster_files: parse_cluster_files(output, topology),
+        moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
+        member_is_running,
+        adoption_is_unfinished: output.value("adopting").is_some(),
+        rolled_back_to: output.value("rollback.token").map(str::to_owned),
+        rolled_back_from: output.value("rollback.old-token").map(str::to_owned),
+        clock_offset: ClockOffset::from_script_start_and_end_times(output, received_at),
+        listener_arch_or_error: network_probe::parse_listener_status(output),
+        preflight_measurements: parse_probe_results(output),
+        machine_identity,
+        borrowed_client_certificate: BorrowedClientCertificate::from_output(output),
+        peer_addresses_in_hosts_file: parse_peer_addresses(output, topology),
+        peer_and_client_ca_digests: ["peer-ca", "client-ca"]
+            .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
+        ssh_link_keys_need_rotation: output.value("link-keys-due").is_some(),
+        stopped_link_and_dns_units: output
+            .values("stopped")
+            .map(server_text_sanitizing::sanitize_name)
+            .collect(),
     }
-    let cluster_files = ClusterFilesOnServer {
+}
+
+fn parse_cluster_files(output: &ScriptOutput, topology: &Topology) -> ClusterFilesOnServer {
+    ClusterFilesOnServer {
         cluster_token: output.value("token").map(str::to_owned),
         // Earlier versions of the provider did not record which peer URLs a permit is for.
         has_bootstrap_permit: output.value("permit").is_some()
@@ -185,31 +206,24 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received: Syste
         ports_in_use: ports_in_use::parse_ports_in_use(output),
         unmounted_mount_point: missing_mount::reported_missing_mount_point(output),
         token_file_is_damaged: output.value("token-damaged").is_some(),
-    };
-    let machine_identity =
-        machine_identity::parse_machine_identity(output, |name| Some(server_text_sanitizing::sanitize_name(name)));
-    let member_is_running = UnitProperties::for_main_unit(output).main_pid().is_some();
-    ServerObservation {
-        cluster_files,
-        moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
-        member_is_running,
-        adoption_is_unfinished: output.value("adopting").is_some(),
-        rolled_back_to: output.value("rollback.token").map(str::to_owned),
-        rolled_back_from: output.value("rollback.old-token").map(str::to_owned),
-        clock_offset: ClockOffset::from_script_start_and_end_times(output, received),
-        listener_arch_or_error: network_probe::parse_listener_status(output),
-        preflight_measurements: parse_probe_results(output),
-        machine_identity,
-        borrowed_client_certificate: BorrowedClientCertificate::from_output(output),
-        peer_addresses_in_hosts_file,
-        peer_and_client_ca_digests: ["peer-ca", "client-ca"]
-            .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
-        ssh_link_keys_need_rotation: output.value("link-keys-due").is_some(),
-        stopped_link_and_dns_units: output
-            .values("stopped")
-            .map(server_text_sanitizing::sanitize_name)
-            .collect(),
     }
+}
+
+/// Returns the addresses in the hosts file by server name. Those of one server are joined with commas.
+fn parse_peer_addresses(output: &ScriptOutput, topology: &Topology) -> BTreeMap<String, String> {
+    let names = topology.server_names_by_stable_dns_name();
+    let mut addresses: BTreeMap<String, String> = BTreeMap::new();
+    for entry in hosts_file::BlockEntry::parse_all(output) {
+        let address = entry.configured_dns_name_or_address();
+        let server = names
+            .get(entry.member_host_name)
+            .map_or(entry.member_host_name, |server| server.as_str());
+        addresses
+            .entry(server.to_owned())
+            .and_modify(|list| *list = format!("{list}, {address}"))
+            .or_insert_with(|| address.to_owned());
+    }
+    addresses
 }
 
 /// Converts the observations of the servers to the input of the bootstrap decision.
@@ -219,11 +233,11 @@ pub(crate) fn bootstrap_decision_input(
     observations
         .iter()
         .map(|(name, outcome)| {
-            let observed = match outcome {
+            let server = match outcome {
                 Ok(observation) => ObservedServer::Reachable(observation.cluster_files.clone()),
                 Err(error) => ObservedServer::Unreachable(error.to_string()),
             };
-            (name.clone(), observed)
+            (name.clone(), server)
         })
         .collect()
 }
@@ -234,7 +248,7 @@ fn member_names_in_initial_cluster(initial_cluster: &str) -> BTreeSet<String> {
 }
 
 /// Writes the peers' addresses into one server's hosts file, and the bootstrap permit if there is a `permit`. The
-/// `kept` lines stay in the hosts file too.
+/// `extra_lines` stay in the hosts file too.
 ///
 /// # Errors
 ///
@@ -247,7 +261,7 @@ pub(super) async fn write_peer_addresses_and_permit(
     token: &str,
     permit: Option<BootstrapPermit<'_, RestoreInstructions>>,
     preflight: Option<&Preflight<'_>>,
-    kept: &[String],
+    extra_lines: &[String],
 ) -> Result<(), RunError> {
     let cluster = topology.cluster_name();
     let directory = format!("/etc/etcd/{cluster}");
@@ -256,25 +270,33 @@ pub(super) async fn write_peer_addresses_and_permit(
         // Stop the listener before any step that may fail.
         script = preflight.add_stop_listener_steps(script);
     }
-    script = hosts_file::add_steps_to_write_peer_addresses(script, topology, server, kept, |script| {
+    script = hosts_file::add_steps_to_write_peer_addresses(script, topology, server, extra_lines, |script| {
         script
             .set("directory", &directory)
             .set("data", format!("/var/lib/etcd/{cluster}"))
             .line(CREATE_CLUSTER_DIR_SCRIPT)
     });
-    if let Some(BootstrapPermit { snapshot: order, .. }) = permit {
-        script = add_bootstrap_permit_steps(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, order);
+    if let Some(BootstrapPermit {
+        snapshot: instructions, ..
+    }) = permit
+    {
+        script = add_bootstrap_permit_steps(
+            script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT),
+            topology,
+            token,
+            instructions,
+        );
     }
     host.run_checked(&script).await.map(drop)
 }
 
-/// Extends a script so that it writes the token and the bootstrap permit. With an `order`, the member will bootstrap
-/// from a snapshot. The script must have set `directory`.
+/// Extends a script so that it writes the token and the bootstrap permit. With `instructions`, the member will
+/// bootstrap from a snapshot. The script must have set `directory`.
 pub(super) fn add_bootstrap_permit_steps(
     script: Script,
     topology: &Topology,
     token: &str,
-    order: Option<&RestoreInstructions>,
+    instructions: Option<&RestoreInstructions>,
 ) -> Script {
     let directory = format!("/etc/etcd/{}", topology.cluster_name());
     // Write the token first: a permit must never exist without it.
@@ -283,11 +305,11 @@ pub(super) fn add_bootstrap_permit_steps(
         // A configuration of an earlier bootstrap may name other servers. The member's create writes the one for this
         // permit.
         .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
-    if let Some(order) = order {
+    if let Some(instructions) = instructions {
         // Before the permit: a member that is to start from a snapshot must never bootstrap without it.
         script = script.write_file(&root_only_one_line_file(
             format!("{directory}/restore"),
-            &order.render(),
+            &instructions.render(),
         ));
     }
     // The peer URLs make the cluster's ID: with others this permit is void.
@@ -299,15 +321,15 @@ pub(super) fn add_bootstrap_permit_steps(
 }
 
 /// Returns the value of `members` that selects this policy in the cleanup script.
-fn leftover_policy_script_argument(members: LeftoverMemberPolicy) -> &'static str {
-    match members {
+fn leftover_policy_script_argument(policy: LeftoverMemberPolicy) -> &'static str {
+    match policy {
         LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
         LeftoverMemberPolicy::RefuseIfRunningAndManaged => "refuse-running",
         LeftoverMemberPolicy::StopAndMoveDataAside => "take",
     }
 }
 
-/// Removes the cluster's files from one server. `members` says what happens to a member that is still there.
+/// Removes the cluster's files from one server. `policy` says what happens to a member that is still there.
 ///
 /// # Errors
 ///
@@ -317,7 +339,7 @@ pub(crate) async fn clean_up_server(
     topology: &Topology,
     server: &str,
     token: &str,
-    members: LeftoverMemberPolicy,
+    policy: LeftoverMemberPolicy,
 ) -> Result<CleanupReport, RunError> {
     let name = topology.cluster_name();
     let script = hosts_file::with_edit_functions(Script::new("taking the cluster off the server"))
@@ -326,7 +348,7 @@ pub(crate) async fn clean_up_server(
         .set("server", server);
     let script = hosts_file::with_block_delimiter_variables(script, name)
         .set("stamp", file_name_timestamp())
-        .set("members", leftover_policy_script_argument(members));
+        .set("members", leftover_policy_script_argument(policy));
     let script = add_removal_shell_functions(script, name)
         .line(hosts_file::REMOVE_BLOCK_FUNCTION)
         .include(CLEANUP_SCRIPT);
@@ -334,18 +356,18 @@ pub(crate) async fn clean_up_server(
 }
 
 /// Whether this data directory has a member's write-ahead log.
-pub(super) async fn has_wal(host: &Host, data: &str) -> Result<bool, RunError> {
+pub(super) async fn has_wal(host: &Host, data_dir: &str) -> Result<bool, RunError> {
     let script = Script::new("looking for the member's data")
-        .set("data", data)
+        .set("data", data_dir)
         .include(HAS_WAL_FUNCTION)
         .line("if has_log \"$data\"; then tell data yes; fi");
     Ok(host.run_checked(&script).await?.value("data").is_some())
 }
 
 /// Returns the names of the clusters that have a token file on this server.
-pub(crate) async fn list_clusters_on_server(host: &Host, within: Duration) -> Result<BTreeSet<String>, RunError> {
+pub(crate) async fn list_clusters_on_server(host: &Host, timeout: Duration) -> Result<BTreeSet<String>, RunError> {
     let script = Script::new("looking for clusters")
-        .with_fixed_timeout(within)
+        .with_fixed_timeout(timeout)
         .line(include_str!("clusters.sh"));
     let output = host.run_checked(&script).await?;
     let names = output.values("cluster").filter(|name| ClusterName::parse(name).is_ok());

@@ -1,6 +1,7 @@
 //! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::snapshot_rollback`] decides which steps
 //! run, and when.
 
+use crate::core::reconcile::quorum_loss_recovery::StepError;
 use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,21 +66,26 @@ fn is_plausible_revision(revision: &i64) -> bool {
 }
 
 fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
-    let recorded = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
+    let record_field = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
     let record = || {
         Some(RollbackRecordOnServer {
-            new_cluster_token: recorded("token")?,
-            snapshot_sha256: recorded("sha256")?,
-            old_cluster_max_revision: recorded("old-revision")?.parse().ok().filter(is_plausible_revision)?,
-            restoring_server: recorded("first")?,
+            new_cluster_token: record_field("token")?,
+            snapshot_sha256: record_field("sha256")?,
+            old_cluster_max_revision: record_field("old-revision")?
+                .parse()
+                .ok()
+                .filter(is_plausible_revision)?,
+            restoring_server: record_field("first")?,
         })
     };
     let version = output.value("version").and_then(|text| Version::parse(text).ok());
     let bytes = |key| Some(output.value(key)?.parse::<u64>().ok()?.saturating_mul(1024));
     RollbackServerFacts {
-        installed_member: version.map(|version| InstalledVersionAndQuota {
-            minor_version: version.major_minor().1,
-            quota_bytes: effective_quota_bytes(output.value("quota")),
+        installed_member: version.map(|version| version.major_minor()).map(|(_, minor_version)| {
+            InstalledVersionAndQuota {
+                minor_version,
+                quota_bytes: effective_quota_bytes(output.value("quota")),
+            }
         }),
         free_bytes: bytes("free"),
         staged_bytes: bytes("staged").unwrap_or(0),
@@ -100,9 +106,9 @@ impl SnapshotRollbackBackend<'_> {
             .abs_diff(self.snapshot.snapshot_info.revision)
     }
 
-    async fn run_on_server(&self, server: &str, script: &Script) -> Result<ScriptOutput, String> {
+    async fn run_on_server(&self, server: &str, script: &Script) -> Result<ScriptOutput, StepError> {
         let host = self.recovery_backend.connect(server).await?;
-        host.run_checked(script).await.map_err(|error| error.to_string())
+        host.run_checked(script).await.map_err(StepError::backend)
     }
 
     /// Returns the servers whose old machines still have data of the cluster with this token.
@@ -113,18 +119,18 @@ impl SnapshotRollbackBackend<'_> {
             connect_timeout,
             ..
         } = self.recovery_backend;
-        let look = |name, host: Host| async move { observe(&host, topology, name, None).await };
+        let observe_server = |name, host: Host| async move { observe(&host, topology, name, None).await };
         let observed = run_on_each_server(
             connections,
             &self.servers_at_old_addresses,
             connect_timeout,
             ConnectMode::FailFast,
-            look,
+            observe_server,
         )
         .await;
         let with_data = observed.into_iter().filter_map(|(name, observed)| {
-            let contents = observed.ok()?.cluster_files;
-            (contents.member_data_dir.is_some() && contents.cluster_token.as_deref() == Some(token)).then_some(name)
+            let files = observed.ok()?.cluster_files;
+            (files.member_data_dir.is_some() && files.cluster_token.as_deref() == Some(token)).then_some(name)
         });
         with_data.collect()
     }
@@ -139,9 +145,9 @@ impl Backend for SnapshotRollbackBackend<'_> {
             connect_timeout,
             ..
         } = self.recovery_backend;
-        let mut planned = prior_cluster.servers.clone();
-        planned.retain(|name, _| !rollback.servers_declared_lost.contains(name));
-        let look = |name, host: Host| async move {
+        let mut planned_servers = prior_cluster.servers.clone();
+        planned_servers.retain(|name, _| !rollback.servers_declared_lost.contains(name));
+        let inspect = |name, host: Host| async move {
             let script = Script::new("checking whether the server can take the snapshot")
                 .set("cluster", &prior_cluster.name)
                 .set("name", name);
@@ -149,24 +155,33 @@ impl Backend for SnapshotRollbackBackend<'_> {
                 &host.run_checked(&script.include(INSPECT_SERVER_SCRIPT)).await?,
             ))
         };
-        let (mut servers, looked, old_machines) = tokio::join!(
+        let (mut servers, inspections, old_machines) = tokio::join!(
             self.recovery_backend.observe_servers(&rollback.new_token, None),
-            run_on_each_server(connections, &planned, connect_timeout, ConnectMode::FailFast, look),
+            run_on_each_server(
+                connections,
+                &planned_servers,
+                connect_timeout,
+                ConnectMode::FailFast,
+                inspect
+            ),
             self.old_machines_with_cluster_data(&rollback.old_token)
         );
+
         let mut rollback_facts_by_server = BTreeMap::new();
-        for (name, outcome) in looked {
+        for (name, outcome) in inspections {
             match outcome {
                 Ok(mut observed) => {
                     observed.old_machine_has_data = old_machines.contains(&name);
                     rollback_facts_by_server.insert(name, observed);
                 }
-                Err(error) => drop(servers.insert(name, ObservedServer::Unreachable(error.to_string()))),
+                Err(error) => {
+                    servers.insert(name, ObservedServer::Unreachable(error.to_string()));
+                }
             }
         }
         for observed in servers.values_mut() {
-            if let ObservedServer::Reachable(contents) = observed {
-                contents.revision = contents.revision.filter(is_plausible_revision);
+            if let ObservedServer::Reachable(state) = observed {
+                state.revision = state.revision.filter(is_plausible_revision);
             }
         }
         ObservedServers {
@@ -175,12 +190,14 @@ impl Backend for SnapshotRollbackBackend<'_> {
         }
     }
 
-    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let host = self.recovery_backend.connect(&record.restoring_server).await?;
-        restore::upload_snapshot(&host, self.planned_topology.cluster_name(), self.snapshot).await
+        restore::upload_snapshot(&host, self.planned_topology.cluster_name(), self.snapshot)
+            .await
+            .map_err(StepError::backend)
     }
 
-    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let script = self
             .recovery_backend
             .new_data_rebuild_script("restoring the snapshot", &record.new_cluster_token);
@@ -197,18 +214,18 @@ impl Backend for SnapshotRollbackBackend<'_> {
         Ok(())
     }
 
-    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
+    async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
         let path = format!("/etc/etcd/{}/rollback", self.cluster_name());
         let record = root_only_one_line_file(
             path,
-            &render_rollback_record(&steps.record, self.recovery_backend.prior_cluster.token()),
+            &render_rollback_record(&plan.record, self.recovery_backend.prior_cluster.token()),
         );
         self.recovery_backend
-            .stop_members_and_move_data_aside(&steps.servers_to_stop, &steps.record.new_cluster_token, Some(&record))
+            .stop_members_and_move_data_aside(&plan.servers_to_stop, &plan.record.new_cluster_token, Some(&record))
             .await
     }
 
-    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let script = self
             .recovery_backend
             .new_data_rebuild_script(
@@ -223,8 +240,8 @@ impl Backend for SnapshotRollbackBackend<'_> {
         survivor_rebuild::wait_for_leader(&self.recovery_backend, &record.restoring_server).await
     }
 
-    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
-        let order = RestoreInstructions {
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
+        let instructions = RestoreInstructions {
             new_cluster_token: record.new_cluster_token.clone(),
             snapshot_path: remote_snapshot_path(self.planned_topology.cluster_name()),
             bump_revision: Some(self.revision_bump(record)),
@@ -233,7 +250,12 @@ impl Backend for SnapshotRollbackBackend<'_> {
         };
         let script = Script::new("permitting the member to start with the snapshot")
             .set("directory", format!("/etc/etcd/{}", self.cluster_name()));
-        let script = add_bootstrap_permit_steps(script, self.planned_topology, &record.new_cluster_token, Some(&order));
+        let script = add_bootstrap_permit_steps(
+            script,
+            self.planned_topology,
+            &record.new_cluster_token,
+            Some(&instructions),
+        );
         self.run_on_server(&record.restoring_server, &script).await.map(drop)
     }
 }

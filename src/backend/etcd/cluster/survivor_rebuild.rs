@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
+use crate::core::reconcile::quorum_loss_recovery::StepError;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, HttpPageClient};
 use crate::etcd::binary_version;
@@ -67,53 +68,54 @@ pub(crate) struct WalReplayProcess {
 }
 
 pub(super) async fn replay_raft_log(
-    recovering: &QuorumRecoveryBackend<'_>,
-    desired: &RecoveryRequest,
-) -> Result<WalReplayProcess, String> {
-    let name = &desired.survivor;
-    let host = recovering.connect(name).await?;
-    let script = recovering
-        .new_data_rebuild_script("replaying the survivor's raft log", &desired.new_token)
+    backend: &QuorumRecoveryBackend<'_>,
+    request: &RecoveryRequest,
+) -> Result<WalReplayProcess, StepError> {
+    let name = &request.survivor;
+    let host = backend.connect(name).await?;
+    let script = backend
+        .new_data_rebuild_script("replaying the survivor's raft log", &request.new_token)
         .include(REPLAY_RAFT_LOG_SCRIPT);
-    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
-    wait_until_raft_log_is_applied(recovering, &host, name, &output).await?;
+    let output = host.run_checked(&script).await.map_err(StepError::backend)?;
+    wait_until_raft_log_is_applied(backend, &host, name, &output).await?;
     let pid = output.value("process").unwrap_or_default().to_owned();
     Ok(WalReplayProcess { host, pid })
 }
 
 pub(super) async fn rebuild_as_single_member_cluster(
-    recovering: &QuorumRecoveryBackend<'_>,
-    desired: &RecoveryRequest,
+    backend: &QuorumRecoveryBackend<'_>,
+    request: &RecoveryRequest,
     WalReplayProcess { host, pid }: WalReplayProcess,
-) -> Result<(), String> {
+) -> Result<(), StepError> {
     let token = root_only_one_line_file(
-        format!("/etc/etcd/{}/token", recovering.prior_cluster.name),
-        &desired.new_token,
+        format!("/etc/etcd/{}/token", backend.prior_cluster.name),
+        &request.new_token,
     );
-    let script = recovering.new_data_rebuild_script(
+    let script = backend.new_data_rebuild_script(
         "turning the survivor's data into a single-member cluster",
-        &desired.new_token,
+        &request.new_token,
     );
     // The survivor may be behind the lost members, so its revision is raised far past theirs.
-    let script = recovering
-        .set_single_member_restore_variables(script, &desired.survivor, RECOVERY_REVISION_BUMP.unsigned_abs())?
+    let script = backend
+        .set_single_member_restore_variables(script, &request.survivor, RECOVERY_REVISION_BUMP.unsigned_abs())?
         .set("stamp", file_name_timestamp())
         .set("process", pid)
         .include(REBUILD_DATA_SCRIPT)
         .write_file(&token)
         .line(include_str!("go_on.sh"));
-    recovering.record_skipped_revision_bump(&host.run_checked(&script).await.map_err(|error| error.to_string())?);
+    let output = host.run_checked(&script).await.map_err(StepError::backend)?;
+    backend.record_skipped_revision_bump(&output);
     Ok(())
 }
 
 impl QuorumRecoveryBackend<'_> {
-    pub(super) async fn connect(&self, server: &str) -> Result<Host, String> {
-        let model = self.prior_cluster.server(server).map_err(|error| error.to_string())?;
+    pub(super) async fn connect(&self, server: &str) -> Result<Host, StepError> {
+        let model = self.prior_cluster.server(server).map_err(StepError::backend)?;
         let host = self
             .connections
             .connect(model, self.connect_timeout, ConnectMode::FailFast)
             .await;
-        host.map_err(|error| error.to_string())
+        host.map_err(StepError::backend)
     }
 
     /// Starts a script that rebuilds a member's data for the cluster with this token.
@@ -133,12 +135,9 @@ impl QuorumRecoveryBackend<'_> {
         script: Script,
         name: &str,
         bump: u64,
-    ) -> Result<Script, String> {
-        let (server, _) = self.topology.find_server(name).map_err(|error| error.to_string())?;
-        let url = self
-            .topology
-            .stable_peer_url(server)
-            .map_err(|error| error.to_string())?;
+    ) -> Result<Script, StepError> {
+        let (server, _) = self.topology.find_server(name).map_err(StepError::backend)?;
+        let url = self.topology.stable_peer_url(server).map_err(StepError::backend)?;
         Ok(script
             .set("name", name)
             .set("initial_cluster", format!("{name}={url}"))
@@ -155,11 +154,11 @@ impl QuorumRecoveryBackend<'_> {
 
 /// Waits until the member has applied all committed entries of its raft log to its database.
 async fn wait_until_raft_log_is_applied(
-    recovering: &QuorumRecoveryBackend<'_>,
+    backend: &QuorumRecoveryBackend<'_>,
     host: &Host,
     name: &str,
     output: &ScriptOutput,
-) -> Result<(), String> {
+) -> Result<(), StepError> {
     let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
     let (Some(committed_index), Some(raft_snapshot_index), Some(port)) =
         (number("committed"), number("from"), number("port"))
@@ -174,38 +173,37 @@ async fn wait_until_raft_log_is_applied(
     };
     let target = ApiTarget {
         listen_address: std::net::Ipv4Addr::LOCALHOST.into(),
-        port: u16::try_from(port).map_err(|error| error.to_string())?,
+        port: u16::try_from(port).map_err(StepError::backend)?,
         running_port_lookup: None,
         tls: None,
         tls_server_name: name.to_owned(),
         fallback_addresses: Vec::new(),
     };
-    let pages = HttpPageClient::new(host, &target).map_err(|error| error.to_string())?;
-    let began = Instant::now();
-    let mut heard = began;
+    let client = HttpPageClient::new(host, &target).map_err(StepError::backend)?;
+
+    let started_at = Instant::now();
+    let mut last_response_at = started_at;
     while !log.is_fully_applied() {
-        match pages.get("/metrics", QUERY_TIMEOUT).await {
+        match client.get("/metrics", QUERY_TIMEOUT).await {
             Ok(text) => {
                 log.applied_index = Metrics::parse(&text).applied_index;
-                heard = Instant::now();
+                last_response_at = Instant::now();
             }
             // etcd may check the integrity of its data before it listens.
-            Err(error) if heard.elapsed() > LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout) => {
-                return Err(format!(
-                    "its member was started to replay its write-ahead log, but does not respond: {error}"
-                ));
+            Err(error) if last_response_at.elapsed() > LEADER_ELECTION_TIMEOUT.max(backend.connect_timeout) => {
+                return Err(StepError::ReplayUnresponsive(error.into()));
             }
             Err(_) => {}
         }
-        if began.elapsed() > DATA_REBUILD_TIMEOUT.max(recovering.connect_timeout) {
-            return Err(format!("its member is still replaying its write-ahead log: {log}"));
+        if started_at.elapsed() > DATA_REBUILD_TIMEOUT.max(backend.connect_timeout) {
+            return Err(StepError::ReplayTimedOut(log));
         }
         if !log.is_fully_applied() {
-            recovering
+            backend
                 .connections
                 .sleep_unless_stopped(STATUS_POLL_INTERVAL)
                 .await
-                .map_err(|error| error.to_string())?;
+                .map_err(StepError::backend)?;
         }
     }
     tracing::debug!(%log, "the survivor has read its log");
@@ -213,39 +211,33 @@ async fn wait_until_raft_log_is_applied(
 }
 
 /// Waits until the first member of the new cluster has a leader.
-pub(super) async fn wait_for_leader(recovering: &QuorumRecoveryBackend<'_>, name: &str) -> Result<(), String> {
-    let deadline = Instant::now() + LEADER_ELECTION_TIMEOUT.max(recovering.connect_timeout);
+pub(super) async fn wait_for_leader(backend: &QuorumRecoveryBackend<'_>, name: &str) -> Result<(), StepError> {
+    let deadline = Instant::now() + LEADER_ELECTION_TIMEOUT.max(backend.connect_timeout);
     let etcd_client = client_with_borrowed_certificate(
-        recovering.connections,
-        recovering.prior_cluster,
-        recovering.topology,
+        backend.connections,
+        backend.prior_cluster,
+        backend.topology,
         QUERY_TIMEOUT * 2,
     )
-    .await?;
+    .await
+    .map_err(StepError::backend)?;
     loop {
-        let asked = async {
-            etcd_client
-                .member_api(name, QUERY_TIMEOUT)
-                .await?
-                .status(QUERY_TIMEOUT)
-                .await
-                .map_err(Into::into)
+        let query = async {
+            let api = etcd_client.member_api(name, QUERY_TIMEOUT).await?;
+            api.status(QUERY_TIMEOUT).await.map_err(EtcdClientError::from)
         };
-        let answer: Result<_, EtcdClientError> = asked.await;
-        let last = match answer {
+        let cause = match query.await {
             Ok(status) if status.has_leader() => return Ok(()),
-            Ok(_) => "the member is not the leader yet".to_owned(),
-            Err(error) => error.to_string(),
+            Ok(_) => "the member is not the leader yet".into(),
+            Err(error) => error.into(),
         };
         if Instant::now() > deadline {
-            return Err(format!(
-                "its member was started with the recovered data, but did not become the leader: {last}"
-            ));
+            return Err(StepError::NotLeader(cause));
         }
-        recovering
+        backend
             .connections
             .sleep_unless_stopped(STATUS_POLL_INTERVAL)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(StepError::backend)?;
     }
 }

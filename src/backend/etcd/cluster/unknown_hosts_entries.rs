@@ -22,81 +22,75 @@ pub(crate) async fn host_names_of_possible_members(
     connections: &Connections,
     cluster: &ClusterModel,
     topology: &Topology,
-    names: BTreeSet<String>,
+    mut names: BTreeSet<String>,
 ) -> BTreeSet<String> {
     let domain = format!(".{}", topology.domain().as_str());
     let server = |name: &str| ServerName::parse(name.strip_suffix(&domain)?).ok();
-    let mut other_servers = names;
-    other_servers.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
-    if other_servers.is_empty() {
-        return other_servers;
+
+    names.retain(|name| server(name).is_some_and(|server| !topology.servers().contains_key(&server)));
+    if names.is_empty() {
+        return names;
     }
     let survey = match client_with_borrowed_certificate(connections, cluster, topology, OBSERVE_CONNECT_TIMEOUT).await {
         Ok(etcd_client) => survey_cluster_for_member(&etcd_client, "", None, topology).await,
         Err(_) => None,
     };
     let list = survey.map(|survey| survey.member_list);
-    other_servers.retain(|name| {
+    names.retain(|name| {
         server(name).is_some_and(|server| keeps_unknown_servers_hosts_entry(server.as_str(), list.as_ref()))
     });
-    other_servers
+    names
 }
 
 /// Returns, for each server of `cluster`, the lines that must stay in its block of the hosts file in addition to those
 /// of its view.
 pub(super) async fn hosts_lines_of_possible_members(
     connections: &Connections,
-    (cluster, topology): (&ClusterModel, &Topology),
-    before: &PriorCluster,
-    within: Duration,
+    cluster: &ClusterModel,
+    topology: &Topology,
+    prior: &PriorCluster,
+    timeout: Duration,
 ) -> BTreeMap<String, Vec<String>> {
     let script = &hosts_file::with_block_delimiter_variables(
         Script::new("reading the cluster's names"),
         topology.cluster_name(),
     )
     .line(hosts_file::REPORT_BLOCK_SCRIPT);
-    let reported = run_on_each_server(
+    let outputs = run_on_each_server(
         connections,
         &cluster.servers,
-        within,
+        timeout,
         ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await },
     )
     .await;
-    let own = topology.server_names_by_stable_dns_name();
-    let names = reported
+
+    let configured_names = topology.server_names_by_stable_dns_name();
+    let names = outputs
         .values()
         .flatten()
         .flat_map(BlockEntry::parse_all)
-        .map(|line| line.member_host_name.to_owned());
-    let names = names.filter(|name| !own.contains_key(name.as_str())).collect();
-    let kept = host_names_of_possible_members(connections, &before.cluster, &before.topology, names).await;
-    let render = |line: BlockEntry<'_>| {
-        let address: IpAddr = line
-            .address
-            .parse()
-            .ok()
-            .filter(|_| kept.contains(line.member_host_name))?;
-        let is_plain = |name: &&str| {
-            name.bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
-        };
-        let name = line
-            .resolved_from_dns_name
-            .filter(is_plain)
-            .map(|name| format!(" # {name}"))
-            .unwrap_or_default();
-        Some(format!("{address} {}{name}", line.member_host_name))
+        .map(|entry| entry.member_host_name.to_owned());
+    let names = names
+        .filter(|name| !configured_names.contains_key(name.as_str()))
+        .collect();
+    let names_to_keep = host_names_of_possible_members(connections, &prior.cluster, &prior.topology, names).await;
+
+    let lines_by_server = outputs.iter().filter_map(|(server, output)| {
+        let entries =
+            BlockEntry::parse_all(output.as_ref().ok()?).filter(|entry| names_to_keep.contains(entry.member_host_name));
+        Some((server.clone(), entries.filter_map(render_entry).collect()))
+    });
+    lines_by_server.collect()
+}
+
+/// Renders an entry that a server reported as a line of its hosts file. `None` if the address is invalid.
+fn render_entry(entry: BlockEntry<'_>) -> Option<String> {
+    let address: IpAddr = entry.address.parse().ok()?;
+    let is_dns_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    let comment = match entry.resolved_from_dns_name {
+        Some(name) if name.bytes().all(is_dns_byte) => format!(" # {name}"),
+        _ => String::new(),
     };
-    let reached = reported
-        .iter()
-        .filter_map(|(server, reported)| Some((server, reported.as_ref().ok()?)));
-    reached
-        .map(|(server, reported)| {
-            (
-                server.clone(),
-                BlockEntry::parse_all(reported).filter_map(render).collect(),
-            )
-        })
-        .collect()
+    Some(format!("{address} {}{comment}", entry.member_host_name))
 }

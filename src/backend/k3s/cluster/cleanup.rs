@@ -48,54 +48,55 @@ impl PriorK3sCluster {
     /// Returns the name of the server whose member runs on this machine. A machine that an earlier provider version set
     /// up records only its member address, which is looked up.
     fn server_name_of_machine(&self, machine: &MachineIdentity) -> Option<String> {
-        let said = machine.installed_member_name.as_ref()?;
-        let Some(address) = said.strip_prefix('@') else {
-            return Some(said.clone());
+        let installed_name = machine.installed_member_name.as_ref()?;
+        let Some(address) = installed_name.strip_prefix('@') else {
+            return Some(installed_name.clone());
         };
         let mut members = self
             .decoded_cluster
             .member_address_translation
             .iter()
-            .flat_map(|all| all.member_addresses());
-        let found = members.find(|(_, own)| own.to_string() == address);
-        found.map(|(name, _)| name.to_string())
+            .flat_map(|translation| translation.member_addresses());
+        let member = members.find(|(_, member_address)| member_address.to_string() == address);
+        member.map(|(name, _)| name.to_string())
     }
 
     /// Queries all members. They are identified by the addresses in the prior state, and their servers are reached as
-    /// `through` describes them.
+    /// `via_cluster` describes them.
     pub(crate) async fn survey_members(
         &self,
         connections: &Connections,
-        through: &DecodedK3sCluster,
+        via_cluster: &DecodedK3sCluster,
     ) -> Option<Survey> {
-        let tls = etcd_client::borrow_client_certificate(connections, &through.cluster, "").await?;
+        let tls = etcd_client::borrow_client_certificate(connections, &via_cluster.cluster, "").await?;
         let etcd_client = EtcdClient::new(
             connections,
-            &through.embedded_etcd_as_cluster_model,
-            &through.topology,
+            &via_cluster.embedded_etcd_as_cluster_model,
+            &via_cluster.topology,
             Some(tls),
         );
         let etcd_client =
             etcd_client.with_address_translation(self.decoded_cluster.member_address_translation.as_ref()?);
-        survey_cluster_for_member(&etcd_client, "", None, &through.topology).await
+        survey_cluster_for_member(&etcd_client, "", None, &via_cluster.topology).await
     }
 }
 
 /// Returns each server of the cluster with its location and, if it was reached, the identity of its machine.
 pub(crate) fn server_locations_and_machines(
     decoded: &DecodedK3sCluster,
-    before: Option<&PriorK3sCluster>,
-    observed: &ResultsByServer<K3sServerObservation>,
+    prior: Option<&PriorK3sCluster>,
+    observations: &ResultsByServer<K3sServerObservation>,
 ) -> BTreeMap<String, ServerWithObservedMachine> {
-    let moved = |name: &str| before.is_none_or(|before| !before.decoded_cluster.cluster.servers.contains_key(name));
-    machine_identity::server_locations_and_machines(&decoded.topology, moved, |name| {
-        let seen = observed.get(name)?.as_ref().ok()?;
-        let mut machine = seen.machine_identity.clone();
-        let holds = seen.k3s_state.is_running || seen.k3s_state.datastore_state == DatastoreState::EtcdData;
-        let ours = seen.k3s_state.cluster_id.as_deref() == Some(decoded.cluster.id());
-        machine.installed_member_name = before
-            .filter(|_| holds && ours)
-            .and_then(|before| before.server_name_of_machine(&machine));
+    let is_new = |name: &str| prior.is_none_or(|prior| !prior.decoded_cluster.cluster.servers.contains_key(name));
+    machine_identity::server_locations_and_machines(&decoded.topology, is_new, |name| {
+        let observation = observations.get(name)?.as_ref().ok()?;
+        let mut machine = observation.machine_identity.clone();
+        let has_member =
+            observation.k3s_state.is_running || observation.k3s_state.datastore_state == DatastoreState::EtcdData;
+        let is_in_cluster = observation.k3s_state.cluster_id.as_deref() == Some(decoded.cluster.id());
+        machine.installed_member_name = prior
+            .filter(|_| has_member && is_in_cluster)
+            .and_then(|prior| prior.server_name_of_machine(&machine));
         Some(machine)
     })
 }
@@ -107,14 +108,14 @@ pub(crate) async fn query_is_bootstrapped(connections: &Connections, cluster: &K
     if session.cluster_observations.is_bootstrapped() == Some(true) {
         return Some(true);
     }
-    let observed = run_on_each_server(
+    let observations = run_on_each_server(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
         ConnectMode::FailFast,
         |_, host| async move { observe::observe(&host, cluster).await },
     );
-    is_bootstrapped(&observe::to_decision_input(&observed.await))
+    is_bootstrapped(&observe::to_decision_input(&observations.await))
         .inspect(|bootstrapped| session.cluster_observations.record_bootstrapped(*bootstrapped))
 }
 
@@ -129,7 +130,7 @@ pub(crate) struct ServiceUsingAddressTranslation {
 pub(crate) async fn find_service_using_translation(
     connections: &Connections,
     cluster: &K3sClusterModel,
-    within: Duration,
+    timeout: Duration,
 ) -> Option<ServiceUsingAddressTranslation> {
     let service = cluster.service_name();
     if service == "k3s.service" || cluster.datastore.is_some() {
@@ -138,23 +139,23 @@ pub(crate) async fn find_service_using_translation(
     let script = &Script::new("looking for the service on the translation")
         .set("unit", service)
         .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
-    let asked = run_on_each_server(
+    let outputs = run_on_each_server(
         connections,
         &cluster.servers,
-        within,
+        timeout,
         ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await },
     )
     .await;
-    let running = asked.into_iter().filter(|(_, observed)| {
-        observed
+    let running_on_servers = outputs.into_iter().filter(|(_, output)| {
+        output
             .as_ref()
-            .is_ok_and(|observed| !UnitProperties::for_main_unit(observed).is_stopped())
+            .is_ok_and(|output| !UnitProperties::for_main_unit(output).is_stopped())
     });
-    let running: Vec<String> = running.map(|(name, _)| name).collect();
-    (!running.is_empty()).then(|| ServiceUsingAddressTranslation {
+    let running_on_servers: Vec<String> = running_on_servers.map(|(name, _)| name).collect();
+    (!running_on_servers.is_empty()).then(|| ServiceUsingAddressTranslation {
         service: service.to_owned(),
-        running_on_servers: running,
+        running_on_servers,
     })
 }
 
@@ -172,17 +173,17 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match self.is_bootstrapped_if_known {
             None => query_is_bootstrapped(self.connections, self.cluster).await,
-            known => known,
+            Some(is_bootstrapped) => Some(is_bootstrapped),
         }
     }
 
     async fn remove_cluster_files(
         &self,
         names: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
+        policy: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
         let table = ClusterName::parse(&self.cluster.name).map(|name| k3s_address_translation::nft_table_name(&name));
-        let data = match members {
+        let policy_argument = match policy {
             LeftoverMemberPolicy::RefuseIfRunningOrHasData => "refuse",
             LeftoverMemberPolicy::RefuseIfRunningAndManaged => "aside",
             LeftoverMemberPolicy::StopAndMoveDataAside => "take",
@@ -192,17 +193,17 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .set("id", self.cluster.id())
             .set("table", table.unwrap_or_default())
             .set("stamp", file_name_timestamp())
-            .set("data", data)
+            .set("data", policy_argument)
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let done = run_on_each_server(
+        let reports = run_on_each_server(
             self.connections,
             &servers,
             self.connect_timeout,
             ConnectMode::FailFast,
             |_, host| async move { Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?)) },
         );
-        errors_to_server_failures(done.await)
+        errors_to_server_failures(reports.await)
     }
 }

@@ -22,26 +22,27 @@ impl DecodedK3sCluster {
     pub(crate) async fn observe_member_presence(
         &self,
         connections: &Connections,
-        within: Duration,
+        timeout: Duration,
     ) -> BTreeMap<String, MemberPresence> {
         let cluster = &self.cluster;
         let observed = run_on_each_server(
             connections,
             &cluster.servers,
-            within,
+            timeout,
             ConnectMode::FailFast,
             |_, host| async move {
                 let observed = observe(&host, cluster).await?;
-                let is_own = observed.k3s_state.cluster_id.as_deref() == Some(cluster.id());
-                let node_ip = observed.k3s_option("node-ip").filter(|_| is_own);
+                let is_in_cluster = observed.k3s_state.cluster_id.as_deref() == Some(cluster.id());
+                let node_ip = observed.k3s_option("node-ip").filter(|_| is_in_cluster);
                 Ok(MemberPresence::from_server_state(
                     &observed.k3s_state,
                     node_ip.and_then(|text| text.parse().ok()),
                 ))
             },
         );
-        let observed = observed.await.into_iter();
         observed
+            .await
+            .into_iter()
             .filter_map(|(name, observed)| Some((name, observed.ok()?)))
             .collect()
     }
@@ -57,25 +58,26 @@ impl DecodedK3sCluster {
     pub(super) async fn find_firewalled_member_addresses(
         &self,
         connections: &Connections,
-        before: Option<&Self>,
-        within: Duration,
+        prior: Option<&Self>,
+        timeout: Duration,
     ) -> BTreeMap<String, Ipv4Addr> {
-        let new = |name: &str| {
-            let stored = before.and_then(|before| before.member_address_translation.as_ref());
-            let stored = stored.and_then(|all| all.member_addresses().get(&ServerName::parse(name).ok()?));
+        let new_address = |name: &str| {
+            let stored = prior.and_then(|prior| prior.member_address_translation.as_ref());
+            let stored =
+                stored.and_then(|translation| translation.member_addresses().get(&ServerName::parse(name).ok()?));
             self.virtual_member_address(name)
                 .filter(|address| stored != Some(address))
         };
         let mut servers = self.cluster.servers.clone();
-        servers.retain(|name, _| new(name).is_some());
-        let tried = run_on_each_server(
+        servers.retain(|name, _| new_address(name).is_some());
+        let timed_out = run_on_each_server(
             connections,
             &servers,
-            within,
+            timeout,
             ConnectMode::FailFast,
             |name, host| async move {
                 let script = Script::new("trying the member address")
-                .set("member", new(name).map(|address| address.to_string()).unwrap_or_default())
+                .set("member", new_address(name).map(|address| address.to_string()).unwrap_or_default())
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
                 // The address expires if the script is interrupted.
                 .line(r#"if ip address add "$member/32" dev lo valid_lft 20 preferred_lft 20 2>/dev/null; then lent=yes; fi"#);
@@ -84,9 +86,12 @@ impl DecodedK3sCluster {
                 Ok(self_dial_timed_out(&host.run_checked(&script).await?))
             },
         );
-        let blocked = tried.await.into_iter().filter(|(_, tried)| matches!(tried, Ok(true)));
+        let blocked = timed_out
+            .await
+            .into_iter()
+            .filter(|(_, timed_out)| matches!(timed_out, Ok(true)));
         blocked
-            .filter_map(|(name, _)| Some((name.clone(), new(&name)?)))
+            .filter_map(|(name, _)| Some((name.clone(), new_address(&name)?)))
             .collect()
     }
 }

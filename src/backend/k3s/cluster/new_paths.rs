@@ -16,17 +16,18 @@ pub(super) async fn test(
     rules: &K3sAddressTranslation,
     mut routes: Vec<ChangedPeerRoute>,
 ) -> Vec<NewPeerAddressTest> {
-    let mut redirected = Vec::new();
+    let mut redirected_routes = Vec::new();
     for route in &mut routes {
         let mut members = rules.member_addresses().values();
         if members.any(|member| route.new_endpoint.address.ip() == Some((*member).into())) {
-            redirected.push(route.clone());
+            redirected_routes.push(route.clone());
             if let Some(port) = rules.join_ports().first() {
                 route.old_endpoint.port = *port;
                 route.new_endpoint.port = *port;
             }
         }
     }
+
     let mut results = tester.test_routes(&routes).await;
     let all_pass = results.iter().all(|result| {
         matches!(
@@ -34,19 +35,19 @@ pub(super) async fn test(
             DialOutcome::Open(_) | DialOutcome::NotTested(_)
         )
     });
-    if let Some(route) = redirected.first().filter(|_| all_pass) {
-        let exempt = |script: Script| {
+    if all_pass && let Some(route) = redirected_routes.first() {
+        let exempt_from_rules = |script: Script| {
             script
                 .set("table", format!("dial_{}", rules.nft_table()))
                 .set("peer_port", route.new_endpoint.port.to_string())
                 .include(EXEMPT_DIALS)
         };
         let tester = NewPeerAddressTester {
-            prepare_dials: &exempt,
+            prepare_dials: &exempt_from_rules,
             member_identity_probe: None,
             ..tester
         };
-        results.extend(tester.test_routes(&redirected).await);
+        results.extend(tester.test_routes(&redirected_routes).await);
     }
     results
 }

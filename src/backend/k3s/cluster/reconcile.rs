@@ -70,61 +70,63 @@ pub(crate) struct K3sServerObservations {
     removed_servers: ResultsByServer<K3sServerObservation>,
 }
 
-/// Converts the observations of k3s servers to the input of the cluster loop. `places` supply the machines with the
+/// Converts the observations of k3s servers to the input of the cluster loop. `locations` supply the machines with the
 /// names of their members.
 fn to_decision_input(
-    all: &ResultsByServer<K3sServerObservation>,
-    places: &BTreeMap<String, ServerWithObservedMachine>,
+    observations: &ResultsByServer<K3sServerObservation>,
+    locations: &BTreeMap<String, ServerWithObservedMachine>,
 ) -> cluster::ObservationsByServer {
-    let observed = |name: &String, seen: &K3sServerObservation| ObservedClusterServer {
+    let convert = |name: &String, observation: &K3sServerObservation| ObservedClusterServer {
         cluster_files: ClusterFilesOnServer {
             member_data_dir: matches!(
-                seen.k3s_state.datastore_state,
+                observation.k3s_state.datastore_state,
                 DatastoreState::EtcdData | DatastoreState::RemovedMemberData
             )
             .then(|| DEFAULT_DATA_DIR.to_owned()),
             ..ClusterFilesOnServer::default()
         },
-        member_is_running: seen.k3s_state.is_running,
-        machine: places
+        member_is_running: observation.k3s_state.is_running,
+        machine: locations
             .get(name)
-            .and_then(|place| place.responding_machine.as_ref())
-            .unwrap_or(&seen.machine_identity)
+            .and_then(|location| location.responding_machine.as_ref())
+            .unwrap_or(&observation.machine_identity)
             .clone(),
-        moved_aside_data_dirs: seen.moved_aside_data_dirs.clone(),
+        moved_aside_data_dirs: observation.moved_aside_data_dirs.clone(),
     };
-    let all = all.iter().map(|(name, seen)| match seen {
-        Ok(seen) => (name.clone(), Ok(observed(name, seen))),
+    let observations = observations.iter().map(|(name, observation)| match observation {
+        Ok(observation) => (name.clone(), Ok(convert(name, observation))),
         Err(error) => (name.clone(), Err(error.to_string())),
     });
-    all.collect()
+    observations.collect()
 }
 
 impl K3sClusterBackend<'_> {
-    pub(crate) fn to_cluster_change(&self, stranded: bool) -> ClusterChange {
+    pub(crate) fn to_cluster_change(&self, permit_is_lost: bool) -> ClusterChange {
         ClusterChange {
             kind: match self.desired_cluster.member_address_translation {
                 Some(_) => ClusterKind::K3s {
-                    needs_new_bootstrap_permit: stranded,
+                    needs_new_bootstrap_permit: permit_is_lost,
                 },
                 None => ClusterKind::K3sWithoutEtcd,
             },
             token: self.desired_cluster.cluster.id().to_owned(),
             desired_servers: self.server_locations_and_machines(&ResultsByServer::new()),
-            prior_state: self.prior_cluster.map(|before| cluster::PriorClusterState {
-                servers: before.decoded_cluster.cluster.servers.keys().cloned().collect(),
+            prior_state: self.prior_cluster.map(|prior| cluster::PriorClusterState {
+                servers: prior.decoded_cluster.cluster.servers.keys().cloned().collect(),
                 initial_members: BTreeSet::new(),
-                needs_new_bootstrap_permits: stranded,
+                needs_new_bootstrap_permits: permit_is_lost,
                 is_recovering_from_quorum_loss: false,
             }),
             // k3s has no preflight of the network and the disks.
             new_or_moved_servers: BTreeSet::new(),
             servers_with_new_peer_port: BTreeSet::new(),
             changes_peer_addresses: !self.changed_peer_routes().is_empty(),
-            servers_with_new_ssh_address: (self.prior_cluster.iter())
-                .flat_map(|before| {
+            servers_with_new_ssh_address: self
+                .prior_cluster
+                .iter()
+                .flat_map(|prior| {
                     servers_with_changed_ssh_route(
-                        &before.decoded_cluster.cluster.servers,
+                        &prior.decoded_cluster.cluster.servers,
                         &self.desired_cluster.cluster.servers,
                     )
                 })
@@ -136,11 +138,11 @@ impl K3sClusterBackend<'_> {
     /// Returns the directed pairs whose addresses change, except those over SSH links, which
     /// [`Self::check_before_writes_and_open_links`] tests.
     fn changed_peer_routes(&self) -> Vec<ChangedPeerRoute> {
-        let before = self.prior_cluster.map(|before| &before.decoded_cluster);
-        let Some(before) = before.filter(|before| before.member_address_translation.is_some()) else {
+        let prior = self.prior_cluster.map(|prior| &prior.decoded_cluster);
+        let Some(prior) = prior.filter(|prior| prior.member_address_translation.is_some()) else {
             return Vec::new();
         };
-        let mut routes = route_changes::changed_peer_routes(&before.topology, &self.desired_cluster.topology);
+        let mut routes = route_changes::changed_peer_routes(&prior.topology, &self.desired_cluster.topology);
         routes.retain(|route| !route.uses_ssh_link);
         routes
     }
@@ -151,12 +153,12 @@ impl K3sClusterBackend<'_> {
 
     /// Returns the servers that can't take the nftables rules for pods, each with the reason.
     pub(crate) fn servers_unable_to_take_pod_nft_rules(&self) -> BTreeMap<String, String> {
-        let observed = self.lock_observations();
-        let lacking = observed
+        if self.desired_cluster.pod_address_translation.is_none() {
+            return BTreeMap::new();
+        }
+        self.lock_observations()
             .iter()
-            .filter(|_| self.desired_cluster.pod_address_translation.is_some());
-        lacking
-            .filter_map(|(name, observed)| Some((name.clone(), observed.nftables_problem.clone()?)))
+            .filter_map(|(name, observation)| Some((name.clone(), observation.nftables_problem.clone()?)))
             .collect()
     }
 
@@ -182,21 +184,21 @@ impl K3sClusterBackend<'_> {
 
     /// Returns the prior cluster's model with only the servers that this change removes.
     fn cluster_of_removed_servers(&self) -> K3sClusterModel {
-        let mut leaving = self.prior_cluster_cleanup.cluster.clone();
-        leaving
+        let mut cluster = self.prior_cluster_cleanup.cluster.clone();
+        cluster
             .servers
             .retain(|name, _| !self.desired_cluster.cluster.servers.contains_key(name));
-        leaving
+        cluster
     }
 
     /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
     /// yet.
     pub(crate) async fn close_ssh_links_of_removed_servers(&self, remaining: &BTreeSet<String>) {
-        if let Some(before) = self.prior_cluster {
+        if let Some(prior) = self.prior_cluster {
             self.desired_cluster
                 .close_ssh_links_of_removed_servers(
                     self.connections(),
-                    &before.decoded_cluster,
+                    &prior.decoded_cluster,
                     self.prior_cluster_cleanup.connect_timeout,
                     remaining,
                 )
@@ -207,31 +209,31 @@ impl K3sClusterBackend<'_> {
     /// Runs the final checks before any write, and returns the first that fails. The SSH links come last, since
     /// checking them creates them.
     async fn check_before_writes_and_open_links(&self) -> Option<FailedPreWriteCheck> {
-        let previous = self.prior_cluster.map(|before| &before.decoded_cluster);
-        let within = self.prior_cluster_cleanup.connect_timeout;
+        let prior_cluster = self.prior_cluster.map(|prior| &prior.decoded_cluster);
+        let timeout = self.prior_cluster_cleanup.connect_timeout;
         if let Some(service) =
-            find_service_using_translation(self.connections(), &self.cluster_of_removed_servers(), within).await
+            find_service_using_translation(self.connections(), &self.cluster_of_removed_servers(), timeout).await
         {
             return Some(FailedPreWriteCheck::AddressTranslationInUse(service));
         }
-        let blocked = self
+        let blocked_addresses = self
             .desired_cluster
-            .find_firewalled_member_addresses(self.connections(), previous, within)
+            .find_firewalled_member_addresses(self.connections(), prior_cluster, timeout)
             .await;
-        if !blocked.is_empty() {
-            return Some(FailedPreWriteCheck::MemberAddressesFirewalled(blocked));
+        if !blocked_addresses.is_empty() {
+            return Some(FailedPreWriteCheck::MemberAddressesFirewalled(blocked_addresses));
         }
-        let down = self
+        let failed_links = self
             .desired_cluster
-            .create_ssh_links_or_restore_prior(self.connections(), previous, within)
+            .create_ssh_links_or_restore_prior(self.connections(), prior_cluster, timeout)
             .await;
-        (!down.is_empty()).then_some(FailedPreWriteCheck::SshLinksDown(down))
+        (!failed_links.is_empty()).then_some(FailedPreWriteCheck::SshLinksDown(failed_links))
     }
 
-    async fn observe_servers(&self, of: &K3sClusterModel) -> ResultsByServer<K3sServerObservation> {
+    async fn observe_servers(&self, cluster: &K3sClusterModel) -> ResultsByServer<K3sServerObservation> {
         run_on_each_server(
             self.connections(),
-            &of.servers,
+            &cluster.servers,
             self.prior_cluster_cleanup.connect_timeout,
             ConnectMode::FailFast,
             |name, host| async move {
@@ -252,9 +254,9 @@ impl CleanupBackend for K3sClusterBackend<'_> {
     async fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
+        policy: LeftoverMemberPolicy,
     ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        self.prior_cluster_cleanup.remove_cluster_files(servers, members).await
+        self.prior_cluster_cleanup.remove_cluster_files(servers, policy).await
     }
 }
 
@@ -265,26 +267,27 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     type Error = String;
 
     async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
-        let Some(before) = self.prior_cluster else {
+        let Some(prior) = self.prior_cluster else {
             return Ok(None);
         };
         // A previous machine may still run, and must not count as the server's healthy member.
-        let through = if self.readdressed_servers.is_empty() {
-            &before.decoded_cluster
+        let via_cluster = if self.readdressed_servers.is_empty() {
+            &prior.decoded_cluster
         } else {
             self.desired_cluster
         };
-        Ok(before.survey_members(self.connections(), through).await)
+        Ok(prior.survey_members(self.connections(), via_cluster).await)
     }
 
     /// Returns the member list without a server name for members that the state lacks. k3s lists its members by
     /// address, so a name in a peer URL identifies no server.
     fn member_list(&self, survey: &Survey) -> MemberList {
         let mut list = survey.member_list.clone();
-        list.entries
-            .iter_mut()
-            .filter(|one| !one.server_is_in_terraform_state)
-            .for_each(|one| one.server = None);
+        for entry in &mut list.entries {
+            if !entry.server_is_in_terraform_state {
+                entry.server = None;
+            }
+        }
         list
     }
 
@@ -304,87 +307,90 @@ impl Backend for K3sClusterBackend<'_> {
     }
 
     async fn observe_and_start_test_listeners(&self, _: &BTreeSet<String>) -> K3sServerObservations {
-        let leaving = self.cluster_of_removed_servers();
-        let (mut desired_servers, leaving) = tokio::join!(
+        let removed_servers = self.cluster_of_removed_servers();
+        let (mut desired_servers, removed_servers) = tokio::join!(
             self.observe_servers(&self.desired_cluster.cluster),
-            self.observe_servers(&leaving)
+            self.observe_servers(&removed_servers)
         );
         self.set_cluster_id_where_data_matches(&mut desired_servers).await;
-        let reached = desired_servers
+        let reachable = desired_servers
             .iter()
             .filter_map(|(name, observed)| Some((name.clone(), observed.as_ref().ok()?.clone())));
-        self.lock_observations().extend(reached);
+        self.lock_observations().extend(reachable);
         K3sServerObservations {
             desired_servers,
-            removed_servers: leaving,
+            removed_servers,
         }
     }
 
-    fn parse_server_observations(&self, look: &K3sServerObservations) -> ObservedClusterServers {
-        let places = self.server_locations_and_machines(&look.desired_servers);
+    fn parse_server_observations(&self, observations: &K3sServerObservations) -> ObservedClusterServers {
+        let locations = self.server_locations_and_machines(&observations.desired_servers);
         ObservedClusterServers {
-            desired_servers: to_decision_input(&look.desired_servers, &places),
-            removed_servers: to_decision_input(&look.removed_servers, &places),
-            k3s_servers: observe::to_decision_input(&look.desired_servers),
+            desired_servers: to_decision_input(&observations.desired_servers, &locations),
+            removed_servers: to_decision_input(&observations.removed_servers, &locations),
+            k3s_servers: observe::to_decision_input(&observations.desired_servers),
         }
     }
 
     async fn find_addresses_of_wrong_members(
         &self,
-        look: &K3sServerObservations,
+        observations: &K3sServerObservations,
         _: &cluster::ObservationsByServer,
     ) -> BTreeMap<String, Vec<WrongMachineError>> {
-        let responding = member_identity_probe(
+        let probe = member_identity_probe(
             self.connections(),
             self.desired_cluster,
-            &self.server_locations_and_machines(&look.desired_servers),
-            &look.desired_servers,
+            &self.server_locations_and_machines(&observations.desired_servers),
+            &observations.desired_servers,
         );
-        match responding.zip(self.servers_with_changed_location.as_ref()) {
-            Some((responding, moved)) => responding.find_addresses_of_wrong_members(moved).await,
+        match probe.zip(self.servers_with_changed_location.as_ref()) {
+            Some((probe, moved_servers)) => probe.find_addresses_of_wrong_members(moved_servers).await,
             None => BTreeMap::new(),
         }
     }
 
     async fn observe_old_machines(&self, names: &BTreeSet<String>) -> cluster::ObservationsByServer {
-        let mut old = self.prior_cluster_cleanup.cluster.clone();
-        old.servers.retain(|name, _| names.contains(name));
-        let observed = self.observe_servers(&old).await;
+        let mut old_cluster = self.prior_cluster_cleanup.cluster.clone();
+        old_cluster.servers.retain(|name, _| names.contains(name));
+        let observed = self.observe_servers(&old_cluster).await;
         to_decision_input(&observed, &self.server_locations_and_machines(&observed))
     }
 
     async fn test_new_peer_addresses(
         &self,
-        look: &K3sServerObservations,
+        observations: &K3sServerObservations,
         _: &BTreeSet<String>,
     ) -> Vec<NewPeerAddressTest> {
-        let places = self.server_locations_and_machines(&look.desired_servers);
-        let new_paths = NewPeerAddressTester {
+        let locations = self.server_locations_and_machines(&observations.desired_servers);
+        let tester = NewPeerAddressTester {
             prepare_dials: &std::convert::identity,
             connections: self.connections(),
             desired_servers: &self.desired_cluster.cluster.servers,
             topology: &self.desired_cluster.topology,
             interface_addresses_by_server: cluster::interface_addresses(&to_decision_input(
-                &look.desired_servers,
-                &places,
+                &observations.desired_servers,
+                &locations,
             )),
             member_identity_probe: member_identity_probe(
                 self.connections(),
                 self.desired_cluster,
-                &places,
-                &look.desired_servers,
+                &locations,
+                &observations.desired_servers,
             ),
             timeout: self.prior_cluster_cleanup.connect_timeout,
         };
         // A new machine has no member that could lose a path.
-        let has_member = |name: &String| !matches!(look.desired_servers.get(name), Some(Ok(observed)) if !observed.k3s_state.is_running);
+        let has_member = |name: &String| match observations.desired_servers.get(name) {
+            Some(Ok(observation)) => observation.k3s_state.is_running,
+            _ => true,
+        };
         let mut routes = self.changed_peer_routes();
         routes.retain(|route| has_member(&route.from) && has_member(&route.to));
         match self
             .prior_cluster
-            .and_then(|before| before.decoded_cluster.member_address_translation.as_ref())
+            .and_then(|prior| prior.decoded_cluster.member_address_translation.as_ref())
         {
-            Some(rules) => super::new_paths::test(new_paths, rules, routes).await,
+            Some(rules) => super::new_paths::test(tester, rules, routes).await,
             None => Vec::new(),
         }
     }
@@ -400,37 +406,38 @@ impl Backend for K3sClusterBackend<'_> {
     async fn remove_replaced_machines_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
         let connections = self.connections();
         let deadline = Instant::now() + self.prior_cluster_cleanup.connect_timeout;
-        let stored = self
+        let translation = self
             .prior_cluster
-            .and_then(|before| before.decoded_cluster.member_address_translation.as_ref());
+            .and_then(|prior| prior.decoded_cluster.member_address_translation.as_ref());
         let close_stale = || {
             close_stale_connections(
                 connections,
                 &self.desired_cluster.cluster,
-                stored,
+                translation,
                 &survey.servers_by_member_id,
             )
         };
         close_stale().await;
-        let gone = |members: &[Member]| members.iter().all(|one| one.id != id);
+        let is_removed = |members: &[Member]| members.iter().all(|member| member.id != id);
         let remove = || survey.responding_voter_api.member_remove(id, QUERY_TIMEOUT);
         let outcome = retry_member_change_until_confirmed(
             connections,
             deadline,
             &survey.responding_voter_apis,
-            gone,
+            is_removed,
             remove,
             close_stale,
         )
         .await;
-        outcome.map_err(|unlisted| member_list_changes::removal_error_message(&unlisted))
+        outcome.map_err(|error| member_list_changes::removal_error_message(&error))
     }
 
     async fn run_backend_checks_before_writes(&self) -> bool {
-        let failed = self.check_before_writes_and_open_links().await;
-        failed
-            .map(|failed| self.failed_pre_write_check.get_or_init(|| failed))
-            .is_none()
+        let Some(failure) = self.check_before_writes_and_open_links().await else {
+            return true;
+        };
+        self.failed_pre_write_check.get_or_init(|| failure);
+        false
     }
 
     async fn stop_preflight_listeners(&self, _: &K3sServerObservations) {}
@@ -450,7 +457,7 @@ impl Backend for K3sClusterBackend<'_> {
                 .lock_observations()
                 .values()
                 .any(|observed| observed.has_or_had_agent_token);
-        let written = run_on_each_server(
+        let results = run_on_each_server(
             self.connections(),
             &self.desired_cluster.cluster.servers,
             self.prior_cluster_cleanup.connect_timeout,
@@ -465,6 +472,6 @@ impl Backend for K3sClusterBackend<'_> {
                 write_cluster_files(&host, self.desired_cluster, name, parts).await
             },
         );
-        errors_to_server_failures(written.await)
+        errors_to_server_failures(results.await)
     }
 }

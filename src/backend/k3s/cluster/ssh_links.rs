@@ -14,28 +14,27 @@ impl DecodedK3sCluster {
     fn ssh_link_reconciler<'a>(
         &'a self,
         connections: &'a Connections,
-        before: Option<&Self>,
+        prior: Option<&Self>,
         timeout: Duration,
     ) -> Option<SshLinkReconciler<'a>> {
-        let kept = before.and_then(|before| {
-            let traffic = before.member_address_translation.as_ref()?.ssh_link_traffic();
+        let links_to_keep = prior.and_then(|prior| {
+            let traffic = prior.member_address_translation.as_ref()?.ssh_link_traffic();
             Some(ssh_links::lockout_protection::links_needed_for_cleanup(
                 connections,
-                &before.embedded_etcd_as_cluster_model,
-                &before.topology,
+                &prior.embedded_etcd_as_cluster_model,
+                &prior.topology,
                 traffic,
                 &self.embedded_etcd_as_cluster_model,
             ))
         });
         Some(SshLinkReconciler {
-            links_of_leaving_servers: kept.unwrap_or_default(),
+            links_of_leaving_servers: links_to_keep.unwrap_or_default(),
             connections,
             cluster: &self.embedded_etcd_as_cluster_model,
             topology: &self.topology,
             tunneled_traffic: self.member_address_translation.as_ref()?.ssh_link_traffic(),
             key_rotation_trigger: self.cluster.link_key_rotation.as_deref(),
-            servers_with_prior_ssh_links: before
-                .map_or_else(BTreeSet::new, |before| servers_with_links(&before.topology)),
+            servers_with_prior_ssh_links: prior.map_or_else(BTreeSet::new, |prior| servers_with_links(&prior.topology)),
             timeout,
         })
     }
@@ -44,28 +43,30 @@ impl DecodedK3sCluster {
     pub(super) async fn create_ssh_links_or_restore_prior(
         &self,
         connections: &Connections,
-        before: Option<&Self>,
-        within: Duration,
+        prior: Option<&Self>,
+        timeout: Duration,
     ) -> Vec<FailedSshLink> {
-        let Some(linking) = self.ssh_link_reconciler(connections, before, within) else {
+        let Some(reconciler) = self.ssh_link_reconciler(connections, prior, timeout) else {
             return Vec::new();
         };
-        let down = linking.reconcile().await;
-        if down.is_empty() {
-            return down;
+        let failed_links = reconciler.reconcile().await;
+        if failed_links.is_empty() {
+            return failed_links;
         }
-        linking
-            .remove_from_servers(|name| before.is_none_or(|before| !before.cluster.servers.contains_key(name)))
+        reconciler
+            .remove_from_servers(|name| prior.is_none_or(|prior| !prior.cluster.servers.contains_key(name)))
             .await;
-        if let Some(previous) = before.and_then(|before| before.ssh_link_reconciler(connections, Some(self), within)) {
+        if let Some(prior_reconciler) =
+            prior.and_then(|prior| prior.ssh_link_reconciler(connections, Some(self), timeout))
+        {
             SshLinkReconciler {
                 links_of_leaving_servers: ssh_links::lockout_protection::LinksKeptForLeavingServers::new(),
-                ..previous
+                ..prior_reconciler
             }
             .reconcile()
             .await;
         }
-        down
+        failed_links
     }
 
     /// Closes the SSH links of the servers that have left the cluster. `remaining` are the servers that have not left
@@ -73,23 +74,23 @@ impl DecodedK3sCluster {
     pub(super) async fn close_ssh_links_of_removed_servers(
         &self,
         connections: &Connections,
-        before: &Self,
-        within: Duration,
+        prior: &Self,
+        timeout: Duration,
         remaining: &BTreeSet<String>,
     ) {
-        if let Some(linking) = self.ssh_link_reconciler(connections, Some(before), within) {
-            linking.close_links_of_removed_servers(remaining).await;
+        if let Some(reconciler) = self.ssh_link_reconciler(connections, Some(prior), timeout) {
+            reconciler.close_links_of_removed_servers(remaining).await;
         }
     }
 
     pub(crate) async fn remove_ssh_links(
         &self,
         connections: &Connections,
-        within: Duration,
-        on: impl Fn(&str) -> bool,
+        timeout: Duration,
+        is_selected: impl Fn(&str) -> bool,
     ) {
-        if let Some(linking) = self.ssh_link_reconciler(connections, None, within) {
-            linking.remove_from_servers(on).await;
+        if let Some(reconciler) = self.ssh_link_reconciler(connections, None, timeout) {
+            reconciler.remove_from_servers(is_selected).await;
         }
     }
 
@@ -100,21 +101,21 @@ impl DecodedK3sCluster {
         server: &str,
     ) -> Result<K3sServerObservation, RunError> {
         let mut script = observe::observe_script(&self.cluster);
-        if let Some(all) = &self.member_address_translation {
+        if let Some(translation) = &self.member_address_translation {
             script = script
                 .set(
                     "units",
-                    ssh_links::unit_names_for_server(&self.topology, all.ssh_link_traffic(), server).join(" "),
+                    ssh_links::unit_names_for_server(&self.topology, translation.ssh_link_traffic(), server).join(" "),
                 )
                 .include(REPORT_STOPPED_UNITS_SCRIPT);
-            script = ssh_links::add_observe_steps(script, &self.topology, all.ssh_link_traffic());
+            script = ssh_links::add_observe_steps(script, &self.topology, translation.ssh_link_traffic());
         }
         if let Some(address) = self.virtual_member_address(server) {
             script = member_addresses::add_self_dial_steps(script.set("member", address.to_string()));
         }
         let output = host.run_checked(&script).await?;
-        let mut observed = observe::parse_observation(&output, &self.cluster);
-        observed.member_address_is_firewalled = member_addresses::self_dial_timed_out(&output);
-        Ok(self.flag_missing_nft_fib_kernel_module(server, observed))
+        let mut observation = observe::parse_observation(&output, &self.cluster);
+        observation.member_address_is_firewalled = member_addresses::self_dial_timed_out(&output);
+        Ok(self.flag_missing_nft_fib_kernel_module(server, observation))
     }
 }

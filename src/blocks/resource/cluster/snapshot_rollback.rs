@@ -30,6 +30,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
+use crate::store::store_selection::VerifiedLocalSnapshot;
 
 /// Adds the snapshot to the plan of a rollback, and returns it with the rollback's warnings. `None` if no rollback is
 /// configured. `Err` is a refusal, or the warning that `recovery.snapshot_file` has no effect.
@@ -46,21 +47,10 @@ pub(super) async fn plan_rollback(
     if planned.get(recovery).is_unknown() || planned.get(snapshot_file).is_null() {
         return Ok(None);
     }
-    let consent = planned.known(recovery.accept_data_loss());
-    match consent.map(|text| token_in_rollback_acknowledgement(text, cluster)) {
-        Some(Some(acknowledged_token)) if acknowledged_token != current_token => {
-            return Err(Warning::RollbackHasNoEffect {
-                acknowledged_token,
-                current_token,
-            }
-            .into());
-        }
-        Some(None) => {
-            let required_phrase = &required_rollback_acknowledgement(cluster, current_token);
-            return Err(ClusterRefusal::RollbackLossNotAccepted { required_phrase }.into());
-        }
-        _ => {}
+    if let Some(acknowledgement) = planned.known(recovery.accept_data_loss()) {
+        check_acknowledgement(acknowledgement, cluster, current_token)?;
     }
+
     let stores = connections.snapshot_stores();
     let (file, lost) = match recovery::pending_recovery(prior, planned) {
         Some(PlannedRecovery {
@@ -70,11 +60,12 @@ pub(super) async fn plan_rollback(
         }) if stores.is_config_known_for(&file) => (file, lost),
         _ => return Err(ClusterRefusal::RollbackValuesUnknown.into()),
     };
-    let fetched = stores.fetch_decrypt_and_verify(&file).await;
-    let facts = fetched
-        .map_err(|why| unusable_snapshot_error(&why.to_string()))?
+    let snapshot = stores.fetch_decrypt_and_verify(&file).await;
+    let info = snapshot
+        .map_err(|error| unusable_snapshot_error(&error.to_string()))?
         .snapshot_info;
-    planned.set(CLUSTER.restored(), restore_plan::restored_attribute_value(&facts));
+    planned.set(CLUSTER.restored(), restore_plan::restored_attribute_value(&info));
+
     let is_continued = connections
         .cluster_session(current_token)
         .cluster_observations
@@ -86,39 +77,56 @@ pub(super) async fn plan_rollback(
             cluster,
             snapshot_file: &file,
             snapshot_time_phrase: describe_snapshot_time(&file),
-            snapshot_revision: facts.revision,
+            snapshot_revision: info.revision,
         }
     };
     let mut warnings = Diagnostics::from(Diagnostic::from(headline));
-    warnings.append(restore_plan::snapshot_warnings(cluster, &file, &facts));
-    if !facts.is_auth_enabled && !is_continued && Box::pin(is_auth_enabled(connections, prior)).await == Some(true) {
+    warnings.append(restore_plan::snapshot_warnings(cluster, &file, &info));
+    if !info.is_auth_enabled && !is_continued && Box::pin(is_auth_enabled(connections, prior)).await == Some(true) {
         warnings.push(Warning::RollbackDisablesAuth.into());
     }
-    let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
-    let before: BTreeMap<String, ServerModel> = servers(prior).unwrap_or_default();
-    // A machine that is still to be created has no address yet.
-    let moved = servers(planned).map_or_else(
-        || before.keys().cloned().collect(),
-        |after| servers_with_changed_ssh_route(&before, &after),
-    );
-    let unseen: BTreeSet<&str> = lost.union(&moved).map(String::as_str).collect();
-    let needed = quorum(before.keys().chain(&lost).collect::<BTreeSet<_>>().len());
-    if unseen.len() >= needed {
-        let lost = (lost.len() >= needed).then(|| lost.iter().map(String::as_str).collect());
-        warnings.push(
-            Warning::OldMachinesMayFormQuorum {
-                cluster,
-                lost_servers: lost,
-            }
-            .into(),
-        );
-    }
+    warnings.extend(old_quorum_warning(cluster, prior, planned, &lost));
+
     let restore = PlannedRestore {
-        size_bytes: facts.size,
-        min_etcd_minor_version: facts.min_etcd_minor_version(),
+        size_bytes: info.size,
+        min_etcd_minor_version: info.min_etcd_minor_version(),
         is_rollback: true,
     };
     Ok(Some((restore, warnings)))
+}
+
+/// Checks that `accept_data_loss` names the cluster's current token.
+fn check_acknowledgement(text: &str, cluster: &str, current_token: &str) -> Result<(), Diagnostic> {
+    match token_in_rollback_acknowledgement(text, cluster) {
+        Some(token) if token == current_token => Ok(()),
+        Some(acknowledged_token) => Err(Warning::RollbackHasNoEffect {
+            acknowledged_token,
+            current_token,
+        }
+        .into()),
+        None => {
+            let required_phrase = &required_rollback_acknowledgement(cluster, current_token);
+            Err(ClusterRefusal::RollbackLossNotAccepted { required_phrase }.into())
+        }
+    }
+}
+
+/// Warns if the machines that the rollback can't stop, the lost and the replaced ones, are a quorum of the old cluster.
+fn old_quorum_warning(cluster: &str, prior: &Value, planned: &Value, lost: &BTreeSet<String>) -> Option<Diagnostic> {
+    let servers = |block: &Value| from_value(&block.get(CLUSTER.servers()).unknown_as_null()).ok();
+    let prior_servers: BTreeMap<String, ServerModel> = servers(prior).unwrap_or_default();
+    // A machine that is still to be created has no address yet.
+    let moved_servers = servers(planned).map_or_else(
+        || prior_servers.keys().cloned().collect(),
+        |planned_servers| servers_with_changed_ssh_route(&prior_servers, &planned_servers),
+    );
+    let unstoppable: BTreeSet<&str> = lost.union(&moved_servers).map(String::as_str).collect();
+    let quorum_size = quorum(prior_servers.keys().chain(lost).collect::<BTreeSet<_>>().len());
+    if unstoppable.len() < quorum_size {
+        return None;
+    }
+    let lost_servers = (lost.len() >= quorum_size).then(|| lost.iter().map(String::as_str).collect());
+    Some(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into())
 }
 
 /// Whether the running cluster has authentication enabled. `None` if it has no quorum to say so.
@@ -156,8 +164,8 @@ fn describe_snapshot_time(file: &str) -> String {
     )
 }
 
-fn unusable_snapshot_error(why: &str) -> Diagnostic {
-    restore_plan::unusable_snapshot_error(why).at(CLUSTER.recovery().snapshot_file())
+fn unusable_snapshot_error(reason: &str) -> Diagnostic {
+    restore_plan::unusable_snapshot_error(reason).at(CLUSTER.recovery().snapshot_file())
 }
 
 /// The cluster that a rollback creates.
@@ -171,61 +179,34 @@ pub(super) struct RollbackTargetCluster<'a> {
 /// Stops the old cluster, and starts the new one from the snapshot `file`. Returns the record of the rollback, or
 /// `None` if it failed. Safe to repeat.
 pub(super) async fn run_rollback(
-    old: &QuorumRecoveryBackend<'_>,
+    old_backend: &QuorumRecoveryBackend<'_>,
     planned: &PlannedRecovery,
     file: &str,
     target: &RollbackTargetCluster<'_>,
 ) -> (Option<RollbackRecordOnServer>, Diagnostics) {
-    let sha256 = target
-        .cluster
-        .restored
-        .as_ref()
-        .and_then(|planned| planned.sha256.as_deref());
-    let snapshot = match old.connections.snapshot_stores().fetch_decrypt_and_verify(file).await {
-        Ok(snapshot) if Some(snapshot.snapshot_info.sha256.as_str()) == sha256 => snapshot,
-        Ok(_) => {
-            return (
-                None,
-                unusable_snapshot_error(&format!("{file} has changed since the plan. Plan again")).into(),
-            );
-        }
-        Err(why) => return (None, unusable_snapshot_error(&why.to_string()).into()),
+    let snapshot = match fetch_planned_snapshot(old_backend.connections, file, target.cluster).await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return (None, error.into()),
     };
-    let mut servers_at_old_addresses = old.prior_cluster.servers.clone();
-    let moved = servers_with_changed_ssh_route(&servers_at_old_addresses, &target.cluster.servers);
-    servers_at_old_addresses.retain(|name, _| moved.contains(name));
-    let mut both = old.prior_cluster.clone();
-    both.servers.extend(target.cluster.servers.clone());
+
+    let mut servers_at_old_addresses = old_backend.prior_cluster.servers.clone();
+    let moved_servers = servers_with_changed_ssh_route(&servers_at_old_addresses, &target.cluster.servers);
+    servers_at_old_addresses.retain(|name, _| moved_servers.contains(name));
+    let mut merged_cluster = old_backend.prior_cluster.clone();
+    merged_cluster.servers.extend(target.cluster.servers.clone());
     let backend = SnapshotRollbackBackend {
         recovery_backend: QuorumRecoveryBackend {
-            prior_cluster: &both,
+            prior_cluster: &merged_cluster,
             revision_was_not_bumped: std::sync::OnceLock::new(),
-            ..*old
+            ..*old_backend
         },
         servers_at_old_addresses,
         planned_topology: target.topology,
         snapshot: &snapshot,
     };
-    let outbound = target
-        .cluster
-        .servers
-        .values()
-        .filter(|server| server.outbound_only == Some(true));
-    let rollback = RollbackRequest {
-        old_token: planned.old_token.clone(),
-        new_token: planned.new_token.clone(),
-        servers_declared_lost: planned.servers_declared_lost.clone(),
-        preferred_servers: target.cluster.leader_preference().preferred_servers,
-        outbound_servers: outbound.map(|server| server.name.clone()).collect(),
-        snapshot: SnapshotInfo {
-            sha256: snapshot.snapshot_info.sha256.clone(),
-            size_bytes: snapshot.snapshot_info.size,
-            revision: snapshot.snapshot_info.revision,
-            min_etcd_minor_version: snapshot.snapshot_info.min_etcd_minor_version(),
-        },
-        revision_in_terraform_state: target.known_revision_of_old_cluster,
-    };
-    let outcome = roll_back_to_snapshot(&backend, &rollback).await;
+    let request = rollback_request(planned, target, &snapshot);
+
+    let outcome = roll_back_to_snapshot(&backend, &request).await;
     let diagnostics = match &outcome {
         Ok(_) => recovery::success_warnings(&backend.recovery_backend),
         Err(failure) => {
@@ -234,8 +215,53 @@ pub(super) async fn run_rollback(
             } else {
                 recovery::Attempt::First
             };
-            recovery::errors(&both.name, planned, &failure.error, attempt)
+            recovery::errors(&merged_cluster.name, planned, &failure.error, attempt)
         }
     };
     (outcome.ok(), diagnostics)
+}
+
+/// Fetches the snapshot, and checks that it is the one that the plan has seen.
+async fn fetch_planned_snapshot(
+    connections: &Connections,
+    file: &str,
+    cluster: &ClusterModel,
+) -> Result<VerifiedLocalSnapshot, Diagnostic> {
+    let planned_sha256 = cluster
+        .restored
+        .as_ref()
+        .and_then(|restored| restored.sha256.as_deref());
+    match connections.snapshot_stores().fetch_decrypt_and_verify(file).await {
+        Ok(snapshot) if Some(snapshot.snapshot_info.sha256.as_str()) == planned_sha256 => Ok(snapshot),
+        Ok(_) => Err(unusable_snapshot_error(&format!(
+            "{file} has changed since the plan. Plan again"
+        ))),
+        Err(error) => Err(unusable_snapshot_error(&error.to_string())),
+    }
+}
+
+fn rollback_request(
+    planned: &PlannedRecovery,
+    target: &RollbackTargetCluster<'_>,
+    snapshot: &VerifiedLocalSnapshot,
+) -> RollbackRequest {
+    let outbound_servers = target
+        .cluster
+        .servers
+        .values()
+        .filter(|server| server.outbound_only == Some(true));
+    RollbackRequest {
+        old_token: planned.old_token.clone(),
+        new_token: planned.new_token.clone(),
+        servers_declared_lost: planned.servers_declared_lost.clone(),
+        preferred_servers: target.cluster.leader_preference().preferred_servers,
+        outbound_servers: outbound_servers.map(|server| server.name.clone()).collect(),
+        snapshot: SnapshotInfo {
+            sha256: snapshot.snapshot_info.sha256.clone(),
+            size_bytes: snapshot.snapshot_info.size,
+            revision: snapshot.snapshot_info.revision,
+            min_etcd_minor_version: snapshot.snapshot_info.min_etcd_minor_version(),
+        },
+        revision_in_terraform_state: target.known_revision_of_old_cluster,
+    }
 }

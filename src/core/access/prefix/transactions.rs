@@ -26,19 +26,22 @@ impl Size {
     };
 
     fn of(change: &Change) -> Self {
-        let record = change.taken_from.as_ref().map(|record| record.location.len());
-        let value = match &change.action {
-            Action::Put(value) => Some(value.len()),
+        let record_bytes = change
+            .taken_from
+            .as_ref()
+            .map(|record_bytes| record_bytes.location.len());
+        let value_bytes = match &change.action {
+            Action::Put(value_bytes) => Some(value_bytes.len()),
             Action::Delete => Some(0),
             Action::Claim | Action::Release => None,
         };
-        let operations = usize::from(value.is_some()) + usize::from(record.is_some());
+        let operations = usize::from(value_bytes.is_some()) + usize::from(record_bytes.is_some());
         Self {
             operations,
             // The key is in its operation, in its comparison, and in the prefix's record.
             bytes: 3 * (change.key.len() + 1)
-                + value.unwrap_or(0)
-                + 2 * record.unwrap_or(0)
+                + value_bytes.unwrap_or(0)
+                + 2 * record_bytes.unwrap_or(0)
                 + operations * OPERATION_BYTES,
         }
     }

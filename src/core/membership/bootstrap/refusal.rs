@@ -59,8 +59,8 @@ pub(crate) fn port_in_use_message(port: u16, process: &str) -> String {
 impl fmt::Display for BootstrapRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BootstrapRefusal::K3s(why) => why.fmt(f),
-            BootstrapRefusal::Unreachable(why) => write!(f, "could not be inspected: {why}"),
+            BootstrapRefusal::K3s(reason) => reason.fmt(f),
+            BootstrapRefusal::Unreachable(reason) => write!(f, "could not be inspected: {reason}"),
             BootstrapRefusal::HasMemberData(directory) => write!(
                 f,
                 "holds the data of a member of this cluster in {directory}. A cluster is bootstrapped only on servers without data. Import the existing \
@@ -73,7 +73,7 @@ impl fmt::Display for BootstrapRefusal {
                  {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
                  you need the data, see \"Recover data that was moved aside\" in the guide \"Disaster recovery\". If you don't need it, apply again"
             ),
-            BootstrapRefusal::DataDiskUnmounted(point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::unmounted_disk_advice(point)),
+            BootstrapRefusal::DataDiskUnmounted(mount_point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::unmounted_disk_advice(mount_point)),
             BootstrapRefusal::BelongsToOtherCluster(token) => write!(
                 f,
                 "belongs to a cluster of the same name with the token {token:?}. That cluster may be in production. First check that Terraform \

@@ -25,9 +25,9 @@ impl fmt::Display for HealthWarning {
                     tenths % 10
                 )
             }
-            Self::RoundTripToPeerTooLong(peer, ms, election) => write!(
+            Self::RoundTripToPeerTooLong(peer, ms, timeout_ms) => write!(
                 f,
-                "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {election} ms: one late packet starts an \
+                "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {timeout_ms} ms: one late packet starts an \
                  election. Set election_timeout of the cluster to ten times the round trip, and heartbeat_interval to one round trip"
             ),
         }
@@ -63,7 +63,7 @@ impl fmt::Display for HealthProblem {
                 "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \
                  still differ, check the connections between the members in `links`"
             ),
-            Self::ServerUnreachable(name, why) => write!(f, "{name}: its server can't be reached: {why}"),
+            Self::ServerUnreachable(name, reason) => write!(f, "{name}: its server can't be reached: {reason}"),
             Self::ServiceNotRunning(name, state, log) => write!(
                 f,
                 "{name}: etcd is not running (the service is {state}); `{log}` on the server shows why"
@@ -77,9 +77,9 @@ impl fmt::Display for HealthProblem {
                 "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
                  write should take 10 ms or less. Reduce other load on that disk, or give the member a faster disk"
             ),
-            Self::ElectionTimeoutTooShort(pair, ms, election) => write!(
+            Self::ElectionTimeoutTooShort(pair, ms, timeout_ms) => write!(
                 f,
-                "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {election} ms: one late packet starts an \
+                "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {timeout_ms} ms: one late packet starts an \
                  election. Set heartbeat_interval to one round trip and election_timeout to ten round trips ({:.0} and {:.0}, for example). The change \
                  causes a rolling restart",
                 pair.from,
@@ -92,7 +92,7 @@ impl fmt::Display for HealthProblem {
                 "{percent:.1}% of the packets from {} to {} are lost, so writes wait for retransmissions. `links` shows the loss in each direction",
                 pair.from, pair.to
             ),
-            Self::Unhealthy(name, why) => write!(f, "{name}: etcd is not healthy: {why}"),
+            Self::Unhealthy(name, reason) => write!(f, "{name}: etcd is not healthy: {reason}"),
             Self::NotInMemberList(name) => write!(
                 f,
                 "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
@@ -108,9 +108,9 @@ impl fmt::Display for HealthProblem {
                 "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
                 and for CORRUPT"
             ),
-            Self::AlarmOfMemberOutsideConfiguration(who, alarm) => write!(
+            Self::AlarmOfMemberOutsideConfiguration(member, alarm) => write!(
                 f,
-                "the alarm {alarm} of {who} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
+                "the alarm {alarm} of {member} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
             Self::DatabaseNearlyFull(name, percent) => write!(
                 f,
@@ -127,12 +127,12 @@ impl fmt::Display for HealthProblem {
                 f,
                 "{name}: its certificate for {kind} expires in {days} days; `terraform apply` issues a new one"
             ),
-            Self::ScheduledSnapshotsFail(name, why) => write!(f, "{name}: its scheduled snapshots fail: {why}"),
-            Self::ClockSkew(one, other, apart) => write!(
+            Self::ScheduledSnapshotsFail(name, reason) => write!(f, "{name}: its scheduled snapshots fail: {reason}"),
+            Self::ClockSkew(behind, ahead, skew_ms) => write!(
                 f,
-                "the clocks of {one} and {other} differ by {}.{:01} s or more; run a time service (chrony, systemd-timesyncd) on both",
-                apart / 1000,
-                apart % 1000 / 100
+                "the clocks of {behind} and {ahead} differ by {}.{:01} s or more; run a time service (chrony, systemd-timesyncd) on both",
+                skew_ms / 1000,
+                skew_ms % 1000 / 100
             ),
             Self::WrongPeerAddressInHostsFile(pair) => write!(
                 f,
@@ -154,12 +154,14 @@ impl fmt::Display for HealthProblem {
                     pair.from, pair.to, pair.port
                 )?;
                 match (&pair.rejections_with_source_and_reason, &pair.dial_error) {
-                    (Some((count, from, why)), _) => write!(
+                    (Some((count, from, reason)), _) => write!(
                         f,
-                        "; {} rejected {count} connections from {from} in the last few minutes: {why}",
+                        "; {} rejected {count} connections from {from} in the last few minutes: {reason}",
                         pair.to
                     ),
-                    (None, Some(why)) => write!(f, ": {why}. Allow TCP from {} to that address and port", pair.from),
+                    (None, Some(reason)) => {
+                        write!(f, ": {reason}. Allow TCP from {} to that address and port", pair.from)
+                    }
                     (None, None) => write!(f, ", although a TCP connection can be opened: check again in a minute"),
                 }
             }

@@ -12,19 +12,19 @@ pub struct ExpiringCertificates {
     pub restart_did_not_renew: bool,
 }
 
-/// The certificates that are due for renewal, given their expiry times. `restarted_with` is the earliest expiry at the
-/// last restart that was meant to renew them.
+/// The certificates that are due for renewal, given their expiry times. `expiry_at_last_restart` is the earliest expiry
+/// at the last restart that was meant to renew them.
 pub fn find_expiring_certificates(
-    ends: impl Iterator<Item = i64>,
-    restarted_with: Option<i64>,
+    expiries: impl Iterator<Item = i64>,
+    expiry_at_last_restart: Option<i64>,
     now: i64,
 ) -> Option<ExpiringCertificates> {
-    let at = ends
+    let earliest_expiry = expiries
         .min()
-        .filter(|at| at.saturating_sub(now) < RENEW_BEFORE_EXPIRY_SECONDS)?;
-    let restart_did_not_renew = restarted_with == Some(at);
+        .filter(|earliest_expiry| earliest_expiry.saturating_sub(now) < RENEW_BEFORE_EXPIRY_SECONDS)?;
+    let restart_did_not_renew = expiry_at_last_restart == Some(earliest_expiry);
     Some(ExpiringCertificates {
-        earliest_expiry: at,
+        earliest_expiry,
         restart_did_not_renew,
     })
 }

@@ -60,7 +60,7 @@ impl fmt::Display for OptionDifference {
 impl ClusterWideOptions {
     #[must_use]
     pub fn from_config(options: &BTreeMap<String, Vec<String>>) -> Self {
-        let given = |name: &str| {
+        let values_of = |name: &str| {
             let values = options.get(name).into_iter().flatten();
             values
                 .flat_map(|value| value.split(','))
@@ -68,16 +68,17 @@ impl ClusterWideOptions {
                 .filter(|value| !value.is_empty())
                 .collect::<Vec<_>>()
         };
-        let mut all = BTreeMap::new();
+
+        let mut effective = BTreeMap::new();
         for name in BOOLEAN_OPTIONS {
-            let on = given(name)
+            let is_enabled = values_of(name)
                 .last()
                 .is_some_and(|value| ["true", "t", "1"].contains(&value.to_ascii_lowercase().as_str()));
-            all.insert(name, on.to_string());
+            effective.insert(name, is_enabled.to_string());
         }
         for (name, default) in STRING_OPTION_DEFAULTS {
-            let values = given(name);
-            all.insert(
+            let values = values_of(name);
+            effective.insert(
                 name,
                 if values.is_empty() {
                     default.to_owned()
@@ -86,49 +87,57 @@ impl ClusterWideOptions {
                 },
             );
         }
-        let (disable, what) = CLUSTER_WIDE_DISABLE_ENTRY;
-        let disabled = given(disable).iter().any(|one| one == what);
-        all.insert(disable, if disabled { what.to_owned() } else { String::new() });
-        let names = given("cluster-dns");
-        let names = match names.is_empty() {
-            true => all["service-cidr"].split(',').map(default_dns_address).collect(),
-            false => names,
-        };
-        all.insert("cluster-dns", names.join(","));
-        Self(all)
+
+        let (disable, component) = CLUSTER_WIDE_DISABLE_ENTRY;
+        let is_disabled = values_of(disable).iter().any(|entry| entry == component);
+        effective.insert(
+            disable,
+            if is_disabled {
+                component.to_owned()
+            } else {
+                String::new()
+            },
+        );
+
+        let mut dns_addresses = values_of("cluster-dns");
+        if dns_addresses.is_empty() {
+            dns_addresses = effective["service-cidr"].split(',').map(default_dns_address).collect();
+        }
+        effective.insert("cluster-dns", dns_addresses.join(","));
+        Self(effective)
     }
 
     #[must_use]
     pub fn has_value(&self, option: &str, value: &str) -> bool {
-        self.0.get(option).is_some_and(|own| own == value)
+        self.0.get(option).is_some_and(|actual| actual == value)
     }
 
     /// The options whose values differ from those in `other`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<OptionDifference> {
         let pairs = self.0.iter().zip(other.0.values());
-        let mut all: Vec<OptionDifference> = pairs
-            .filter(|((_, own), other)| own != other)
-            .map(|((option, own), other)| OptionDifference {
+        let mut differences: Vec<OptionDifference> = pairs
+            .filter(|((_, own_value), other)| own_value != other)
+            .map(|((option, own_value), other)| OptionDifference {
                 option,
-                own_value: own.clone(),
+                own_value: own_value.clone(),
                 other_value: other.clone(),
             })
             .collect();
         // It follows from the range, which is named already.
-        if all.iter().any(|one| one.option == "service-cidr") {
-            all.retain(|one| one.option != "cluster-dns");
+        if differences.iter().any(|difference| difference.option == "service-cidr") {
+            differences.retain(|difference| difference.option != "cluster-dns");
         }
-        all
+        differences
     }
 
-    /// The changes since `before` in options that are fixed at the bootstrap. They need a new cluster, since no restart
+    /// The changes since `prior` in options that are fixed at the bootstrap. They need a new cluster, since no restart
     /// can apply them.
     #[must_use]
-    pub fn changes_to_immutable_options(&self, before: &Self) -> Vec<OptionDifference> {
-        let mut all = self.differences(before);
-        all.retain(|one| IMMUTABLE_OPTIONS.contains(&one.option));
-        all
+    pub fn changes_to_immutable_options(&self, prior: &Self) -> Vec<OptionDifference> {
+        let mut differences = self.differences(prior);
+        differences.retain(|difference| IMMUTABLE_OPTIONS.contains(&difference.option));
+        differences
     }
 }
 
@@ -157,17 +166,19 @@ pub enum JoinOptionsCheck {
 /// differs, the server does not wait: a restart may need its vote.
 #[must_use]
 pub fn check_join_options(
-    own: &ClusterWideOptions,
+    options: &ClusterWideOptions,
     others: &BTreeMap<String, ClusterWideOptions>,
-    restarts_wait: bool,
+    restarts_are_pending: bool,
 ) -> JoinOptionsCheck {
-    let differs = others
+    let mismatch = others
         .iter()
-        .map(|(server, other)| (server.clone(), own.differences(other)))
+        .map(|(server, other)| (server.clone(), options.differences(other)))
         .find(|(_, differences)| !differences.is_empty());
-    match differs {
+    match mismatch {
         None => JoinOptionsCheck::OptionsMatch,
-        Some((server, differences)) if restarts_wait => JoinOptionsCheck::WaitForOthersToRestart(server, differences),
+        Some((server, differences)) if restarts_are_pending => {
+            JoinOptionsCheck::WaitForOthersToRestart(server, differences)
+        }
         Some((server, differences)) => JoinOptionsCheck::OptionsDiffer(server, differences),
     }
 }

@@ -4,46 +4,44 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DatastoreState, K3sStateOnServer};
+use super::K3sStateOnServer;
 
 /// The contents of a reachable server, and the CA of the etcd in its data.
 pub type ServerWithEtcdCa<'a> = (&'a K3sStateOnServer, Option<&'a str>);
 
-/// The servers that lack a cluster ID, but whose data belongs to the existing cluster with the ID `id`. `servers` is
-/// the number of all its servers, reachable or not.
+/// The servers that lack a cluster ID, but whose data belongs to the existing cluster with the ID `id`. `server_count`
+/// is the number of all its servers, reachable or not.
 pub fn servers_identified_by_etcd_ca<'a>(
     id: &str,
-    servers: usize,
-    reached: &BTreeMap<&'a str, ServerWithEtcdCa<'_>>,
+    server_count: usize,
+    reachable: &BTreeMap<&'a str, ServerWithEtcdCa<'_>>,
 ) -> BTreeSet<&'a str> {
     let with_data = || {
-        reached.iter().filter(|(_, (contents, _))| {
-            matches!(
-                contents.datastore_state,
-                DatastoreState::EtcdData | DatastoreState::RemovedMemberData
-            )
-        })
+        reachable
+            .iter()
+            .filter(|(_, (state, _))| state.datastore_state.has_etcd_data())
     };
-    let is_marked = |contents: &K3sStateOnServer| {
-        contents
+    let is_marked = |state: &K3sStateOnServer| {
+        state
             .cluster_id
             .as_deref()
-            .map_or(contents.has_bootstrapped_marker, |own| own == id)
+            .map_or(state.has_bootstrapped_marker, |stored_id| stored_id == id)
     };
-    let marked = with_data().filter(|(_, (contents, _))| is_marked(contents));
+    let marked = with_data().filter(|(_, (state, _))| is_marked(state));
     let mut cas: BTreeSet<Option<&str>> = marked.map(|(_, (_, ca))| *ca).collect();
     // All machines are new. k3s opens their data only with the token that the state has.
-    if cas.is_empty() && with_data().count() == servers {
+    if cas.is_empty() && with_data().count() == server_count {
         cas = with_data().map(|(_, (_, ca))| *ca).collect();
     }
     let is_ours = |ca: Option<&str>| ca.is_some() && cas.iter().eq([&ca]);
-    let own = with_data().filter(|(_, (contents, ca))| contents.cluster_id.is_none() && is_ours(*ca));
-    own.map(|(name, _)| *name).collect()
+    let identified = with_data().filter(|(_, (state, ca))| state.cluster_id.is_none() && is_ours(*ca));
+    identified.map(|(name, _)| *name).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::k3s::DatastoreState;
 
     /// The recognized servers in a cluster of three. Each reachable server is given as its cluster ID, if any, and the
     /// CA in its data.

@@ -23,21 +23,21 @@ pub struct NetworkInterfaces {
 }
 
 /// The value of `flannel-iface` that keeps the traffic of pods on the private network; `None` if the option is not
-/// needed. `is_chosen`: the user's `config` sets the option.
+/// needed. `is_set_in_config`: the user's `config` sets the option.
 #[must_use]
 pub fn desired_flannel_iface<'a>(
     options: &ClusterWideOptions,
-    is_chosen: bool,
-    observation: &'a NetworkInterfaces,
+    is_set_in_config: bool,
+    interfaces: &'a NetworkInterfaces,
 ) -> Option<&'a str> {
     let is_off = options.has_value("flannel-external-ip", "true") || options.has_value("flannel-backend", "none");
-    if is_off || is_chosen || observation.user_sets_flannel_iface {
+    if is_off || is_set_in_config || interfaces.user_sets_flannel_iface {
         return None;
     }
-    match (&observation.private_interface, &observation.default_route_interface) {
+    match (&interfaces.private_interface, &interfaces.default_route_interface) {
         // An interface that is down for a moment is no reason for a restart.
-        (None, _) => observation.flannel_iface_set_by_provider.as_deref(),
-        (private, default) if private == default => observation
+        (None, _) => interfaces.flannel_iface_set_by_provider.as_deref(),
+        (private, default) if private == default => interfaces
             .flannel_iface_set_by_provider
             .as_deref()
             .and(private.as_deref()),
@@ -50,14 +50,14 @@ pub fn desired_flannel_iface<'a>(
 #[must_use]
 pub fn interfaces_of_previous_backend(
     desired: &ClusterWideOptions,
-    before: Option<&ClusterWideOptions>,
+    prior: Option<&ClusterWideOptions>,
 ) -> Vec<&'static str> {
     let uses = |options: &ClusterWideOptions, backend: &str| options.has_value("flannel-backend", backend);
     // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
-    let is_left = |backend| before.is_some_and(|before| uses(before, backend) || uses(before, "wireguard-native"));
+    let may_be_left_over = |backend| prior.is_some_and(|prior| uses(prior, backend) || uses(prior, "wireguard-native"));
     INTERFACES_BY_BACKEND
         .into_iter()
-        .filter(|(backend, _)| !uses(desired, backend) && is_left(backend))
+        .filter(|(backend, _)| !uses(desired, backend) && may_be_left_over(backend))
         .flat_map(|(_, interfaces)| interfaces)
         .collect()
 }

@@ -17,13 +17,12 @@ pub enum MemberPresence {
 }
 
 impl MemberPresence {
-    pub fn from_server_state(contents: &K3sStateOnServer, node_ip: Option<Ipv4Addr>) -> Self {
-        match contents.datastore_state == DatastoreState::Empty
-            && !contents.is_running
-            && contents.unmounted_mount_point.is_none()
+    pub fn from_server_state(state: &K3sStateOnServer, node_ip: Option<Ipv4Addr>) -> Self {
+        if state.datastore_state == DatastoreState::Empty && !state.is_running && state.unmounted_mount_point.is_none()
         {
-            true => Self::Absent,
-            false => Self::Present(node_ip),
+            Self::Absent
+        } else {
+            Self::Present(node_ip)
         }
     }
 }
@@ -33,24 +32,26 @@ impl MemberPresence {
 pub fn retained_member_addresses(
     stored: &BTreeMap<String, Ipv4Addr>,
     moved: &BTreeSet<String>,
-    reached: &BTreeMap<String, MemberPresence>,
+    presences: &BTreeMap<String, MemberPresence>,
 ) -> BTreeMap<String, Ipv4Addr> {
-    let mut staying = stored.clone();
+    let mut addresses = stored.clone();
     // The data may come back on volumes, or be that of another program than k3s.
-    if reached.values().all(|one| *one == MemberPresence::Absent) {
-        return staying;
+    if presences.values().all(|presence| *presence == MemberPresence::Absent) {
+        return addresses;
     }
     for name in moved {
-        match reached.get(name) {
-            Some(MemberPresence::Absent) => drop(staying.remove(name)),
+        match presences.get(name) {
+            Some(MemberPresence::Absent) => {
+                addresses.remove(name);
+            }
             // The run in which it joined has not stored its state.
-            Some(MemberPresence::Present(Some(own))) if !staying.values().any(|other| other == own) => {
-                staying.insert(name.clone(), *own);
+            Some(MemberPresence::Present(Some(address))) if !addresses.values().any(|other| other == address) => {
+                addresses.insert(name.clone(), *address);
             }
             _ => {}
         }
     }
-    staying
+    addresses
 }
 
 /// Why the previous members of new machines can't be removed now.
@@ -75,26 +76,34 @@ pub enum OldMemberRemovalError {
 /// If their removal would not leave a healthy quorum.
 pub(crate) fn old_member_ids_to_remove(
     list: &MemberList,
-    renewed: &BTreeSet<String>,
+    replaced_servers: &BTreeSet<String>,
 ) -> Result<Vec<u64>, OldMemberRemovalError> {
-    let previous = || {
-        let listed = list.entries.iter();
-        listed.filter(|one| one.server.as_ref().is_some_and(|name| renewed.contains(name)))
+    let old_members = || {
+        let entries = list.entries.iter();
+        entries.filter(|entry| {
+            entry
+                .server
+                .as_ref()
+                .is_some_and(|name| replaced_servers.contains(name))
+        })
     };
-    if let Some(name) = previous().find(|one| one.is_healthy).and_then(|one| one.server.clone()) {
+    if let Some(name) = old_members()
+        .find(|entry| entry.is_healthy)
+        .and_then(|entry| entry.server.clone())
+    {
         return Err(OldMemberRemovalError::MemberStillResponds(name));
     }
-    let voters = || list.entries.iter().filter(|one| one.is_voter);
+    let voters = || list.entries.iter().filter(|entry| entry.is_voter);
     let other_voters = voters().count().saturating_sub(1);
-    let healthy_other_voters = voters().filter(|one| one.is_healthy).count();
+    let healthy_other_voters = voters().filter(|entry| entry.is_healthy).count();
     // The first removal needs the most.
-    if previous().any(|one| one.is_voter) && healthy_other_voters < quorum(other_voters) {
+    if old_members().any(|entry| entry.is_voter) && healthy_other_voters < quorum(other_voters) {
         return Err(OldMemberRemovalError::TooFewHealthyVoters {
             other_voters,
             healthy_other_voters,
         });
     }
-    Ok(previous().map(|one| one.id).collect())
+    Ok(old_members().map(|entry| entry.id).collect())
 }
 
 #[cfg(test)]

@@ -28,33 +28,28 @@ pub enum StartRequirement {
     FlannelInterfaceExists,
 }
 
-/// The requirements to check on a server before k3s starts with the desired options. `before` are its current options,
+/// The requirements to check on a server before k3s starts with the desired options. `current` are those that it has,
 /// and `runs_as_desired` means that it already runs with the desired ones.
 #[must_use]
 pub fn requirements_to_check(
     desired: &ClusterWideOptions,
-    before: Option<&ClusterWideOptions>,
+    current: Option<&ClusterWideOptions>,
     has_data: bool,
     has_agent: bool,
     runs_as_desired: bool,
     names_interface: bool,
 ) -> Vec<StartRequirement> {
     let encrypts = |options: &ClusterWideOptions| options.has_value("secrets-encryption", "true");
-    let all = [
-        (
-            has_data && encrypts(desired) && !before.is_some_and(encrypts),
-            StartRequirement::SecretsEncryptionKeyFile,
-        ),
-        (
-            has_agent && !runs_as_desired && desired.has_value("flannel-backend", "wireguard-native"),
-            StartRequirement::WireGuardSupport,
-        ),
-        (
-            has_agent && !runs_as_desired && names_interface && !desired.has_value("flannel-backend", "none"),
-            StartRequirement::FlannelInterfaceExists,
-        ),
-    ];
-    all.into_iter()
-        .filter_map(|(holds, need)| holds.then_some(need))
-        .collect()
+    let starts_flannel = has_agent && !runs_as_desired;
+    let mut requirements = Vec::new();
+    if has_data && encrypts(desired) && !current.is_some_and(encrypts) {
+        requirements.push(StartRequirement::SecretsEncryptionKeyFile);
+    }
+    if starts_flannel && desired.has_value("flannel-backend", "wireguard-native") {
+        requirements.push(StartRequirement::WireGuardSupport);
+    }
+    if starts_flannel && names_interface && !desired.has_value("flannel-backend", "none") {
+        requirements.push(StartRequirement::FlannelInterfaceExists);
+    }
+    requirements
 }

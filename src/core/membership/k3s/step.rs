@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use super::cluster_wide_options::JoinOptionsCheck;
 use super::{
-    K3sChangeRefusal, K3sStartRefusal, ObservedServer, OtherServerState, decide_start, start_completes_quorum,
+    K3sChangeRefusal, K3sStartRefusal, ObservedServer, OtherServerState, StartDecision, decide_start,
+    start_completes_quorum,
 };
 use crate::membership::member::{
     self, DesiredMember, MemberListStatus, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster,
@@ -106,17 +107,12 @@ pub(crate) fn next_step(
 ) -> Step {
     match (facts.start_progress, &facts.other_server_states) {
         (StartProgress::NotStarted, _) => {
-            match (
-                next_step_before_start(observed, memory, desired, facts),
-                memory.observed_cluster,
-            ) {
-                (step, Some(ObservedCluster::HasLeader(_)))
-                    if needs_cluster_lock(&step) && !facts.member_list_was_read_under_lock =>
-                {
-                    Step::PerformOperation(Operation::TakeClusterLockAndSurveyMembers)
-                }
-                (step, _) => step,
+            let step = next_step_before_start(observed, memory, desired, facts);
+            let has_leader = matches!(memory.observed_cluster, Some(ObservedCluster::HasLeader(_)));
+            if has_leader && needs_cluster_lock(&step) && !facts.member_list_was_read_under_lock {
+                return Step::PerformOperation(Operation::TakeClusterLockAndSurveyMembers);
             }
+            step
         }
         (StartProgress::Started, _) => Step::PerformOperation(Operation::AwaitReady),
         (StartProgress::Joining, _) => promote_to_voter_then(memory, Step::PerformOperation(Operation::AwaitReady)),
@@ -148,20 +144,20 @@ fn needs_cluster_lock(step: &Step) -> bool {
     )
 }
 
-fn promote_to_voter_then(memory: &MemberRunMemory, then: Step) -> Step {
+fn promote_to_voter_then(memory: &MemberRunMemory, next: Step) -> Step {
     match memory.reported_role {
         None => Step::AwaitHealth,
         Some(ReportedRole::Learner) => Step::PromoteToVoter,
-        Some(ReportedRole::Voter) => then,
+        Some(ReportedRole::Voter) => next,
     }
 }
 
-fn install_and_start_step(start: StartMode, then: StartProgress) -> Step {
-    Step::PerformOperation(Operation::InstallAndStart(start, then))
+fn install_and_start_step(mode: StartMode, progress: StartProgress) -> Step {
+    Step::PerformOperation(Operation::InstallAndStart(mode, progress))
 }
 
-fn refusal_step(why: K3sChangeRefusal) -> Step {
-    Step::Refuse(MemberRefusal::K3s(why))
+fn refusal_step(refusal: K3sChangeRefusal) -> Step {
+    Step::Refuse(MemberRefusal::K3s(refusal))
 }
 
 fn next_step_before_start(
@@ -176,9 +172,10 @@ fn next_step_before_start(
     if observed.data_dir_state == member::DataDirState::RunningWithDeletedWal {
         return Step::Refuse(MemberRefusal::WalDeleted);
     }
-    let runs = observed.service_state == MemberServiceState::Running;
+
+    let is_running = observed.service_state == MemberServiceState::Running;
     if facts.etcd_server_count == 0 {
-        return match (runs, observed.restart_needed) {
+        return match (is_running, observed.restart_needed) {
             (false, _) => install_and_start_step(StartMode::Bootstrap, StartProgress::Started),
             (true, true) => install_and_start_step(StartMode::Restart, StartProgress::Started),
             (true, false) => Step::PerformOperation(Operation::AwaitReady),
@@ -187,34 +184,35 @@ fn next_step_before_start(
     if facts.member_list_is_unconfirmed {
         return refusal_step(K3sChangeRefusal::MemberListUnconfirmedByMajority);
     }
-    if runs && observed.restart_needed && observed.data_dir_state == member::DataDirState::MemberData {
+    if is_running && observed.restart_needed && observed.data_dir_state == member::DataDirState::MemberData {
         return step_for_unusable_data(cluster, memory, facts)
             .unwrap_or_else(|| next_restart_step(observed, memory, desired, facts));
     }
+
     let Some(servers) = &facts.observed_servers else {
         return Step::PerformOperation(Operation::ObserveAllServers);
     };
     match decide_start(&desired.cluster_token, &facts.server, servers) {
-        super::StartDecision::Refuse(server, why @ K3sStartRefusal::NoBootstrapPermit)
+        StartDecision::Refuse(server, refusal @ K3sStartRefusal::NoBootstrapPermit)
             if facts.times_yielded_to_other_servers < MAX_BOOTSTRAP_PERMIT_RETRIES =>
         {
             Step::PerformOperation(Operation::YieldTurnToOtherServers(
-                K3sChangeRefusal::StartRefusedBecauseOfServer(server, why),
+                K3sChangeRefusal::StartRefusedBecauseOfServer(server, refusal),
             ))
         }
-        super::StartDecision::Refuse(server, why) => {
-            refusal_step(K3sChangeRefusal::StartRefusedBecauseOfServer(server, why))
+        StartDecision::Refuse(server, refusal) => {
+            refusal_step(K3sChangeRefusal::StartRefusedBecauseOfServer(server, refusal))
         }
-        super::StartDecision::WaitForBootstrapBy(initial_member) => Step::PerformOperation(
+        StartDecision::WaitForBootstrapBy(initial_member) => Step::PerformOperation(
             Operation::YieldTurnToOtherServers(K3sChangeRefusal::BootstrapInProgress(initial_member)),
         ),
-        super::StartDecision::BootstrapWithPermitFrom(holder) => {
+        StartDecision::BootstrapWithPermitFrom(holder) => {
             Step::PerformOperation(Operation::BootstrapWithPermitFrom(holder))
         }
-        super::StartDecision::MoveRemovedMemberDataAside => Step::MoveRemovedMemberDataAside,
-        super::StartDecision::JoinThrough(_) => next_step_to_join_k3s(memory, desired, facts),
-        super::StartDecision::ResumeWithData => {
-            step_for_unusable_data(cluster, memory, facts).unwrap_or_else(|| match (runs, cluster) {
+        StartDecision::MoveRemovedMemberDataAside => Step::MoveRemovedMemberDataAside,
+        StartDecision::JoinThrough(_) => next_step_to_join_k3s(memory, desired, facts),
+        StartDecision::ResumeWithData => {
+            step_for_unusable_data(cluster, memory, facts).unwrap_or_else(|| match (is_running, cluster) {
                 (true, ObservedCluster::HasLeader(_)) => promote_to_voter_then(memory, Step::VerifyPeerConnections),
                 // It must not keep the turn from the servers that would make the quorum.
                 (true, ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::NoQuorumForRestart),
@@ -236,8 +234,10 @@ fn step_for_unusable_data(cluster: ObservedCluster, memory: &MemberRunMemory, fa
     if memory.copied_data_damage.is_some() {
         return Some(Step::Refuse(MemberRefusal::DataCopiedBetweenServers));
     }
-    if !matches!(cluster, ObservedCluster::HasLeader(live_cluster) if live_cluster.own_member_list_status == MemberListStatus::NotListed)
-    {
+    let ObservedCluster::HasLeader(cluster) = cluster else {
+        return None;
+    };
+    if cluster.own_member_list_status != MemberListStatus::NotListed {
         return None;
     }
     match facts.not_in_member_list_reason {
@@ -255,16 +255,16 @@ fn next_restart_step(
     desired: &DesiredMember,
     facts: &K3sServerFacts,
 ) -> Step {
-    let renew = install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
+    let renewal_step = install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
     match step_before_restart(memory, desired) {
         None => install_and_start_step(StartMode::Restart, StartProgress::Started),
-        Some(Step::Refuse(MemberRefusal::NoQuorumForRestart)) if observed.certificate_has_expired => renew,
+        Some(Step::Refuse(MemberRefusal::NoQuorumForRestart)) if observed.certificate_has_expired => renewal_step,
         Some(refusal @ Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. } | MemberRefusal::BridgesCut(_)))
             if observed.certificate_has_expired =>
         {
             match &facts.other_server_states {
                 None => Step::PerformOperation(Operation::CheckOthersAreRunning),
-                Some(others) if others.contains(&OtherServerState::CertificatesExpired) => renew,
+                Some(others) if others.contains(&OtherServerState::CertificatesExpired) => renewal_step,
                 Some(_) => refusal,
             }
         }
@@ -276,24 +276,24 @@ fn next_restart_step(
 }
 
 fn next_step_to_join_k3s(memory: &MemberRunMemory, desired: &DesiredMember, facts: &K3sServerFacts) -> Step {
-    let starts = Step::InstallAndStart(StartMode::Join);
-    match (
-        next_join_step(memory, desired, starts.clone()),
-        facts.join_options_check.clone(),
-    ) {
-        // k3s promotes learners by itself, so one that does not respond may vote by now.
-        (Step::RemoveAbandonedVoterOrLearner, _) => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
-        (step, _) if step != starts => step,
-        _ if facts.has_other_learner => refusal_step(K3sChangeRefusal::UnresponsiveLearner),
-        (_, Some(JoinOptionsCheck::WaitForOthersToRestart(other, options))) => Step::PerformOperation(
-            Operation::YieldTurnToOtherServers(K3sChangeRefusal::ClusterWideOptionsDiffer(other, options)),
+    let join_step = Step::InstallAndStart(StartMode::Join);
+    let step = next_join_step(memory, desired, join_step.clone());
+    // k3s promotes learners by itself, so one that does not respond may vote by now.
+    if step == Step::RemoveAbandonedVoterOrLearner || (step == join_step && facts.has_other_learner) {
+        return refusal_step(K3sChangeRefusal::UnresponsiveLearner);
+    }
+    if step != join_step {
+        return step;
+    }
+
+    match facts.join_options_check.clone() {
+        Some(JoinOptionsCheck::WaitForOthersToRestart(server, options)) => Step::PerformOperation(
+            Operation::YieldTurnToOtherServers(K3sChangeRefusal::ClusterWideOptionsDiffer(server, options)),
         ),
-        (_, Some(JoinOptionsCheck::OptionsDiffer(other, options))) => {
-            refusal_step(K3sChangeRefusal::ClusterWideOptionsDiffer(other, options))
+        Some(JoinOptionsCheck::OptionsDiffer(server, options)) => {
+            refusal_step(K3sChangeRefusal::ClusterWideOptionsDiffer(server, options))
         }
-        (_, Some(JoinOptionsCheck::OptionsMatch) | None) => {
-            install_and_start_step(StartMode::Join, StartProgress::Joining)
-        }
+        Some(JoinOptionsCheck::OptionsMatch) | None => install_and_start_step(StartMode::Join, StartProgress::Joining),
     }
 }
 

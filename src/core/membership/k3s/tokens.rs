@@ -16,10 +16,11 @@ impl TokenFingerprint {
     /// fingerprint.
     pub fn from_token(token: &str) -> Self {
         let token = token.trim();
-        let long = token
+        let credentials_in_full_form = token
             .strip_prefix("K10")
-            .and_then(|rest| rest.split_once("::")?.1.split_once(':'));
-        Self(Sha256::digest(long.map_or(token, |(_, secret)| secret)).into())
+            .and_then(|rest| rest.split_once("::"))
+            .and_then(|(_ca_hash, credentials)| credentials.split_once(':'));
+        Self(Sha256::digest(credentials_in_full_form.map_or(token, |(_, secret)| secret)).into())
     }
 }
 
@@ -76,11 +77,11 @@ pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, TokensOnSer
 
 /// Whether the token that is configured on `server` differs from one that k3s has stored on any server.
 pub fn configured_token_differs_from_stored(server: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
-    let given = peers.get(server).and_then(|own| own.configured_token);
-    given.is_some()
+    let configured = peers.get(server).and_then(|tokens| tokens.configured_token);
+    configured.is_some()
         && peers
             .values()
-            .any(|peer| peer.token_stored_by_k3s.is_some() && peer.token_stored_by_k3s != given)
+            .any(|peer| peer.token_stored_by_k3s.is_some() && peer.token_stored_by_k3s != configured)
 }
 
 /// Whether a server has to get the configuration's token.
@@ -108,11 +109,15 @@ pub fn needs_token_update(
     {
         return Err(TokenMismatch::ReplacedByEarlierApply(name.clone()));
     }
-    match (token, peers.get(server).and_then(|own| own.configured_token)) {
-        (Some(token), given @ Some(_)) if given != desired => {
-            let fits =
+    match (token, peers.get(server).and_then(|tokens| tokens.configured_token)) {
+        (Some(token), configured @ Some(_)) if configured != desired => {
+            let is_accepted =
                 is_stored_on_any_server(token, peers) || peers.values().all(|peer| peer.token_stored_by_k3s.is_none());
-            fits.then_some(true).ok_or(TokenMismatch::UnknownToCluster)
+            if is_accepted {
+                Ok(true)
+            } else {
+                Err(TokenMismatch::UnknownToCluster)
+            }
         }
         _ => Ok(false),
     }

@@ -1,6 +1,11 @@
 //! Which version of k3s may follow another one. The rules are those of Kubernetes and of etcd
 //! (<https://docs.k3s.io/upgrades>).
 
+const LAST_WITH_ETCD_35: (u32, u32) = (1, 33);
+const FIRST_WITH_ETCD_36: (u32, u32) = (1, 34);
+/// The first patch release of [`LAST_WITH_ETCD_35`] that has etcd 3.5.26.
+const FIRST_PATCH_WITH_ETCD_3526: u32 = 8;
+
 /// Why k3s can't change from one version to another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
@@ -37,14 +42,15 @@ fn parse_major_minor(version: &str) -> Option<(u32, u32)> {
 ///
 /// [`VersionRefusal`] if it may not.
 pub(crate) fn check_minor_version_step(from: &str, to: &str) -> Result<(), VersionRefusal> {
-    let (Some((major, before)), Some((wanted_major, after))) = (parse_major_minor(from), parse_major_minor(to)) else {
+    let (Some((major, minor)), Some((wanted_major, wanted_minor))) = (parse_major_minor(from), parse_major_minor(to))
+    else {
         return Ok(());
     };
-    if (wanted_major, after) < (major, before) {
+    if (wanted_major, wanted_minor) < (major, minor) {
         return Err(VersionRefusal::Downgrade);
     }
-    if wanted_major == major && after > before + 1 {
-        let next_minor = format!("v{major}.{}", before + 1);
+    if wanted_major == major && wanted_minor > minor + 1 {
+        let next_minor = format!("v{major}.{}", minor + 1);
         return Err(VersionRefusal::SkipsMinorVersion { next_minor });
     }
     Ok(())
@@ -62,8 +68,10 @@ pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), Version
         .split(['.', '+', '-'])
         .nth(2)
         .and_then(|patch| patch.parse::<u32>().ok());
-    let crosses = has_etcd && (parse_major_minor(from), parse_major_minor(to)) == (Some((1, 33)), Some((1, 34)));
-    if crosses && patch.is_some_and(|patch| patch < 8) {
+    let upgrades_etcd = has_etcd
+        && parse_major_minor(from) == Some(LAST_WITH_ETCD_35)
+        && parse_major_minor(to) == Some(FIRST_WITH_ETCD_36);
+    if upgrades_etcd && patch.is_some_and(|patch| patch < FIRST_PATCH_WITH_ETCD_3526) {
         Err(VersionRefusal::MustRunEtcd3526First)
     } else {
         Ok(())
@@ -81,18 +89,20 @@ pub fn first_server_with_incompatible_version<'a>(
         .iter()
         .filter_map(|(_, version)| parse_major_minor(version))
         .min()?;
-    let mut behind = others
+    let mut oldest_servers = others
         .iter()
         .filter(|(_, version)| parse_major_minor(version) == Some(oldest));
-    behind.find_map(|(name, version)| Some((*name, *version, check_upgrade(version, to, has_etcd).err()?)))
+    oldest_servers.find_map(|(name, version)| Some((*name, *version, check_upgrade(version, to, has_etcd).err()?)))
 }
 
 /// The old and the new minor version, such as `v1.33` and `v1.34`, if this change is an allowed upgrade that can't be
 /// undone.
 pub fn minor_versions_if_irreversible_upgrade(from: &str, to: &str) -> Option<(String, String)> {
-    let (before, after) = (parse_major_minor(from)?, parse_major_minor(to)?);
-    let text = |(major, minor): (u32, u32)| format!("v{major}.{minor}");
-    (before < after && check_minor_version_step(from, to).is_ok()).then(|| (text(before), text(after)))
+    let old_version = parse_major_minor(from)?;
+    let new_version = parse_major_minor(to)?;
+    let render = |(major, minor): (u32, u32)| format!("v{major}.{minor}");
+    (old_version < new_version && check_minor_version_step(from, to).is_ok())
+        .then(|| (render(old_version), render(new_version)))
 }
 
 #[cfg(test)]

@@ -26,8 +26,8 @@ pub enum AdoptionStage {
 }
 
 /// The next step of an adoption. Only the handover disturbs the cluster, and no more than a restart does.
-pub(super) fn next_adoption_step(adoption: AdoptionStage, memory: &MemberRunMemory, desired: &DesiredMember) -> Step {
-    match adoption {
+pub(super) fn next_adoption_step(stage: AdoptionStage, memory: &MemberRunMemory, desired: &DesiredMember) -> Step {
+    match stage {
         AdoptionStage::ForeignServiceRunning => {
             step_before_restart(memory, desired).unwrap_or(Step::PerformOperation(Operation::AdoptFromForeignService))
         }

@@ -43,19 +43,21 @@ pub(super) fn step_for_missing_cluster_token(
     if observed.data_dir_state != DataDirState::MemberData {
         return observed.token_file_is_damaged.then_some(write_token);
     }
+
     let Some(ids) = observed.ids_in_data_dir else {
         return Some(Step::Refuse(MemberRefusal::TokenAndIdsUnreadable));
     };
-    let expected = desired.expected_cluster_and_member_id == Some(ids);
-    let runs = observed.service_state == MemberServiceState::Running;
-    if expected && runs {
+    let ids_match = desired.expected_cluster_and_member_id == Some(ids);
+    let is_running = observed.service_state == MemberServiceState::Running;
+    if ids_match && is_running {
         return Some(write_token);
     }
-    let (Some(cluster), Some(inquiry)) = (memory.observed_cluster, memory.data_ownership_evidence) else {
+
+    let (Some(cluster), Some(evidence)) = (memory.observed_cluster, memory.data_ownership_evidence) else {
         return Some(Step::PerformOperation(Operation::QueryDataOwnership));
     };
     Some(match cluster {
-        ObservedCluster::HasLeader(_) if inquiry.cluster_id != Some(ids.cluster_id) => {
+        ObservedCluster::HasLeader(_) if evidence.cluster_id != Some(ids.cluster_id) => {
             Step::Refuse(MemberRefusal::ForeignFilesInDataDir)
         }
         _ if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::DataCopiedBetweenServers),
@@ -64,9 +66,9 @@ pub(super) fn step_for_missing_cluster_token(
         {
             Step::MoveRemovedMemberDataAside
         }
-        ObservedCluster::NoQuorum if !expected => Step::Refuse(MemberRefusal::DataIdsDifferAndNoQuorum),
+        ObservedCluster::NoQuorum if !ids_match => Step::Refuse(MemberRefusal::DataIdsDifferAndNoQuorum),
         // Two processes would have one ID, and vote twice.
-        _ if inquiry.member_runs_elsewhere && !runs => Step::Refuse(MemberRefusal::RunsOnOtherMachine),
+        _ if evidence.member_runs_elsewhere && !is_running => Step::Refuse(MemberRefusal::RunsOnOtherMachine),
         _ => write_token,
     })
 }

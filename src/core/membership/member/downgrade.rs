@@ -42,40 +42,43 @@ pub enum DowngradeReadiness {
 const FIRST_MINOR_WITH_DOWNGRADE_SUPPORT: u64 = 6;
 
 impl ClusterVersions {
-    /// What the changing member needs in order to go back one minor version, to `target`. `allowed`: the user allows a
-    /// downgrade of the cluster.
-    pub fn downgrade_readiness(&self, target: u64, allowed: bool) -> DowngradeReadiness {
-        let may_downgrade = allowed && target + 1 >= FIRST_MINOR_WITH_DOWNGRADE_SUPPORT;
-        let storages = || self.reports.iter().filter_map(|report| report.storage_minor_version);
-        let converted = storages().all(|storage| storage <= target);
-        let downgrading = self
+    /// What the changing member needs in order to go back one minor version, to `target`. `is_allowed`: the user allows
+    /// a downgrade of the cluster.
+    pub fn downgrade_readiness(&self, target: u64, is_allowed: bool) -> DowngradeReadiness {
+        let may_downgrade = is_allowed && target + 1 >= FIRST_MINOR_WITH_DOWNGRADE_SUPPORT;
+        let storage_versions = || self.reports.iter().filter_map(|report| report.storage_minor_version);
+        let is_converted = storage_versions().all(|storage| storage <= target);
+        let is_downgrading = self
             .reports
             .iter()
             .any(|report| report.downgrade_target_minor == Some(target));
         // A member that runs the older version keeps the cluster's version down, and so does one that is not reached.
-        let held = self
+        let is_held_back = self
             .reports
             .iter()
             .any(|report| !report.is_from_member_being_changed && report.running_minor <= target)
-            || (self.unresponsive_count > 0 && storages().any(|storage| storage <= target));
+            || (self.unresponsive_count > 0 && storage_versions().any(|storage| storage <= target));
+
         if !self.reports.iter().any(|report| report.is_from_member_being_changed) {
             // An initial member that starts late with the older version does not convert the data of the others.
             let has_older_format = if self.stopped_member_has_newer_format {
-                held && converted
+                is_held_back && is_converted
             } else {
-                held || converted
+                is_held_back || is_converted
             };
-            return match downgrading {
-                true => DowngradeReadiness::StartCurrentVersionFirst,
-                false if has_older_format => DowngradeReadiness::ReadyForOlderVersion,
-                false if may_downgrade => DowngradeReadiness::StartCurrentVersionFirst,
-                false => DowngradeReadiness::NotPossible,
+            return if has_older_format && !is_downgrading {
+                DowngradeReadiness::ReadyForOlderVersion
+            } else if is_downgrading || may_downgrade {
+                DowngradeReadiness::StartCurrentVersionFirst
+            } else {
+                DowngradeReadiness::NotPossible
             };
         }
-        match (downgrading || held, may_downgrade) {
-            (true, _) if converted => DowngradeReadiness::ReadyForOlderVersion,
+
+        match (is_downgrading || is_held_back, may_downgrade) {
+            (true, _) if is_converted => DowngradeReadiness::ReadyForOlderVersion,
             (true, _) => DowngradeReadiness::WaitForDataConversion,
-            (false, true) if self.unresponsive_count == 0 && storages().all(|storage| storage > target) => {
+            (false, true) if self.unresponsive_count == 0 && storage_versions().all(|storage| storage > target) => {
                 DowngradeReadiness::NeedsClusterDowngrade
             }
             (false, true) => DowngradeReadiness::WaitForDataConversion,
@@ -91,11 +94,11 @@ impl ClusterVersions {
     }
 }
 
-/// Whether a member of this minor version can join before any of the `staying` members restarts, as after half an
+/// Whether a member of this minor version can join before any of the `remaining` members restarts, as after half an
 /// upgrade.
-pub fn can_join_before_others_restart(minor: u64, staying: &[MemberVersionReport]) -> bool {
-    staying.iter().any(|report| report.running_minor == minor)
-        && staying.iter().all(|report| report.downgrade_target_minor.is_none())
+pub fn can_join_before_others_restart(minor: u64, remaining: &[MemberVersionReport]) -> bool {
+    remaining.iter().any(|report| report.running_minor == minor)
+        && remaining.iter().all(|report| report.downgrade_target_minor.is_none())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Changes a member's peer port. The member has two peer URLs in the member list for a while. The others dial whichever
 //! responds (`urlPicker` in etcd's `rafthttp`), so they reach it before and after its restart.
 
-use super::{ClusterWithLeader, MemberRefusal, MemberRunMemory, ObservedCluster, Operation, Step};
+use super::{MemberRefusal, MemberRunMemory, ObservedCluster, Operation, Step};
 
 /// How a member's peer URLs in the member list compare with its desired one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,10 +17,10 @@ pub enum ListedPeerUrls {
 impl ListedPeerUrls {
     /// Compares the listed peer URLs with the desired one.
     pub fn compare(listed: &[String], desired: &str) -> Self {
-        match listed.iter().any(|url| url == desired) {
-            true if listed.len() == 1 => Self::OnlyDesired,
-            true => Self::DesiredAndOld,
-            false => Self::OnlyOld,
+        match listed {
+            [url] if url == desired => Self::OnlyDesired,
+            _ if listed.iter().any(|url| url == desired) => Self::DesiredAndOld,
+            _ => Self::OnlyOld,
         }
     }
 }
@@ -40,17 +40,16 @@ pub(super) fn peer_url_step_before_restart(memory: &MemberRunMemory) -> Option<S
 
 /// The remaining step for the member list, if any, once the member listens at its desired peer URL.
 pub(super) fn peer_url_step_after_restart(memory: &MemberRunMemory) -> Option<Step> {
-    let step = match (memory.reported_role, memory.observed_cluster) {
-        (None, _) => Step::AwaitHealth,
-        (Some(_), _) if memory.copied_data_damage.is_some() => Step::Refuse(MemberRefusal::DataCopiedBetweenServers),
-        (Some(_), None) => Step::ObserveCluster,
-        (Some(_), Some(ObservedCluster::NoQuorum)) => Step::Refuse(MemberRefusal::OldPeerUrlStillListed),
-        (
-            Some(_),
-            Some(ObservedCluster::HasLeader(ClusterWithLeader {
-                own_listed_peer_urls, ..
-            })),
-        ) => match own_listed_peer_urls {
+    if memory.reported_role.is_none() {
+        return Some(Step::AwaitHealth);
+    }
+    if memory.copied_data_damage.is_some() {
+        return Some(Step::Refuse(MemberRefusal::DataCopiedBetweenServers));
+    }
+    let step = match memory.observed_cluster {
+        None => Step::ObserveCluster,
+        Some(ObservedCluster::NoQuorum) => Step::Refuse(MemberRefusal::OldPeerUrlStillListed),
+        Some(ObservedCluster::HasLeader(cluster)) => match cluster.own_listed_peer_urls {
             ListedPeerUrls::OnlyDesired => return None,
             ListedPeerUrls::DesiredAndOld => Step::PerformOperation(Operation::RemoveOldPeerUrls),
             ListedPeerUrls::OnlyOld => Step::PerformOperation(Operation::AddPeerUrl),

@@ -192,19 +192,19 @@ impl fmt::Display for MemberRefusal {
                  writes. The servers' hosts files have those addresses. Open the peer ports there, or put the previous addresses and networks back. \
                  Then apply again",
             ),
-            MemberRefusal::K3s(why) => why.fmt(f),
+            MemberRefusal::K3s(reason) => reason.fmt(f),
             MemberRefusal::ForeignFilesInDataDir => f.write_str(
                 "the data directory is not empty, and its files are not this member's. Move the files out of the data directory, and apply again",
             ),
-            MemberRefusal::MountPointInsideData(point) => write!(
+            MemberRefusal::MountPointInsideData(mount_point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::mount_inside_data_dir::mount_inside_data_advice(point)
+                crate::membership::mount_inside_data_dir::mount_inside_data_advice(mount_point)
             ),
-            MemberRefusal::DataDiskUnmounted(point) => write!(
+            MemberRefusal::DataDiskUnmounted(mount_point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::unmounted_disk::unmounted_disk_advice(point)
+                crate::membership::unmounted_disk::unmounted_disk_advice(mount_point)
             ),
             MemberRefusal::DataIdsDifferAndNoQuorum => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \

@@ -60,10 +60,10 @@ pub struct MemberRunMemory {
 impl MemberRunMemory {
     /// What the member needs in order to go back one minor version; `None` if that is not the desired change.
     pub(super) fn downgrade_readiness(&self, desired: &DesiredMember) -> Option<DowngradeReadiness> {
-        let versions = self
-            .reported_versions
-            .as_ref()
-            .filter(|_| self.minor_version_before_change == Some(desired.minor_version + 1))?;
+        if self.minor_version_before_change != Some(desired.minor_version + 1) {
+            return None;
+        }
+        let versions = self.reported_versions.as_ref()?;
         Some(versions.downgrade_readiness(desired.minor_version, desired.allows_downgrade))
     }
 }

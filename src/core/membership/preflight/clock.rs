@@ -20,38 +20,53 @@ const TERRAFORM_MACHINE_LABEL: &str = "the machine that runs Terraform";
 /// two servers it is clear which one is off.
 fn check_clocks(measurements: &PreflightMeasurements, report: &mut PreflightReport) {
     let servers = &measurements.servers;
-    let mut clocks: Vec<(&str, i64, i64)> = servers
-        .iter()
-        .filter_map(|(name, server)| {
-            server
-                .clock_offset_and_uncertainty_ms
-                .map(|(ms, uncertain)| (name.as_str(), ms, uncertain))
+    let server_clocks = servers.iter().filter_map(|(machine, server)| {
+        let (offset_ms, uncertainty_ms) = server.clock_offset_and_uncertainty_ms?;
+        Some(Clock {
+            machine,
+            offset_ms,
+            uncertainty_ms,
         })
-        .collect();
+    });
+    let mut clocks: Vec<Clock> = server_clocks.collect();
     if clocks.is_empty() {
         return;
     }
-    clocks.push((TERRAFORM_MACHINE_LABEL, 0, 0));
-    clocks.sort_by_key(|(_, ms, _)| *ms);
+    clocks.push(Clock {
+        machine: TERRAFORM_MACHINE_LABEL,
+        offset_ms: 0,
+        uncertainty_ms: 0,
+    });
+    clocks.sort_by_key(|clock| clock.offset_ms);
     // Of two in the middle it is the one that is closer to ours.
-    let middles = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
-    let Some((_, middle, middle_uncertain)) = middles.into_iter().min_by_key(|(_, ms, _)| ms.saturating_abs()) else {
-        return;
-    };
-    for (name, ms, uncertain) in clocks {
-        let off = ms.saturating_sub(middle);
-        let least = off
+    let median = std::cmp::min_by_key(&clocks[(clocks.len() - 1) / 2], &clocks[clocks.len() / 2], |clock| {
+        clock.offset_ms.saturating_abs()
+    });
+
+    for clock in &clocks {
+        let skew_ms = clock.offset_ms.saturating_sub(median.offset_ms);
+        let certain_skew_ms = skew_ms
             .saturating_abs()
-            .saturating_sub(uncertain)
-            .saturating_sub(middle_uncertain);
+            .saturating_sub(clock.uncertainty_ms)
+            .saturating_sub(median.uncertainty_ms);
         // The local clock only affects when certificates become valid, and those are backdated by an hour. The clock of
         // a running member is no new problem.
-        if least > CLOCK_SKEW_ERROR_MS && servers.get(name).is_some_and(|server| server.is_about_to_get_member) {
-            report.add_issue(Finding::SevereSkew(name, off));
-        } else if least > CLOCK_SKEW_WARNING_MS {
-            report.add_issue(Finding::MinorSkew(name, off));
+        let is_new_server = servers
+            .get(clock.machine)
+            .is_some_and(|server| server.is_about_to_get_member);
+        if certain_skew_ms > CLOCK_SKEW_ERROR_MS && is_new_server {
+            report.add_issue(Finding::SevereSkew(clock.machine, skew_ms));
+        } else if certain_skew_ms > CLOCK_SKEW_WARNING_MS {
+            report.add_issue(Finding::MinorSkew(clock.machine, skew_ms));
         }
     }
+}
+
+/// A machine's clock, relative to that of the machine that runs Terraform.
+struct Clock<'a> {
+    machine: &'a str,
+    offset_ms: i64,
+    uncertainty_ms: i64,
 }
 
 /// A clock that is off. Each variant has the machine, and its clock minus the median one in ms.
@@ -64,16 +79,16 @@ impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
             Finding::SevereSkew(name, ms) => {
-                let off = describe_clock_difference(ms);
+                let difference = describe_clock_difference(ms);
                 let text = format!(
-                    "{name}: its clock is {off} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
+                    "{name}: its clock is {difference} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
                 );
                 Self::new("clock-far-off", Severity::Error, text)
             }
             Finding::MinorSkew(name, ms) => {
-                let off = describe_clock_difference(ms);
+                let difference = describe_clock_difference(ms);
                 let text = format!(
-                    "The clock of {name} is {off} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
+                    "The clock of {name} is {difference} the other clocks. Run a time service (chrony, systemd-timesyncd) to keep it synchronized"
                 );
                 Self::new("clock-off", Severity::Warning, text)
             }

@@ -42,38 +42,41 @@ pub struct DiskMeasurements {
 
 /// Parses the disk's measurements from the probe's output; `None` if the disk was not measured.
 fn parse_disk_measurements(output: &dyn ProbeOutput) -> Option<DiskMeasurements> {
-    let free = output.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
+    let free_kib = output.value("disk_free_kib").and_then(|kib| kib.parse::<u64>().ok());
     let writes = output.values("write").into_iter().filter_map(|line| {
         let (seconds, count) = line.split_once(' ')?;
         let count = count
             .parse::<u16>()
             .ok()
             .filter(|count| (1..=MAX_FSYNC_SAMPLES).contains(count))?;
-        let each = output.parse_seconds_as_ms(seconds)? / f64::from(count);
-        Some(std::iter::repeat_n(each, usize::from(count)))
+        let write_ms = output.parse_seconds_as_ms(seconds)? / f64::from(count);
+        Some(std::iter::repeat_n(write_ms, usize::from(count)))
     });
     Some(DiskMeasurements {
         directory: output.value("disk")?.to_owned(),
-        free_mib: free.map(|kib| kib / 1024),
+        free_mib: free_kib.map(|kib| kib / 1024),
         fsync_durations_ms: writes.flatten().take(usize::from(MAX_FSYNC_SAMPLES)).collect(),
     })
 }
 
 fn check_disk(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
     let Some(disk) = &server.disk else { return };
-    let place = &disk.directory;
+    let directory = &disk.directory;
     let mut writes = disk.fsync_durations_ms.clone();
     writes.sort_by(f64::total_cmp);
-    if let Some(ms) = writes.get(writes.len() / 2).filter(|ms| **ms > FSYNC_ERROR_MS) {
-        report.add_issue(Finding::TooSlowError(name, place, *ms));
-    } else if let Some(ms) = writes.get(writes.len() * 3 / 4).filter(|ms| **ms > FSYNC_WARNING_MS) {
-        report.add_issue(Finding::SlowWarning(name, place, *ms));
+    let median = writes.get(writes.len() / 2);
+    let upper_quartile = writes.get(writes.len() * 3 / 4);
+    if let Some(ms) = median.filter(|ms| **ms > FSYNC_ERROR_MS) {
+        report.add_issue(Finding::TooSlowError(name, directory, *ms));
+    } else if let Some(ms) = upper_quartile.filter(|ms| **ms > FSYNC_WARNING_MS) {
+        report.add_issue(Finding::SlowWarning(name, directory, *ms));
     }
+
     let Some(mib) = disk.free_mib else { return };
     if mib < FREE_SPACE_ERROR_MIB {
-        report.add_issue(Finding::FullError(name, place, mib));
+        report.add_issue(Finding::FullError(name, directory, mib));
     } else if mib < FREE_SPACE_WARNING_MIB {
-        report.add_issue(Finding::NearlyFullWarning(name, place, mib));
+        report.add_issue(Finding::NearlyFullWarning(name, directory, mib));
     }
 }
 
@@ -88,29 +91,29 @@ enum Finding<'a> {
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
-            Finding::TooSlowError(name, place, ms) => {
+            Finding::TooSlowError(name, directory, ms) => {
                 let text = format!(
-                    "{name}: half of the synchronous writes to {place} take {ms:.0} ms or more, and etcd waits for such a write at each change. A write \
+                    "{name}: half of the synchronous writes to {directory} take {ms:.0} ms or more, and etcd waits for such a write at each change. A write \
                      should take {FSYNC_WARNING_MS:.0} ms or less. Put the data directory on a faster disk"
                 );
                 Self::new("disk-too-slow", Severity::Error, text)
             }
-            Finding::SlowWarning(name, place, ms) => {
+            Finding::SlowWarning(name, directory, ms) => {
                 let text = format!(
-                    "On {name} one in four synchronous writes to {place} takes {ms:.0} ms or more. A write should take {FSYNC_WARNING_MS:.0} ms or less. \
+                    "On {name} one in four synchronous writes to {directory} takes {ms:.0} ms or more. A write should take {FSYNC_WARNING_MS:.0} ms or less. \
                      This does not stop the apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
                 );
                 Self::new("disk-slow", Severity::Warning, text)
             }
-            Finding::FullError(name, place, mib) => {
+            Finding::FullError(name, directory, mib) => {
                 let text = format!(
-                    "{name}: only {mib} MiB are free in {place}, and etcd needs at least {FREE_SPACE_ERROR_MIB} MiB to start reliably. Free up disk space there"
+                    "{name}: only {mib} MiB are free in {directory}, and etcd needs at least {FREE_SPACE_ERROR_MIB} MiB to start reliably. Free up disk space there"
                 );
                 Self::new("disk-full", Severity::Error, text)
             }
-            Finding::NearlyFullWarning(name, place, mib) => {
+            Finding::NearlyFullWarning(name, directory, mib) => {
                 let text = format!(
-                    "On {name} only {mib} MiB are free in {place}: less than the {FREE_SPACE_WARNING_MIB} MiB that etcd's database may grow to. This does not stop \
+                    "On {name} only {mib} MiB are free in {directory}: less than the {FREE_SPACE_WARNING_MIB} MiB that etcd's database may grow to. This does not stop \
                      the apply. Free up disk space there before the database grows"
                 );
                 Self::new("disk-nearly-full", Severity::Warning, text)

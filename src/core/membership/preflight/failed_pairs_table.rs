@@ -12,12 +12,12 @@ const COLUMN_HEADERS: [&str; 5] = ["from", "to", "at", "what happened", "what to
 pub(super) struct Row(pub [String; 5]);
 
 impl Row {
-    pub(super) fn from_pair(pair: &PeerPortDialTest, what: String, remedy: String) -> Self {
+    pub(super) fn from_pair(pair: &PeerPortDialTest, problem: String, remedy: String) -> Self {
         Self([
             pair.from.clone(),
             pair.to.clone(),
             pair.dialed_endpoint.clone(),
-            what,
+            problem,
             remedy,
         ])
     }
@@ -25,7 +25,7 @@ impl Row {
 
 /// The table of the errors that are about pairs; empty if there are none.
 pub fn render_failed_pairs_table(report: &PreflightReport) -> String {
-    let rows = report.issues.iter().filter_map(|note| match &note.body {
+    let rows = report.issues.iter().filter_map(|issue| match &issue.body {
         IssueBody::TableRow(Row(cells)) => Some(cells.clone()),
         IssueBody::Text(_) => None,
     });
@@ -33,11 +33,11 @@ pub fn render_failed_pairs_table(report: &PreflightReport) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let all: Vec<[String; 5]> = std::iter::once(COLUMN_HEADERS.map(str::to_owned)).chain(rows).collect();
+    let table: Vec<[String; 5]> = std::iter::once(COLUMN_HEADERS.map(str::to_owned)).chain(rows).collect();
     let widths: Vec<usize> = (0..COLUMN_HEADERS.len())
-        .map(|column| all.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
+        .map(|column| table.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
-    all.iter().fold(String::new(), |text, row| {
+    table.iter().fold(String::new(), |text, row| {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
             let _ = write!(line, "  {cell:<width$}");

@@ -29,15 +29,16 @@ impl Firewall {
 
     /// Parses a server's description of its firewall. A user may paste an nftables chain's name into a root shell, so
     /// only plain names are accepted.
-    fn parse(answer: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
+        const MAX_NAME_BYTES: usize = 64;
         let is_plain = |word: &&str| {
             word.starts_with(char::is_alphabetic)
-                && word.len() <= 64
+                && word.len() <= MAX_NAME_BYTES
                 && word
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
         };
-        match answer.splitn(4, ' ').collect::<Vec<_>>().as_slice() {
+        match text.splitn(4, ' ').collect::<Vec<_>>().as_slice() {
             ["firewalld"] => Some(Self::Firewalld),
             ["ufw"] => Some(Self::Ufw),
             ["iptables"] => Some(Self::Iptables),
@@ -99,16 +100,15 @@ impl PeerPortDialTest {
 
     /// Whether the dialing server has no address of the same family (IPv4 or IPv6) as the address that it dials.
     pub(super) fn has_no_common_ip_family(&self) -> bool {
-        let dialed = self
-            .dialed_endpoint
-            .parse::<SocketAddr>()
-            .ok()
-            .filter(|_| !self.uses_ssh_link && !self.expected_sources.is_empty());
-        dialed.is_some_and(|dialed| {
-            self.expected_sources
-                .iter()
-                .all(|own| own.is_ipv4() != dialed.is_ipv4())
-        })
+        if self.uses_ssh_link || self.expected_sources.is_empty() {
+            return false;
+        }
+        let Ok(target) = self.dialed_endpoint.parse::<SocketAddr>() else {
+            return false;
+        };
+        self.expected_sources
+            .iter()
+            .all(|source| source.is_ipv4() != target.is_ipv4())
     }
 }
 
@@ -128,26 +128,28 @@ pub(super) fn suspect_firewalls(measurements: &PreflightMeasurements) -> Vec<Sus
             .find(|pair| pair.from == from && pair.to == to);
         pair.and_then(PeerPortDialTest::source_for_firewall_rule)
     };
-    let each = measurements.firewalls_by_server.iter().map(|(server, firewall)| {
-        let stopped = measurements
+    let suspects = measurements.firewalls_by_server.iter().map(|(server, firewall)| {
+        let connections = measurements
             .pairs
             .iter()
             .filter_map(PeerPortDialTest::connection_firewall_may_block);
         SuspectFirewall {
             server: server.clone(),
             firewall: firewall.clone(),
-            blocked_sources_and_ports: stopped
+            blocked_sources_and_ports: connections
                 .filter(|(_, to, _)| to == server)
                 .map(|(from, to, port)| (source(from, to), port))
                 .collect(),
         }
     });
-    each.filter(|one| !one.blocked_sources_and_ports.is_empty()).collect()
+    suspects
+        .filter(|suspect| !suspect.blocked_sources_and_ports.is_empty())
+        .collect()
 }
 
 impl std::fmt::Display for SuspectFirewall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (name, lasts) = match self.firewall {
+        let (name, is_persistent) = match self.firewall {
             Firewall::Firewalld => ("firewalld", true),
             Firewall::Ufw => ("ufw", true),
             Firewall::Iptables => ("iptables", false),
@@ -172,7 +174,7 @@ impl std::fmt::Display for SuspectFirewall {
                  only the cluster's own keys."
             )?;
         }
-        if !lasts {
+        if !is_persistent {
             writeln!(
                 f,
                 "\nAlso add this to the firewall rules that the server loads at boot."

@@ -17,16 +17,18 @@ pub(super) const CHECK: PreflightCheck = PreflightCheck {
 pub const LARGE_MESSAGES_LOST_CODE: &str = "large-messages-lost";
 
 fn check_large_messages(pair: &PeerPortDialTest, report: &mut PreflightReport) {
-    let DialOutcome::Open(trip) = &pair.outcome else { return };
-    for (bulk, from, to) in [
-        (trip.large_message_to_peer, &pair.from, &pair.to),
-        (trip.large_message_from_peer, &pair.to, &pair.from),
+    let DialOutcome::Open(stats) = &pair.outcome else {
+        return;
+    };
+    for (transfer, from, to) in [
+        (stats.large_message_to_peer, &pair.from, &pair.to),
+        (stats.large_message_from_peer, &pair.to, &pair.from),
     ] {
-        let Some(bulk) = bulk else { continue };
-        if bulk.arrived_bytes == 0 {
+        let Some(transfer) = transfer else { continue };
+        if transfer.arrived_bytes == 0 {
             report.add_issue(Finding::NothingArrived(pair, from));
-        } else if bulk.arrived_bytes < bulk.sent_bytes {
-            report.add_issue(Finding::PartlyArrived(from, to, bulk));
+        } else if transfer.arrived_bytes < transfer.sent_bytes {
+            report.add_issue(Finding::PartlyArrived(from, to, transfer));
         }
     }
 }
@@ -41,15 +43,15 @@ impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
             Finding::NothingArrived(pair, from) => {
-                let what = format!("open, but larger messages from {from} don't arrive");
+                let problem = format!("open, but larger messages from {from} don't arrive");
                 let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
-                Self::error_as_table_row(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, what, remedy))
+                Self::error_as_table_row(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, problem, remedy))
             }
-            Finding::PartlyArrived(from, to, bulk) => {
-                let arrived = bulk.arrived_bytes / 1024;
-                let sent = bulk.sent_bytes / 1024;
+            Finding::PartlyArrived(from, to, transfer) => {
+                let arrived_kib = transfer.arrived_bytes / 1024;
+                let sent_kib = transfer.sent_bytes / 1024;
                 let text = format!(
-                    "From {from} to {to} only {arrived} of {sent} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
+                    "From {from} to {to} only {arrived_kib} of {sent_kib} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
                      but a member that joins may take a long time to receive the database. Check the bandwidth between these servers"
                 );
                 Self::new("large-messages-slow", Severity::Warning, text)

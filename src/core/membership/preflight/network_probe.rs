@@ -32,84 +32,86 @@ pub fn test_listener_response_script(server: &str, port: u16) -> String {
 /// Whether the server's test listener started: `Ok` with the machine's architecture, or `Err` with the reason. `None`
 /// if no listener was requested.
 pub fn parse_listener_status(output: &dyn ProbeOutput) -> Option<Result<String, String>> {
-    let machine = output.value("listening").map(|machine| Ok(machine.to_owned()));
-    machine.or_else(|| output.value("not-listening").map(|why| Err(why.to_owned())))
+    let arch = output.value("listening").map(|arch| Ok(arch.to_owned()));
+    arch.or_else(|| output.value("not-listening").map(|reason| Err(reason.to_owned())))
 }
 
-/// Sets a pair's outcome from the output of the server that connected, or else from its `plain` connection attempt.
+/// Sets a pair's outcome from the output of the server that connected, or else from its `fallback` connection attempt.
 ///
-/// `machine` is the other server's architecture, from [`parse_listener_status`]. If `times` is false, the outcome has
-/// no round trip and no packet counts.
+/// `arch` is the other server's architecture, from [`parse_listener_status`]. If `measures_round_trips` is false, the
+/// outcome has no round trip and no packet counts.
 pub fn record_dial_outcome(
     pair: &mut PeerPortDialTest,
     output: &dyn ProbeOutput,
-    machine: Option<&str>,
-    plain: Option<ConnectAttemptResult>,
-    times: bool,
+    arch: Option<&str>,
+    fallback: Option<ConnectAttemptResult>,
+    measures_round_trips: bool,
 ) {
-    let plain = plain.map(|attempt| dial_outcome_from_connect_attempt(attempt, machine.is_some()));
-    if let Some(outcome) = parse_dial_outcome_for_server(output, &pair.to, machine.unwrap_or_default()).or(plain) {
+    let fallback = fallback.map(|attempt| dial_outcome_from_connect_attempt(attempt, arch.is_some()));
+    if let Some(outcome) = parse_dial_outcome_for_server(output, &pair.to, arch.unwrap_or_default()).or(fallback) {
         pair.outcome = outcome;
     }
     if output.value(&format!("unresolved.{}", pair.to)).is_some() {
         let name = pair.dialed_endpoint.rsplit_once(':').map_or("", |(name, _)| name);
         pair.outcome = DialOutcome::NameNotResolved(name.to_owned());
     }
-    if let DialOutcome::Open(trip) = &mut pair.outcome {
+    if let DialOutcome::Open(stats) = &mut pair.outcome {
         if pair.uses_ssh_link {
             // These values describe only the local end of the link, and the member sees its own server as the source.
-            (trip.round_trip_ms, trip.packets_sent_and_lost, trip.source_address) = (None, None, None);
+            stats.round_trip_ms = None;
+            stats.packets_sent_and_lost = None;
+            stats.source_address = None;
         }
-        if !times {
-            (trip.round_trip_ms, trip.packets_sent_and_lost) = (None, None);
+        if !measures_round_trips {
+            stats.round_trip_ms = None;
+            stats.packets_sent_and_lost = None;
         }
     }
 }
 
-/// Converts a plain connection attempt to an outcome. `listens`: the preflight's listener runs on the dialed server,
-/// and not a member. A restarting member refuses connections, which does not mean that the port is closed.
-fn dial_outcome_from_connect_attempt(attempt: ConnectAttemptResult, listens: bool) -> DialOutcome {
+/// Converts a plain connection attempt to an outcome. `has_test_listener`: the preflight's listener runs on the dialed
+/// server, and not a member. A restarting member refuses connections, which does not mean that the port is closed.
+fn dial_outcome_from_connect_attempt(attempt: ConnectAttemptResult, has_test_listener: bool) -> DialOutcome {
     match attempt {
         ConnectAttemptResult::Open(round_trip_ms) => DialOutcome::Open(ConnectionStats {
             round_trip_ms,
             ..ConnectionStats::default()
         }),
-        ConnectAttemptResult::Refused(_) if !listens => {
+        ConnectAttemptResult::Refused(_) if !has_test_listener => {
             DialOutcome::NotTested("connection refused, which is expected while that server's etcd restarts".to_owned())
         }
-        ConnectAttemptResult::NotTested(why) => DialOutcome::NotTested(why),
-        ConnectAttemptResult::Refused(why) | ConnectAttemptResult::Failed(why) => DialOutcome::PortClosed(why),
+        ConnectAttemptResult::NotTested(reason) => DialOutcome::NotTested(reason),
+        ConnectAttemptResult::Refused(reason) | ConnectAttemptResult::Failed(reason) => DialOutcome::PortClosed(reason),
     }
 }
 
 /// Parses the probe's output lines about the server `to`; `None` if there are none.
-fn parse_dial_outcome_for_server(output: &dyn ProbeOutput, to: &str, machine: &str) -> Option<DialOutcome> {
+fn parse_dial_outcome_for_server(output: &dyn ProbeOutput, to: &str, arch: &str) -> Option<DialOutcome> {
     let lines = output.values("probe").into_iter().filter_map(|line| {
         let (name, rest) = line.split_once(' ')?;
         (name == to).then_some(rest)
     });
     let mut outcome = None;
-    let mut trip = ConnectionStats::default();
-    let mut connected: Option<f64> = None;
+    let mut stats = ConnectionStats::default();
     for line in lines {
-        let (what, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let (kind, rest) = line.split_once(' ').unwrap_or((line, ""));
         let words: Vec<&str> = rest.split_whitespace().collect();
-        let bulk = || {
+        let transfer = || {
             Some(LargeMessageTransfer {
                 arrived_bytes: words.first()?.parse().ok()?,
                 sent_bytes: words.get(1)?.parse().ok()?,
             })
         };
-        match what {
+        match kind {
             "code" => match output.parse_connect_attempt(rest)? {
                 ConnectAttemptResult::Open(_) => {}
-                ConnectAttemptResult::Refused(why)
-                | ConnectAttemptResult::NotTested(why)
-                | ConnectAttemptResult::Failed(why) => {
-                    outcome = Some(DialOutcome::PortClosed(why));
+                ConnectAttemptResult::Refused(reason)
+                | ConnectAttemptResult::NotTested(reason)
+                | ConnectAttemptResult::Failed(reason) => {
+                    outcome = Some(DialOutcome::PortClosed(reason));
                 }
             },
-            "open" => connected = output.parse_milliseconds(rest),
+            "open" => stats.round_trip_ms = output.parse_milliseconds(rest),
             "stranger" => outcome = Some(DialOutcome::UnknownServiceResponded),
             "silent" => outcome = Some(DialOutcome::Silent),
             "hello" => {
@@ -118,31 +120,37 @@ fn parse_dial_outcome_for_server(output: &dyn ProbeOutput, to: &str, machine: &s
                     outcome = Some(DialOutcome::WrongServerResponded(name.to_owned()));
                 }
                 let ends = words.get(1..3).map(|ends| ends.join(" "));
-                let socket = ends.and_then(|ends| Socket::parse(&ends, is_big_endian(machine)));
-                trip.source_address = socket.map(|socket| socket.remote.ip());
+                let socket = ends.and_then(|ends| Socket::parse(&ends, is_big_endian(arch)));
+                stats.source_address = socket.map(|socket| socket.remote.ip());
             }
-            "back" => trip.large_message_from_peer = bulk(),
-            "out" => trip.large_message_to_peer = bulk(),
-            "kernel" => {
-                let number = |key: &str| {
-                    let word = words.iter().find_map(|word| word.strip_prefix(key))?;
-                    word.rsplit('/').next()
-                };
-                let count = |key: &str| number(key)?.parse::<u64>().ok();
-                // A handshake that had to be repeated is no round trip.
-                let fastest = number("minrtt:").and_then(|ms| output.parse_milliseconds(ms));
-                connected = [connected, fastest].into_iter().flatten().min_by(f64::total_cmp);
-                // A retransmission that the other end reports as a duplicate was no loss.
-                let lost = count("retrans:")
-                    .unwrap_or(0)
-                    .saturating_sub(count("dsack_dups:").unwrap_or(0));
-                trip.packets_sent_and_lost = count("data_segs_out:").map(|sent| (sent, lost));
-            }
+            "back" => stats.large_message_from_peer = transfer(),
+            "out" => stats.large_message_to_peer = transfer(),
+            "kernel" => record_kernel_stats(&mut stats, &words, output),
             _ => {}
         }
     }
-    trip.round_trip_ms = connected;
-    outcome.or_else(|| connected.map(|_| DialOutcome::Open(trip)))
+
+    outcome.or_else(|| stats.round_trip_ms.is_some().then_some(DialOutcome::Open(stats)))
+}
+
+/// Adds the round trip and the packet counts from what `ss -i` prints about a connection.
+fn record_kernel_stats(stats: &mut ConnectionStats, words: &[&str], output: &dyn ProbeOutput) {
+    let number = |key: &str| {
+        let word = words.iter().find_map(|word| word.strip_prefix(key))?;
+        word.rsplit('/').next()
+    };
+    let count = |key: &str| number(key)?.parse::<u64>().ok();
+    // A handshake that had to be repeated is no round trip.
+    let fastest = number("minrtt:").and_then(|ms| output.parse_milliseconds(ms));
+    stats.round_trip_ms = [stats.round_trip_ms, fastest]
+        .into_iter()
+        .flatten()
+        .min_by(f64::total_cmp);
+    // A retransmission that the other end reports as a duplicate was no loss.
+    let lost = count("retrans:")
+        .unwrap_or(0)
+        .saturating_sub(count("dsack_dups:").unwrap_or(0));
+    stats.packets_sent_and_lost = count("data_segs_out:").map(|sent| (sent, lost));
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ pub const CHECK: PreflightCheck = PreflightCheck {
 };
 
 fn check_peer_port(pair: &PeerPortDialTest, report: &mut PreflightReport) {
-    if let Some(note) = issue_for_pair(pair) {
-        report.add_issue(note);
+    if let Some(issue) = issue_for_pair(pair) {
+        report.add_issue(issue);
     }
     if pair.has_no_common_ip_family() && matches!(pair.outcome, DialOutcome::PortClosed(_)) {
         let text = format!(
@@ -33,9 +33,9 @@ fn check_peer_port(pair: &PeerPortDialTest, report: &mut PreflightReport) {
                 | DialOutcome::WrongServerResponded(_)
         )
     {
-        let (one, other) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
+        let (first, second) = ((&pair.from).min(&pair.to), (&pair.from).max(&pair.to));
         let text = format!(
-            "{one} has the same `network` as {other}, so they connect by private address. If they are at two sites, give each site a \
+            "{first} has the same `network` as {second}, so they connect by private address. If they are at two sites, give each site a \
              `network` of its own"
         );
         report.add_issue(PreflightIssue::new("network-may-be-two", Severity::Error, text));
@@ -44,22 +44,23 @@ fn check_peer_port(pair: &PeerPortDialTest, report: &mut PreflightReport) {
 
 /// The issue that a pair's [`DialOutcome`] causes; `None` if the port is open.
 fn issue_for_pair(pair: &PeerPortDialTest) -> Option<PreflightIssue> {
-    let (from, to) = (&pair.from, &pair.to);
-    let leads_elsewhere = |answering: &str| {
+    let PeerPortDialTest { from, to, .. } = pair;
+    let leads_elsewhere = |responder: &str| {
         let remedy = format!("make {} lead to {to}", pair.dialed_endpoint);
-        Row::from_pair(pair, format!("{answering} answers there"), remedy)
+        Row::from_pair(pair, format!("{responder} answers there"), remedy)
     };
     Some(match &pair.outcome {
-        DialOutcome::PortClosed(why) if pair.has_no_common_ip_family() => {
-            let (one, other) = (from.min(to), from.max(to));
-            let remedy = format!("{one} and {other} share no address family: one has only IPv4, the other only IPv6");
-            PreflightIssue::error_as_table_row("no-common-address-family", Row::from_pair(pair, why.clone(), remedy))
+        DialOutcome::PortClosed(reason) if pair.has_no_common_ip_family() => {
+            let (first, second) = (from.min(to), from.max(to));
+            let remedy =
+                format!("{first} and {second} share no address family: one has only IPv4, the other only IPv6");
+            PreflightIssue::error_as_table_row("no-common-address-family", Row::from_pair(pair, reason.clone(), remedy))
         }
-        DialOutcome::PortClosed(why) => {
+        DialOutcome::PortClosed(reason) => {
             let source = pair.source_for_firewall_rule().map(|source| format!(" ({source})"));
             let source = source.unwrap_or_default();
             let remedy = format!("TCP from {from}{source} to {to} port {}", pair.port);
-            PreflightIssue::error_as_table_row("peer-port-closed", Row::from_pair(pair, why.clone(), remedy))
+            PreflightIssue::error_as_table_row("peer-port-closed", Row::from_pair(pair, reason.clone(), remedy))
         }
         DialOutcome::SshLinkDown {
             outbound_only_server,
@@ -112,8 +113,8 @@ fn issue_for_pair(pair: &PeerPortDialTest) -> Option<PreflightIssue> {
         DialOutcome::WrongServerResponded(name) => {
             PreflightIssue::error_as_table_row("other-server-answers", leads_elsewhere(name))
         }
-        DialOutcome::NotTested(why) => {
-            let text = format!("Whether {from} reaches {to} could not be tested: {why}");
+        DialOutcome::NotTested(reason) => {
+            let text = format!("Whether {from} reaches {to} could not be tested: {reason}");
             PreflightIssue::new("peer-port-untried", Severity::Warning, text)
         }
         DialOutcome::Open(_) => return None,

@@ -40,24 +40,26 @@ fn check_round_trips(measurements: &PreflightMeasurements, report: &mut Prefligh
     };
     let mut paths: BTreeMap<(&str, &str), NetworkPathStats> = BTreeMap::new();
     for pair in &measurements.pairs {
-        let DialOutcome::Open(trip) = &pair.outcome else {
+        let DialOutcome::Open(stats) = &pair.outcome else {
             continue;
         };
-        let (one, other) = (network(&pair.from), network(&pair.to));
-        let path = paths.entry((one.min(other), one.max(other))).or_default();
-        let longest = [path.longest_round_trip_ms, trip.round_trip_ms].into_iter().flatten();
+        let (first, second) = (network(&pair.from), network(&pair.to));
+        let path = paths.entry((first.min(second), first.max(second))).or_default();
+        let longest = [path.longest_round_trip_ms, stats.round_trip_ms].into_iter().flatten();
         path.longest_round_trip_ms = longest.max_by(f64::total_cmp);
-        let (sent, lost) = trip.packets_sent_and_lost.unwrap_or_default();
+        let (sent, lost) = stats.packets_sent_and_lost.unwrap_or_default();
         path.sent_packets = path.sent_packets.saturating_add(sent);
         path.lost_packets = path.lost_packets.saturating_add(lost);
     }
-    for ((one, other), path) in paths {
+    for ((first, second), path) in paths {
         let loss = packet_loss_percent(path.lost_packets, path.sent_packets).filter(|percent| {
             *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_LOST_PACKETS_WITHOUT_WARNING
         });
         match (path.longest_round_trip_ms, loss) {
-            (ms, Some(loss)) => report.add_issue(Finding::PacketLoss(one, other, ms, loss)),
-            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => report.add_issue(Finding::LongRoundTrip(one, other, ms)),
+            (ms, Some(loss)) => report.add_issue(Finding::PacketLoss(first, second, ms, loss)),
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => {
+                report.add_issue(Finding::LongRoundTrip(first, second, ms))
+            }
             (_, None) => {}
         }
     }
@@ -72,24 +74,28 @@ enum Finding<'a> {
 
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
-        let (Finding::LongRoundTrip(one, other, _) | Finding::PacketLoss(one, other, ..)) = finding;
+        let (Finding::LongRoundTrip(first, second, _) | Finding::PacketLoss(first, second, ..)) = finding;
         let (code, observation) = match finding {
             Finding::LongRoundTrip(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
             Finding::PacketLoss(.., ms, loss) => {
-                let trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
-                let trip = trip.unwrap_or_default();
-                ("packets-lost", format!("{trip}{loss:.1}% of the packets are lost"))
+                let round_trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
+                let round_trip = round_trip.unwrap_or_default();
+                (
+                    "packets-lost",
+                    format!("{round_trip}{loss:.1}% of the packets are lost"),
+                )
             }
         };
-        let place = match one == other {
-            true => format!("Within network {one}"),
-            false => format!("Between the networks {one} and {other}"),
+        let path = if first == second {
+            format!("Within network {first}")
+        } else {
+            format!("Between the networks {first} and {second}")
         };
         Self::new(
             code,
             Severity::Warning,
             format!(
-                "{place} {observation}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
+                "{path} {observation}, which slows down writes. The cluster still works, so no action is needed if slower writes are acceptable. See the \
                 guide \"Latency\""
             ),
         )
@@ -107,47 +113,51 @@ impl PreflightMeasurements {
     /// Sets both directions of each pair to the shorter of their round trips, and estimates those through links. A
     /// round trip takes equally long from both ends, so a longer measurement was local delay.
     pub fn use_shorter_round_trip_both_ways(&mut self) {
-        let trips: Vec<(String, String, f64)> = self
+        let round_trips: Vec<(String, String, f64)> = self
             .pairs
             .iter()
             .filter_map(|pair| match &pair.outcome {
-                DialOutcome::Open(trip) => Some((pair.from.clone(), pair.to.clone(), trip.round_trip_ms?)),
+                DialOutcome::Open(stats) => Some((pair.from.clone(), pair.to.clone(), stats.round_trip_ms?)),
                 _ => None,
             })
             .collect();
         for pair in &mut self.pairs {
-            let DialOutcome::Open(trip) = &mut pair.outcome else {
+            let DialOutcome::Open(stats) = &mut pair.outcome else {
                 continue;
             };
-            let Some(own) = trip.round_trip_ms else { continue };
-            let other = trips.iter().find(|(from, to, _)| *from == pair.to && *to == pair.from);
-            trip.round_trip_ms = Some(other.map_or(own, |(.., other)| own.min(*other)));
+            let Some(forward_ms) = stats.round_trip_ms else {
+                continue;
+            };
+            let reverse = round_trips
+                .iter()
+                .find(|(from, to, _)| *from == pair.to && *to == pair.from);
+            stats.round_trip_ms = Some(reverse.map_or(forward_ms, |(.., reverse)| forward_ms.min(*reverse)));
         }
-        self.estimate_ssh_link_round_trips(&trips);
+        self.estimate_ssh_link_round_trips(&round_trips);
     }
 
     /// Estimates the round trips of pairs that connect through an SSH link, whose local end responds at once wherever
     /// the member is. The estimate is the round trip of the other direction, or else the sum of both servers' round
     /// trips to the nearest relay.
-    fn estimate_ssh_link_round_trips(&mut self, trips: &[(String, String, f64)]) {
-        let between = |one: &str, other: &str| {
-            let measured = trips
+    fn estimate_ssh_link_round_trips(&mut self, round_trips: &[(String, String, f64)]) {
+        let between = |first: &str, second: &str| {
+            let measurement = round_trips
                 .iter()
-                .find(|(from, to, _)| (from == one && to == other) || (from == other && to == one));
-            measured.map(|(.., ms)| *ms)
+                .find(|(from, to, _)| (from == first && to == second) || (from == second && to == first));
+            measurement.map(|(.., ms)| *ms)
         };
         for pair in &mut self.pairs {
-            let DialOutcome::Open(trip) = &mut pair.outcome else {
+            let DialOutcome::Open(stats) = &mut pair.outcome else {
                 continue;
             };
-            if trip.round_trip_ms.is_some() || !pair.uses_ssh_link {
+            if stats.round_trip_ms.is_some() || !pair.uses_ssh_link {
                 continue;
             }
             let by_relays = self
                 .servers
                 .keys()
                 .filter_map(|relay| Some(between(&pair.from, relay)? + between(relay, &pair.to)?));
-            trip.round_trip_ms = between(&pair.from, &pair.to).or_else(|| by_relays.min_by(f64::total_cmp));
+            stats.round_trip_ms = between(&pair.from, &pair.to).or_else(|| by_relays.min_by(f64::total_cmp));
         }
     }
 }

@@ -25,7 +25,11 @@ pub trait ClusterServerScripts: EtcdAdmin {
     /// Returns whether the unhealthy members will stay down: their servers are unreachable, or their services are
     /// stopped and they are not among the given servers, whose members this run starts. Also logs that this member
     /// begins to wait.
-    async fn unhealthy_members_will_stay_down(&self, _refusal: &MemberRefusal, _coming: &BTreeSet<String>) -> bool {
+    async fn unhealthy_members_will_stay_down(
+        &self,
+        _refusal: &MemberRefusal,
+        _starting_servers: &BTreeSet<String>,
+    ) -> bool {
         false
     }
 

@@ -19,9 +19,9 @@ pub trait EtcdAdmin: Sync {
     /// Why a step could not be performed.
     type Error: Send;
 
-    /// Queries all members at once, on behalf of the member on the server `own`. Returns `None` if no member that is
-    /// part of a quorum responds.
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<Self::MemberSurvey>, Self::Error>;
+    /// Queries all members at once, on behalf of the member on the server `own_server`. Returns `None` if no member
+    /// that is part of a quorum responds.
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Self::MemberSurvey>, Self::Error>;
     /// Adds the pairs that don't reach each other to a survey. The default observes none, and is for callers that never
     /// interrupt a healthy member.
     async fn observe_cuts(&self, _survey: &mut Self::MemberSurvey) {}
@@ -63,27 +63,30 @@ pub trait RemoveMember: EtcdAdmin {
 pub async fn survey_members_under_cluster_lock<A: EtcdAdmin>(
     admin: &A,
     turn: &mut ClusterChangeTurn<A::Lock>,
-    own: Option<&str>,
+    own_server: Option<&str>,
     limits: &DeadlineAndCancellation,
     observe_again: impl Future<Output = Result<(), A::Error>>,
 ) -> Result<Option<A::MemberSurvey>, A::Error> {
-    let Some(early) = admin.survey_members(own).await? else {
+    let Some(first_survey) = admin.survey_members(own_server).await? else {
         return Ok(None);
     };
     let is_lock_new = turn
-        .acquire_cluster_lock_unless_held(admin.acquire_cluster_lock(&early, limits))
+        .acquire_cluster_lock_unless_held(admin.acquire_cluster_lock(&first_survey, limits))
         .await?;
     if !is_lock_new {
-        return Ok(Some(with_cuts(admin, early).await));
+        return Ok(Some(with_cuts(admin, first_survey).await));
     }
+
     let survey_again = async {
-        Ok(match admin.survey_members(own).await? {
+        Ok(match admin.survey_members(own_server).await? {
             Some(survey) => Some(with_cuts(admin, survey).await),
             None => None,
         })
     };
-    let (survey, observed) = tokio::join!(survey_again, observe_again);
-    survey.and_then(|survey| observed.map(|()| survey))
+    let (survey, observation) = tokio::join!(survey_again, observe_again);
+    let survey = survey?;
+    observation?;
+    Ok(survey)
 }
 
 async fn with_cuts<A: EtcdAdmin>(admin: &A, mut survey: A::MemberSurvey) -> A::MemberSurvey {
@@ -110,19 +113,20 @@ pub async fn compare_voter_data_once_per_run<A: EtcdAdmin>(
     survey: &A::MemberSurvey,
 ) -> VoterDataComparison {
     if !session.cluster_observations.has_compared_voter_data() {
-        let began = Instant::now();
+        let started_at = Instant::now();
         session
             .cluster_observations
             .record_data_comparison(admin.find_voter_data_divergence(survey).await);
-        if began.elapsed() > MAX_MEMBER_SURVEY_AGE {
+        if started_at.elapsed() > MAX_MEMBER_SURVEY_AGE {
             return VoterDataComparison::TookTooLongForMemberSurvey;
         }
     }
-    let found = session
-        .cluster_observations
-        .data_divergence()
-        .filter(|found| found.differing_members_are_still_listed(|id| admin.member_list(survey).contains_id(id)));
-    found.map_or(VoterDataComparison::Same, |found| {
-        VoterDataComparison::Different(Box::new(found))
-    })
+
+    let is_listed = |id| admin.member_list(survey).contains_id(id);
+    match session.cluster_observations.data_divergence() {
+        Some(divergence) if divergence.differing_members_are_still_listed(is_listed) => {
+            VoterDataComparison::Different(Box::new(divergence))
+        }
+        _ => VoterDataComparison::Same,
+    }
 }

@@ -14,56 +14,64 @@ use crate::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMembe
 use crate::reconcile::cluster_change_turn::ClusterChangeTurn;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
-    /// Cleans up each removed server as was decided, and returns the outcomes. `votes` is true if members of the
-    /// cluster may be voters, in which case a leftover member is stopped only under the cluster's lock.
+    /// Cleans up each removed server as was decided, and returns the outcomes. `may_have_voters` is true if members of
+    /// the cluster may be voters, in which case a leftover member is stopped only under the cluster's lock.
     pub(super) async fn clean_up_removed_servers(
         &self,
         removals: &BTreeMap<String, ServerRemovalDecision>,
-        votes: bool,
+        may_have_voters: bool,
         observations: &B::RawServerObservations,
     ) -> Vec<(String, CleanupOutcome)> {
-        let decided = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
-            let decided = removals.iter().filter(|(_, one)| *one == decision);
-            decided.map(|(name, _)| name.clone()).collect()
+        let servers_with = |decision: &ServerRemovalDecision| -> BTreeSet<String> {
+            removals
+                .iter()
+                .filter(|(_, removal)| *removal == decision)
+                .map(|(name, _)| name.clone())
+                .collect()
         };
-        let mut left = clean_up_servers(
+        let mut outcomes = clean_up_servers(
             self.backend,
-            &decided(&ServerRemovalDecision::CleanUpUnlessMemberAppears),
+            &servers_with(&ServerRemovalDecision::CleanUpUnlessMemberAppears),
             LeftoverMemberPolicy::RefuseIfRunningOrHasData,
         )
         .await;
-        let remains = decided(&ServerRemovalDecision::StopAndMoveDataAside);
-        if !votes {
-            left.extend(clean_up_servers(self.backend, &remains, LeftoverMemberPolicy::StopAndMoveDataAside).await);
-        } else if !remains.is_empty() {
-            match self.lock_and_recheck_members_are_removed(&remains).await {
-                Ok((turn, unlisted)) => {
-                    left.extend(
-                        clean_up_servers(self.backend, &unlisted, LeftoverMemberPolicy::StopAndMoveDataAside).await,
-                    );
-                    turn.release().await;
-                    let listed = remains.difference(&unlisted);
-                    left.extend(listed.map(|name| {
-                        (
-                            name.clone(),
-                            CleanupOutcome::Skipped(CleanupSkipReason::MemberAddedAgainByOtherRun),
-                        )
-                    }));
-                }
-                Err(why) => left.extend(
-                    remains
-                        .into_iter()
-                        .map(|name| (name, CleanupOutcome::Skipped(why.clone()))),
-                ),
+
+        let with_leftovers = servers_with(&ServerRemovalDecision::StopAndMoveDataAside);
+        if !may_have_voters {
+            outcomes.extend(
+                clean_up_servers(
+                    self.backend,
+                    &with_leftovers,
+                    LeftoverMemberPolicy::StopAndMoveDataAside,
+                )
+                .await,
+            );
+        } else if !with_leftovers.is_empty() {
+            outcomes.extend(self.stop_unlisted_members(&with_leftovers).await);
+        }
+
+        let mut removed_servers = self.parse_and_mark_other_cluster_servers(observations).removed_servers;
+        for name in servers_with(&ServerRemovalDecision::SkipUnreachable) {
+            if let Some(Err(reason)) = removed_servers.remove(&name) {
+                outcomes.push((name, CleanupOutcome::Unreachable(reason)));
             }
         }
-        let mut leaving = self.parse_and_mark_other_cluster_servers(observations).removed_servers;
-        for name in decided(&ServerRemovalDecision::SkipUnreachable) {
-            if let Some(Err(why)) = leaving.remove(&name) {
-                left.push((name, CleanupOutcome::Unreachable(why)));
-            }
+        outcomes
+    }
+
+    /// Cleans up servers with leftover members under the cluster's lock, unless those members are listed again.
+    async fn stop_unlisted_members(&self, servers: &BTreeSet<String>) -> Vec<(String, CleanupOutcome)> {
+        let skip = |name: &String, reason| (name.clone(), CleanupOutcome::Skipped(reason));
+        let (turn, unlisted) = match self.lock_and_recheck_members_are_removed(servers).await {
+            Ok(turn_and_servers) => turn_and_servers,
+            Err(reason) => return servers.iter().map(|name| skip(name, reason.clone())).collect(),
+        };
+        let mut outcomes = clean_up_servers(self.backend, &unlisted, LeftoverMemberPolicy::StopAndMoveDataAside).await;
+        turn.release().await;
+        for name in servers.difference(&unlisted) {
+            outcomes.push(skip(name, CleanupSkipReason::MemberAddedAgainByOtherRun));
         }
-        left
+        outcomes
     }
 
     /// Takes the cluster's lock, and reads the member list again. Returns the turn that holds the lock, and those of

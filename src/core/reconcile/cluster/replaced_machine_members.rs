@@ -22,20 +22,20 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         if self.change.k3s_servers_with_new_member_address.is_empty() {
             return Ok(());
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let stop_token = CancellationToken::new();
-        let deadline = began + self.lock_timeout;
+        let deadline = started_at + self.lock_timeout;
         let limits = DeadlineAndCancellation { deadline, stop_token };
         loop {
             let turn = ClusterChangeTurn::wait_and_take(self.session, deadline).await;
-            let mut turn = turn.map_err(|late| OldMemberRemovalError::Failed(late.to_string()))?;
+            let mut turn = turn.map_err(|timeout| OldMemberRemovalError::Failed(timeout.to_string()))?;
             let outcome = self.try_remove_replaced_machine_members(&mut turn, &limits).await;
             turn.release().await;
-            let may_pass = matches!(
+            let is_transient = matches!(
                 outcome,
                 Err(OldMemberRemovalError::NoQuorum | OldMemberRemovalError::TooFewHealthyVoters { .. })
             );
-            if !may_pass || began.elapsed() >= QUORUM_WAIT_TIMEOUT.min(self.lock_timeout) {
+            if !is_transient || started_at.elapsed() >= QUORUM_WAIT_TIMEOUT.min(self.lock_timeout) {
                 return outcome;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

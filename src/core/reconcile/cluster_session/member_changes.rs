@@ -36,19 +36,19 @@ impl MemberChangesOfRun {
         lock_ignoring_poison(&self.state)
             .created_or_updated_members
             .remove(member);
-        self.members_to_remove_permanently.send_modify(|all| {
-            all.insert(member.to_owned());
+        self.members_to_remove_permanently.send_modify(|names| {
+            names.insert(member.to_owned());
         });
     }
 
     /// Records that Terraform creates or updates a member in this run, which cancels its announced removal.
     pub fn announce_create_or_update(&self, member: &str) {
-        let mut facts = lock_ignoring_poison(&self.state);
-        facts.created_or_updated_members.insert(member.to_owned());
-        facts.member_list_before_teardown = None;
-        drop(facts);
-        self.members_to_remove_permanently.send_modify(|all| {
-            all.remove(member);
+        let mut state = lock_ignoring_poison(&self.state);
+        state.created_or_updated_members.insert(member.to_owned());
+        state.member_list_before_teardown = None;
+        drop(state);
+        self.members_to_remove_permanently.send_modify(|names| {
+            names.remove(member);
         });
     }
 
@@ -69,15 +69,15 @@ impl MemberChangesOfRun {
 
     /// Waits until the permanent removal of all these members has been announced.
     pub(crate) async fn wait_until_all_removals_announced(&self, members: &BTreeSet<String>) {
-        let mut leaving = self.members_to_remove_permanently.subscribe();
+        let mut receiver = self.members_to_remove_permanently.subscribe();
         // The sender is `self`, and lives as long as this.
-        let _ = leaving.wait_for(|all| all.is_superset(members)).await;
+        let _ = receiver.wait_for(|names| names.is_superset(members)).await;
     }
 
     /// Marks a member as being removed until the returned guard is dropped.
     pub(crate) fn mark_removal_in_progress(&self, member: &str) -> RemovalInProgressGuard<'_> {
-        self.removals_in_progress.send_modify(|all| {
-            all.insert(member.to_owned());
+        self.removals_in_progress.send_modify(|names| {
+            names.insert(member.to_owned());
         });
         RemovalInProgressGuard {
             member_changes: self,
@@ -87,13 +87,13 @@ impl MemberChangesOfRun {
 
     /// Waits until no removal of this member is in progress. Returns `true` if one was in progress.
     pub(crate) async fn wait_for_removal_to_end(&self, member: &str) -> bool {
-        let mut removing = self.removals_in_progress.subscribe();
-        let was = removing.borrow_and_update().contains(member);
-        if was {
+        let mut receiver = self.removals_in_progress.subscribe();
+        let was_in_progress = receiver.borrow_and_update().contains(member);
+        if was_in_progress {
             // The sender is `self`, and lives as long as this.
-            let _ = removing.wait_for(|all| !all.contains(member)).await;
+            let _ = receiver.wait_for(|names| !names.contains(member)).await;
         }
-        was
+        was_in_progress
     }
 
     /// Records that all members in `list` are removed in this run, so they are stopped without changes of the member
@@ -116,8 +116,8 @@ pub struct RemovalInProgressGuard<'a> {
 
 impl Drop for RemovalInProgressGuard<'_> {
     fn drop(&mut self) {
-        self.member_changes.removals_in_progress.send_modify(|all| {
-            all.remove(&self.member);
+        self.member_changes.removals_in_progress.send_modify(|names| {
+            names.remove(&self.member);
         });
     }
 }

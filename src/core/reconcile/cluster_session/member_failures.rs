@@ -29,14 +29,16 @@ impl MemberFailures {
             .get_or_insert_with(|| member.to_owned());
     }
 
-    /// Records that the call which reconciles `member` has ended. `is_up` is true if it succeeded.
-    pub(crate) fn record_reconcile_result(&self, member: &str, is_up: bool) {
-        let mut facts = lock_ignoring_poison(&self.state);
-        if is_up {
-            facts.failed_members.remove(member);
-            facts.slow_member_blocking_others.take_if(|overdue| overdue == member);
+    /// Records that the call which reconciles `member` has ended.
+    pub(crate) fn record_reconcile_result(&self, member: &str, succeeded: bool) {
+        let mut state = lock_ignoring_poison(&self.state);
+        if succeeded {
+            state.failed_members.remove(member);
+            state
+                .slow_member_blocking_others
+                .take_if(|slow_member| slow_member == member);
         } else {
-            facts.failed_members.insert(member.to_owned());
+            state.failed_members.insert(member.to_owned());
         }
     }
 

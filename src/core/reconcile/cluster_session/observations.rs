@@ -36,9 +36,9 @@ struct ClusterObservationsOfRunState {
 impl ClusterObservationsOfRun {
     /// Forgets all observations, except that the cluster is bootstrapped, which never changes back.
     pub(super) fn clear_except_bootstrapped(&self) {
-        let mut facts = lock_ignoring_poison(&self.state);
-        *facts = ClusterObservationsOfRunState {
-            is_bootstrapped: facts.is_bootstrapped.filter(|bootstrapped| *bootstrapped),
+        let mut state = lock_ignoring_poison(&self.state);
+        *state = ClusterObservationsOfRunState {
+            is_bootstrapped: state.is_bootstrapped.filter(|bootstrapped| *bootstrapped),
             ..ClusterObservationsOfRunState::default()
         };
     }
@@ -64,8 +64,8 @@ impl ClusterObservationsOfRun {
         lock_ignoring_poison(&self.state).is_bootstrapped
     }
 
-    pub fn record_unavailable_servers(&self, absent: UnavailableServers) {
-        lock_ignoring_poison(&self.state).unavailable_servers = Some(absent);
+    pub fn record_unavailable_servers(&self, servers: UnavailableServers) {
+        lock_ignoring_poison(&self.state).unavailable_servers = Some(servers);
     }
 
     /// Returns the servers that this run's refresh found without data, unreachable or down, or `None` if this process
@@ -85,9 +85,10 @@ impl ClusterObservationsOfRun {
         positions.values().copied().collect()
     }
 
-    pub(crate) fn record_data_comparison(&self, disagreement: Option<DataDivergence>) {
-        let mut facts = lock_ignoring_poison(&self.state);
-        (facts.has_compared_voter_data, facts.data_divergence) = (true, disagreement);
+    pub(crate) fn record_data_comparison(&self, divergence: Option<DataDivergence>) {
+        let mut state = lock_ignoring_poison(&self.state);
+        state.has_compared_voter_data = true;
+        state.data_divergence = divergence;
     }
 
     /// Whether this run has compared the members' data, or has tried to.
@@ -99,8 +100,8 @@ impl ClusterObservationsOfRun {
         lock_ignoring_poison(&self.state).data_divergence.clone()
     }
 
-    pub fn record_tokens_and_cas(&self, shown: BTreeMap<String, ServerTokenAndCas>) {
-        lock_ignoring_poison(&self.state).tokens_and_cas_by_server = shown;
+    pub fn record_tokens_and_cas(&self, by_server: BTreeMap<String, ServerTokenAndCas>) {
+        lock_ignoring_poison(&self.state).tokens_and_cas_by_server = by_server;
     }
 
     /// The token and the trusted CAs of each server that this run's refresh has reached, by server name.
@@ -120,8 +121,8 @@ impl ClusterObservationsOfRun {
             .clone()
     }
 
-    pub fn record_all_data_lost(&self, gone: bool) {
-        lock_ignoring_poison(&self.state).bootstrapped_cluster_lost_all_data = gone;
+    pub fn record_all_data_lost(&self, is_lost: bool) {
+        lock_ignoring_poison(&self.state).bootstrapped_cluster_lost_all_data = is_lost;
     }
 
     /// Whether this run's refresh reached all servers of a bootstrapped cluster, and found data on none of them.

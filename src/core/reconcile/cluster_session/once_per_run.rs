@@ -27,19 +27,19 @@ impl OncePerRunTracker {
     /// Records that a member's change was refused because other members were missing. Returns the first member of the
     /// cluster that was refused for this reason, unless that is this member.
     pub fn record_refusal_and_get_earlier_member(&self, member: &str) -> Option<String> {
-        let mut facts = lock_ignoring_poison(&self.state);
-        let first = facts
+        let mut state = lock_ignoring_poison(&self.state);
+        let first = state
             .first_member_refused_for_down_peers
             .get_or_insert_with(|| member.to_owned());
         (first != member).then(|| first.clone())
     }
 
-    /// Returns `true` for the first call in a run with the key `what`, and `false` after that, so that a message about
+    /// Returns `true` for the first call in a run with this `key`, and `false` after that, so that a message about
     /// the cluster is reported only once.
-    pub fn mark_reported_if_first_in_run(&self, what: &str) -> bool {
+    pub fn mark_reported_if_first_in_run(&self, key: &str) -> bool {
         lock_ignoring_poison(&self.state)
             .reported_message_keys
-            .insert(what.to_owned())
+            .insert(key.to_owned())
     }
 
     /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if

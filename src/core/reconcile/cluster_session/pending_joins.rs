@@ -18,12 +18,12 @@ impl PendingJoins {
 
     /// Marks a member as joining until the returned guard is dropped.
     pub(crate) fn mark_member_as_joining(self: &Arc<Self>, member: &str) -> PendingJoinGuard {
-        let joining = PendingJoinGuard {
+        let guard = PendingJoinGuard {
             joins: Arc::clone(self),
             member: member.to_owned(),
         };
-        joining.set_waiting_for_restarts(false);
-        joining
+        guard.resume();
+        guard
     }
 }
 
@@ -34,19 +34,19 @@ pub struct PendingJoinGuard {
 }
 
 impl PendingJoinGuard {
-    /// Sets whether this join is blocked by pending restarts. A blocked join does not count as in progress, so that no
-    /// restart waits for it in turn.
-    pub(crate) fn set_waiting_for_restarts(&self, is_held_up: bool) {
-        let mut under_way = lock_ignoring_poison(&self.joins.joins_not_waiting_for_restarts);
-        match is_held_up {
-            true => under_way.remove(&self.member),
-            false => under_way.insert(self.member.clone()),
-        };
+    /// Counts this join as in progress, so that restarts may wait for it.
+    pub(crate) fn resume(&self) {
+        lock_ignoring_poison(&self.joins.joins_not_waiting_for_restarts).insert(self.member.clone());
+    }
+
+    /// Stops counting this join as in progress. While it waits for restarts, no restart may wait for it in turn.
+    pub(crate) fn suspend(&self) {
+        lock_ignoring_poison(&self.joins.joins_not_waiting_for_restarts).remove(&self.member);
     }
 }
 
 impl Drop for PendingJoinGuard {
     fn drop(&mut self) {
-        self.set_waiting_for_restarts(true);
+        self.suspend();
     }
 }

@@ -33,8 +33,8 @@ impl PendingRestarts {
 
     /// Whether some members are waiting for a restart, and `member` is not one of them.
     pub(crate) fn only_other_members_await_restart(&self, member: &str) -> bool {
-        let facts = lock_ignoring_poison(&self.state);
-        !facts.members_awaiting_restart.is_empty() && !facts.members_awaiting_restart.contains(member)
+        let state = lock_ignoring_poison(&self.state);
+        !state.members_awaiting_restart.is_empty() && !state.members_awaiting_restart.contains(member)
     }
 
     /// Marks a member as waiting for a restart until the returned guard is dropped.
@@ -69,16 +69,16 @@ pub struct BinaryFetchGuard {
 impl BinaryFetchGuard {
     /// Marks the transfer of the binary as finished. If `failed` is true, no further member is restarted in this run.
     pub fn finish(&self, failed: bool) {
-        let mut facts = lock_ignoring_poison(&self.restarts.state);
-        facts.members_fetching_binary.remove(&self.member);
+        let mut state = lock_ignoring_poison(&self.restarts.state);
+        state.members_fetching_binary.remove(&self.member);
         if failed {
-            facts.member_whose_restart_failed = Some(self.member.clone());
+            state.member_whose_restart_failed = Some(self.member.clone());
         }
     }
 
     pub fn others_are_fetching_binaries(&self) -> bool {
-        let facts = lock_ignoring_poison(&self.restarts.state);
-        facts.members_fetching_binary.iter().any(|other| *other != self.member)
+        let state = lock_ignoring_poison(&self.restarts.state);
+        state.members_fetching_binary.iter().any(|other| *other != self.member)
     }
 }
 
@@ -98,19 +98,22 @@ impl PendingRestartGuard {
     /// Whether other members are waiting for a restart too. Members that yield don't count, or else the old and the new
     /// leader would wait for each other after an election.
     pub(crate) fn others_await_restart(&self) -> bool {
-        let facts = lock_ignoring_poison(&self.restarts.state);
-        let mut others = facts
+        let state = lock_ignoring_poison(&self.restarts.state);
+        let mut others = state
             .members_awaiting_restart
-            .difference(&facts.members_letting_others_go_first);
+            .difference(&state.members_letting_others_go_first);
         others.any(|other| *other != self.member)
     }
 
-    pub(crate) fn set_lets_others_restart_first(&self, yields: bool) {
-        let mut facts = lock_ignoring_poison(&self.restarts.state);
-        match yields {
-            true => facts.members_letting_others_go_first.insert(self.member.clone()),
-            false => facts.members_letting_others_go_first.remove(&self.member),
-        };
+    /// Lets the other waiting members restart first.
+    pub(crate) fn start_yielding(&self) {
+        let mut state = lock_ignoring_poison(&self.restarts.state);
+        state.members_letting_others_go_first.insert(self.member.clone());
+    }
+
+    pub(crate) fn stop_yielding(&self) {
+        let mut state = lock_ignoring_poison(&self.restarts.state);
+        state.members_letting_others_go_first.remove(&self.member);
     }
 
     /// The member that did not come back from its restart in this run, if there is one.
@@ -128,7 +131,7 @@ impl PendingRestartGuard {
 
 impl Drop for PendingRestartGuard {
     fn drop(&mut self) {
-        self.set_lets_others_restart_first(false);
+        self.stop_yielding();
         lock_ignoring_poison(&self.restarts.state)
             .members_awaiting_restart
             .remove(&self.member);

@@ -64,8 +64,11 @@ impl SharedPlanInfo {
 
     /// Records that a plan in this process destroys the cluster, unless another plan has recorded that it is kept.
     pub fn record_plan_destroys_cluster(&self) {
-        self.plan_keeps_cluster
-            .send_if_modified(|stays| stays.is_none() && stays.replace(false).is_none());
+        self.plan_keeps_cluster.send_if_modified(|keeps_cluster| {
+            let is_first_plan = keeps_cluster.is_none();
+            keeps_cluster.get_or_insert(false);
+            is_first_plan
+        });
     }
 
     /// Whether a plan in this process keeps the cluster. It is `false` if the plan destroys the cluster, or if another
@@ -90,13 +93,13 @@ impl SharedPlanInfo {
     /// `terraform destroy` plans in a process that refreshes nothing, so such a process does not wait. But if
     /// `skips_refresh` is true, the whole run skips the refresh, and may also be an apply.
     pub async fn await_planned_cluster_outcome(&self, skips_refresh: bool) -> PlannedClusterOutcome {
-        let mut stays = self.plan_keeps_cluster.subscribe();
+        let mut keeps_cluster = self.plan_keeps_cluster.subscribe();
         let may_stay = lock_ignoring_poison(&self.state).has_refreshed_members || skips_refresh;
         if may_stay {
-            let _ = tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, stays.wait_for(Option::is_some)).await;
+            let _ = tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, keeps_cluster.wait_for(Option::is_some)).await;
         }
-        let stays = *stays.borrow_and_update();
-        match stays {
+        let keeps_cluster = *keeps_cluster.borrow_and_update();
+        match keeps_cluster {
             Some(true) => PlannedClusterOutcome::Stays,
             None if may_stay => PlannedClusterOutcome::Unknown,
             Some(false) | None => PlannedClusterOutcome::MayBeDestroyed,
@@ -106,10 +109,10 @@ impl SharedPlanInfo {
     /// Waits briefly for Terraform to plan the cluster. Terraform may never do so in this process, so after one timeout
     /// later calls return at once.
     pub async fn wait_for_cluster_plan(&self) {
-        let mut stays = self.plan_keeps_cluster.subscribe();
+        let mut keeps_cluster = self.plan_keeps_cluster.subscribe();
         let has_waited = lock_ignoring_poison(&self.state).wait_for_cluster_plan_timed_out;
         if !has_waited
-            && tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, stays.wait_for(Option::is_some))
+            && tokio::time::timeout(CLUSTER_PLAN_WAIT_TIMEOUT, keeps_cluster.wait_for(Option::is_some))
                 .await
                 .is_err()
         {
@@ -117,30 +120,30 @@ impl SharedPlanInfo {
         }
     }
 
-    /// Records that a plan in this process deletes (if `goes` is true) or creates a Terraform object for a role, a user
-    /// or the access control. Returns `true` if both a create and a delete are planned for it.
-    pub fn record_rbac_plan_and_detect_recreate(&self, thing: &str, goes: bool) -> bool {
-        let mut facts = lock_ignoring_poison(&self.state);
-        facts.planned_rbac_creates_and_deletes[usize::from(goes)].insert(thing.to_owned());
-        facts
+    /// Records that a plan in this process deletes (if `is_delete` is true) or creates a Terraform object for a role, a
+    /// user or the access control. Returns `true` if both a create and a delete are planned for it.
+    pub fn record_rbac_plan_and_detect_recreate(&self, name: &str, is_delete: bool) -> bool {
+        let mut state = lock_ignoring_poison(&self.state);
+        state.planned_rbac_creates_and_deletes[usize::from(is_delete)].insert(name.to_owned());
+        state
             .planned_rbac_creates_and_deletes
             .iter()
-            .all(|planned| planned.contains(thing))
+            .all(|planned| planned.contains(name))
     }
 
     /// Records that a block in this plan creates or keeps the named key, user or role. Returns `false` if another block
     /// has declared it already.
-    pub fn try_declare_key_user_or_role(&self, thing: &str) -> bool {
+    pub fn try_declare_key_user_or_role(&self, name: &str) -> bool {
         lock_ignoring_poison(&self.state)
             .declared_keys_users_and_roles
-            .insert(thing.to_owned())
+            .insert(name.to_owned())
     }
 
     /// Records that a block in this plan manages a prefix of keys. Returns another block's prefix that overlaps it.
     pub fn declare_prefix(&self, prefix: &str) -> Option<String> {
-        let declared = &mut lock_ignoring_poison(&self.state).declared_prefixes;
-        let overlapping = declared.iter().find(|other| overlap(prefix, other)).cloned();
-        declared.push(prefix.to_owned());
+        let prefixes = &mut lock_ignoring_poison(&self.state).declared_prefixes;
+        let overlapping = prefixes.iter().find(|other| overlap(prefix, other)).cloned();
+        prefixes.push(prefix.to_owned());
         overlapping
     }
 
@@ -149,14 +152,14 @@ impl SharedPlanInfo {
     pub fn record_k3s_options_and_get_other_servers(
         &self,
         server: &str,
-        own: &ClusterWideOptions,
+        options: &ClusterWideOptions,
     ) -> BTreeMap<String, ClusterWideOptions> {
-        let mut facts = lock_ignoring_poison(&self.state);
-        let mut others = facts.k3s_cluster_wide_options_by_server.clone();
+        let mut state = lock_ignoring_poison(&self.state);
+        let mut others = state.k3s_cluster_wide_options_by_server.clone();
         others.remove(server);
-        facts
+        state
             .k3s_cluster_wide_options_by_server
-            .insert(server.to_owned(), own.clone());
+            .insert(server.to_owned(), options.clone());
         others
     }
 

@@ -47,28 +47,28 @@ pub async fn defragment<B: Backend>(
     servers: &BTreeSet<String>,
     limits: &DeadlineAndCancellation,
 ) -> Result<Vec<u64>, MaintenanceError<B::Error>> {
-    let mut done = BTreeSet::new();
-    let mut moved = false;
-    let mut freed = Vec::new();
+    let mut done_ids = BTreeSet::new();
+    let mut leader_move_was_tried = false;
+    let mut freed_bytes = Vec::new();
     loop {
         let (turn, survey) = lock_cluster_and_survey_members(backend, session, None, limits).await?;
         let (mut members, leader) = backend.members_and_leader_id(&survey);
         let list = backend.member_list(&survey);
-        let mut next = maintenance::next_defragment_step(&members, leader, servers, &done, moved);
-        if let DefragmentStep::MoveLeader(id) | DefragmentStep::Defragment(id) = next
-            && let Some((pair, member)) = list
-                .pair_bridged_by(Some(id))
-                .zip(members.iter().find(|member| member.id == id))
+        let mut step = maintenance::next_defragment_step(&members, leader, servers, &done_ids, leader_move_was_tried);
+        if let DefragmentStep::MoveLeader(id) | DefragmentStep::Defragment(id) = step
+            && let Some(pair) = list.pair_bridged_by(Some(id))
+            && let Some(member) = members.iter().find(|member| member.id == id)
         {
-            next = DefragmentStep::Refuse(maintenance::DefragmentRefusal::BridgesCut(member.name.clone(), pair));
+            step = DefragmentStep::Refuse(maintenance::DefragmentRefusal::BridgesCut(member.name.clone(), pair));
         }
-        let outcome = match &next {
+
+        let outcome = match &step {
             DefragmentStep::Done => Ok(()),
-            DefragmentStep::Refuse(why) => Err(MaintenanceError::DefragmentRefused(why.clone())),
+            DefragmentStep::Refuse(refusal) => Err(MaintenanceError::DefragmentRefused(refusal.clone())),
             DefragmentStep::MoveLeader(_) => {
-                moved = true;
-                let connected = list.best_connected_followers();
-                members.retain(|member| connected.contains(&member.id));
+                leader_move_was_tried = true;
+                let candidates = list.best_connected_followers();
+                members.retain(|member| candidates.contains(&member.id));
                 if let Ok(Some(id)) =
                     maintenance::choose_next_leader(&members, leader, None, &backend.leader_preference())
                 {
@@ -77,32 +77,40 @@ pub async fn defragment<B: Backend>(
                 Ok(())
             }
             DefragmentStep::Defragment(id) => {
-                done.insert(*id);
-                match backend.server_name_db_usage_and_free_bytes(&survey, *id).await {
-                    Some((server, in_use, free_bytes))
-                        if free_bytes < maintenance::free_bytes_to_defragment(in_use) =>
-                    {
-                        let needed_bytes = maintenance::free_bytes_to_defragment(in_use);
-                        Err(MaintenanceError::NotEnoughFreeSpace {
-                            server,
-                            free_bytes,
-                            needed_bytes,
-                        })
-                    }
-                    _ => {
-                        let bytes = backend.defragment(&survey, *id).await;
-                        bytes
-                            .map(|bytes| freed.push(bytes))
-                            .map_err(MaintenanceError::StepFailed)
-                    }
-                }
+                done_ids.insert(*id);
+                defragment_member(backend, &survey, *id)
+                    .await
+                    .map(|bytes| freed_bytes.push(bytes))
             }
         };
+
         // Other calls may have the turn between two members.
         turn.release().await;
         outcome?;
-        if next == DefragmentStep::Done {
-            return Ok(freed);
+        if step == DefragmentStep::Done {
+            return Ok(freed_bytes);
         }
     }
+}
+
+/// Defragments one member, unless its disk is known to be too full for that. Returns the bytes that were freed.
+async fn defragment_member<B: Backend>(
+    backend: &B,
+    survey: &B::MemberSurvey,
+    id: u64,
+) -> Result<u64, MaintenanceError<B::Error>> {
+    if let Some((server, used_bytes, free_bytes)) = backend.server_name_db_usage_and_free_bytes(survey, id).await {
+        let needed_bytes = maintenance::free_bytes_to_defragment(used_bytes);
+        if free_bytes < needed_bytes {
+            return Err(MaintenanceError::NotEnoughFreeSpace {
+                server,
+                free_bytes,
+                needed_bytes,
+            });
+        }
+    }
+    backend
+        .defragment(survey, id)
+        .await
+        .map_err(MaintenanceError::StepFailed)
 }

@@ -48,9 +48,9 @@ pub trait Backend: ClusterServerScripts {
         Ok(())
     }
     /// Reports that the member on `server` is healthy again, and how long its restart took.
-    fn report_restarted(&self, server: &str, after: Duration);
+    fn report_restarted(&self, server: &str, duration: Duration);
     /// Builds the error for a restarted member that did not become healthy before the deadline.
-    fn restart_timeout_error(&self, server: &str, last: Self::NotReadyReason) -> Self::Error;
+    fn restart_timeout_error(&self, server: &str, reason: Self::NotReadyReason) -> Self::Error;
 }
 
 /// Restarts the members of these servers one at a time, the leader last. If one does not come back, no other one is
@@ -65,7 +65,9 @@ pub async fn rolling_restart<B: Backend>(
     limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
     while let Some(server) = next_server_to_restart(backend, &servers).await? {
-        if restart_member_unless_new_leader(backend, session, &server, servers.len() > 1, limits).await? {
+        let others_await_restart = servers.len() > 1;
+        let outcome = restart_member_unless_new_leader(backend, session, &server, others_await_restart, limits).await?;
+        if outcome == RestartOutcome::Restarted {
             servers.remove(&server);
         }
     }
@@ -84,22 +86,28 @@ async fn next_server_to_restart<B: Backend>(
         .await
         .map_err(MaintenanceError::StepFailed)?;
     let list = backend.member_list(&survey.ok_or(MaintenanceError::NoQuorum)?);
-    let leader = list.entries.iter().find(|one| Some(one.id) == list.leader_id);
-    let leader = leader.and_then(|one| one.server.as_ref());
+    let leader = list.entries.iter().find(|entry| Some(entry.id) == list.leader_id);
+    let leader = leader.and_then(|entry| entry.server.as_ref());
     Ok(servers.iter().find(|server| Some(*server) != leader).cloned())
 }
 
-/// Restarts the member on `server` as soon as the cluster allows it, and returns `true`. Returns `false` without a
-/// restart if the member has just become the leader, so that the other members restart first.
+#[derive(PartialEq, Eq)]
+enum RestartOutcome {
+    Restarted,
+    /// The member has just become the leader, so the other members restart first.
+    Postponed,
+}
+
+/// Restarts the member on `server` as soon as the cluster allows it.
 async fn restart_member_unless_new_leader<B: Backend>(
     backend: &B,
     session: &ClusterSession,
     server: &str,
     others_await_restart: bool,
     limits: &DeadlineAndCancellation,
-) -> Result<bool, MaintenanceError<B::Error>> {
-    let wait = limits.deadline.min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
-    let mut waited = StaleConnectionCloseTimer::start();
+) -> Result<RestartOutcome, MaintenanceError<B::Error>> {
+    let retry_deadline = limits.deadline.min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
+    let mut stale_timer = StaleConnectionCloseTimer::start();
     let mut memory = MemberRunMemory {
         others_await_restart,
         ..MemberRunMemory::default()
@@ -107,36 +115,41 @@ async fn restart_member_unless_new_leader<B: Backend>(
     loop {
         let (turn, survey) = lock_cluster_and_survey_members(backend, session, Some(server), limits).await?;
         let list = backend.member_list(&survey);
-        let refused = |refusal| MaintenanceError::RestartRefused {
+        let to_error = |refusal| MaintenanceError::RestartRefused {
             server: server.to_owned(),
             refusal,
             unhealthy_servers: list.unhealthy_servers(),
         };
-        let outcome = match decide_restart_step(&list, backend.server_count(), &mut memory) {
+
+        // `None` means that the step has to be decided again.
+        let attempt = match decide_restart_step(&list, backend.server_count(), &mut memory) {
             Step::InstallAndStart(StartMode::Restart) => {
                 match compare_voter_data_once_per_run(backend, session, &survey).await {
                     VoterDataComparison::Same => restart_and_wait_until_healthy(backend, server, &survey, limits)
                         .await
-                        .map(|()| Some(true)),
-                    VoterDataComparison::Different(found) => Err(refused(MemberRefusal::VotersDataDiffers(found))),
+                        .map(|()| Some(RestartOutcome::Restarted)),
+                    VoterDataComparison::Different(divergence) => {
+                        Err(to_error(MemberRefusal::VotersDataDiffers(divergence)))
+                    }
                     VoterDataComparison::TookTooLongForMemberSurvey => Ok(None),
                 }
             }
-            Step::LetOthersRestartFirst => Ok(Some(false)),
+            Step::LetOthersRestartFirst => Ok(Some(RestartOutcome::Postponed)),
             Step::MoveLeader => {
                 memory.leader_move_attempts += 1;
                 backend.move_leader_away_from_own_member(&survey).await;
                 Ok(None)
             }
-            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < wait => Ok(None),
-            Step::Refuse(refusal) => Err(refused(refusal)),
+            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < retry_deadline => Ok(None),
+            Step::Refuse(refusal) => Err(to_error(refusal)),
             _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
         turn.release().await;
-        if let Some(restarted) = outcome? {
-            return Ok(restarted);
+        if let Some(outcome) = attempt? {
+            return Ok(outcome);
         }
-        waited
+
+        stale_timer
             .close_stale_connections_if_due(backend.close_stale_connections(None))
             .await;
         limits.sleep_unless_interrupted(RETRY_INTERVAL).await?;
@@ -144,15 +157,15 @@ async fn restart_member_unless_new_leader<B: Backend>(
 }
 
 /// Decides the next step for a member that is to be restarted although its files are up to date.
-fn decide_restart_step(list: &MemberList, servers: usize, memory: &mut MemberRunMemory) -> Step {
+fn decide_restart_step(list: &MemberList, server_count: usize, memory: &mut MemberRunMemory) -> Step {
     // A member that does not respond is assumed to run the version of the others.
-    let minor = list.own_entry().and_then(|own| own.minor_version);
+    let minor = list.own_entry().and_then(|entry| entry.minor_version);
     let desired = DesiredMember {
         minor_version: minor
             .unwrap_or_else(|| list.other_members_minor_version_range().map_or(0, |(_, newest)| newest)),
         prior_and_planned_cluster_size: PriorAndPlannedClusterSize {
-            prior_servers: servers,
-            planned_servers: servers,
+            prior_servers: server_count,
+            planned_servers: server_count,
         },
         ..DesiredMember::default()
     };
@@ -175,32 +188,33 @@ async fn restart_and_wait_until_healthy<B: Backend>(
     survey: &B::MemberSurvey,
     limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
-    let began = Instant::now();
-    let mut waited = StaleConnectionCloseTimer::start();
+    let started_at = Instant::now();
+    let mut stale_timer = StaleConnectionCloseTimer::start();
     backend
         .restart(server, survey)
         .await
         .map_err(MaintenanceError::StepFailed)?;
-    let mut dialed = Instant::now();
-    while let Err(last) = backend.check_ready_after_restart(server, survey).await {
-        let is_over = limits.time_remaining().is_zero();
-        if is_over || dialed.elapsed() >= PEER_PORT_CHECK_INTERVAL {
+
+    let mut last_port_check = Instant::now();
+    while let Err(reason) = backend.check_ready_after_restart(server, survey).await {
+        let has_timed_out = limits.time_remaining().is_zero();
+        if has_timed_out || last_port_check.elapsed() >= PEER_PORT_CHECK_INTERVAL {
             backend
                 .check_peer_ports(server, survey)
                 .await
                 .map_err(MaintenanceError::StepFailed)?;
-            dialed = Instant::now();
+            last_port_check = Instant::now();
         }
-        if is_over {
+        if has_timed_out {
             return Err(MaintenanceError::StepFailed(
-                backend.restart_timeout_error(server, last),
+                backend.restart_timeout_error(server, reason),
             ));
         }
-        waited
+        stale_timer
             .close_stale_connections_if_due(backend.close_stale_connections(None))
             .await;
         limits.sleep_unless_interrupted(HEALTH_POLL_INTERVAL).await?;
     }
-    backend.report_restarted(server, began.elapsed());
+    backend.report_restarted(server, started_at.elapsed());
     Ok(())
 }

@@ -37,15 +37,15 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
     fn to_observed_member(&self, observation: &Self::ServerObservation) -> ObservedMember;
     /// Returns the Terraform object that owns the member according to its server, if any.
     fn owning_terraform_object(&self, observation: &Self::ServerObservation) -> Option<TerraformObjectId>;
-    /// Records on the member's server that the Terraform object being created or updated owns the member. `now` is the
-    /// current owner. Returns `true` if the member had another owner, or none.
-    async fn record_owner_on_server(&self, now: Option<&TerraformObjectId>) -> Result<bool, Self::Error>;
+    /// Records on the member's server that the Terraform object being created or updated owns the member.
+    /// Returns `true` if the member had another owner, or none.
+    async fn record_owner_on_server(&self, current_owner: Option<&TerraformObjectId>) -> Result<bool, Self::Error>;
     /// Records the member's owner in the cluster too, for times when the member's server is unreachable. This has no
     /// effect without a quorum.
     async fn record_owner_in_etcd(&self, status: Option<&Self::MemberStatus>);
     /// Gives the member back to the Terraform object that owned it earlier, since Terraform keeps that object if a
     /// create fails.
-    async fn restore_previous_owner_on_server(&self, before: Option<&TerraformObjectId>);
+    async fn restore_previous_owner_on_server(&self, previous_owner: Option<&TerraformObjectId>);
     /// Whether `error` means that Terraform interrupted a step and that the member was left running.
     fn is_interrupt_with_member_running(&self, error: &Self::Error) -> bool;
 
@@ -64,12 +64,12 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
     /// Builds the error for a server that still differs from the desired state after its files were written several
     /// times.
     fn persistent_drift_error(&self, observation: &Self::ServerObservation) -> Self::Error;
-    /// Writes all of the member's files, and starts the member as `start` specifies. Returns the new observation of the
+    /// Writes all of the member's files, and starts the member as `mode` specifies. Returns the new observation of the
     /// server.
     async fn install_and_start(
         &self,
         observation: &Self::ServerObservation,
-        start: StartMode,
+        mode: StartMode,
         survey: Option<&Self::MemberSurvey>,
     ) -> Result<Self::ServerObservation, Self::Error>;
     /// Whether another listed member reports a member list that differs from the survey's. The loop calls this only
@@ -83,11 +83,11 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
     /// Requests the promotion of a learner, and retries until the member list shows it as a voter.
     async fn promote_to_voter(&self, survey: &Self::MemberSurvey, id: u64) -> Result<(), Self::Error>;
 
-    /// Queries the member's own status. The inner error says why the member is not ready. If `caught_up` is true, a
+    /// Queries the member's own status. The inner error says why the member is not ready. If `must_catch_up` is true, a
     /// voter is ready only once it has applied everything that the cluster has committed.
     async fn query_status(
         &self,
-        caught_up: bool,
+        must_catch_up: bool,
     ) -> Result<Result<Self::MemberStatus, Self::NotReadyReason>, Self::Error>;
     /// Extracts from the member's status what the decision code needs: whether the member is a voter or a learner.
     fn reported_role(&self, status: &Self::MemberStatus) -> ReportedRole;
@@ -107,15 +107,15 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
     /// Builds the error for a member whose process exited while the loop was waiting for it.
     async fn process_exited_error(&self) -> Self::Error;
     /// Builds the error for a member that did not respond within the time `waited`.
-    async fn no_response_error(&self, waited: Duration, last: Self::NotReadyReason) -> Self::Error;
+    async fn no_response_error(&self, waited: Duration, reason: Self::NotReadyReason) -> Self::Error;
 
-    /// Checks whether each member in `scope`, and this member, reaches all the others. `last` has the connections that
-    /// the previous check found missing.
+    /// Checks whether each member in `scope`, and this member, reaches all the others. `missing` has the connections
+    /// that the previous check found missing.
     async fn check_peer_connections(
         &self,
         scope: Option<&BTreeSet<String>>,
-        last: Option<Self::MissingConnections>,
+        missing: Option<Self::MissingConnections>,
     ) -> Result<PeerConnectivity<Self::PeerConnectionVerification, Self::MissingConnections>, Self::Error>;
     /// Builds the error for members that did not connect to each other within the time `waited`.
-    async fn peers_not_connected_error(&self, waited: Duration, last: Self::MissingConnections) -> Self::Error;
+    async fn peers_not_connected_error(&self, waited: Duration, missing: Self::MissingConnections) -> Self::Error;
 }

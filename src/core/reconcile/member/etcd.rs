@@ -35,9 +35,9 @@ pub trait Backend: super::Backend {
     /// Returns the minor version of etcd that the member runs, or ran last. Implementations must find it even if the
     /// member does not respond.
     async fn current_minor_version(&self, observation: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
-    /// Queries the versions of all members. For a downgrade, `from` is the minor version that this member is downgraded
-    /// from.
-    async fn query_member_versions(&self, from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
+    /// Queries the versions of all members. For a downgrade, `downgrade_from` is the minor version that this member is
+    /// downgraded from.
+    async fn query_member_versions(&self, downgrade_from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
     /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
     /// in progress.
     async fn begin_or_cancel_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
@@ -130,6 +130,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
         run.run_memory.restart_must_precede_joins = observed.adoption_stage.is_some();
         run.run_memory.servers_refusing_connections.clear();
         run.query_versions_if_minor_changes().await?;
+
         let step = next_step(&observed, &run.run_memory, &run.desired.member);
         run.record_peers_refusing_joining_server(&step).await;
         if !run.run_memory.servers_refusing_connections.is_empty()
@@ -164,26 +165,8 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
                 run.server_observation = backend.observe_server().await?;
                 run.run_memory.observed_cluster = None;
             }
-            Operation::AdoptFromForeignService => {
-                run.mark_restarted_unless_other_failed()?;
-                run.log("restarting under the provider's service");
-                let survey = run.consume_member_survey();
-                run.server_observation = backend
-                    .adopt_from_foreign_service(&run.server_observation, survey.as_ref())
-                    .await?;
-                (
-                    run.run_memory.reported_role,
-                    run.run_memory.started_for_adoption_with_old_url,
-                ) = (None, true);
-            }
-            Operation::RevertAdoption => {
-                let went_back = backend.revert_adoption(&run.server_observation).await?;
-                if run.run_memory.started_for_adoption_with_old_url {
-                    return Err(went_back.into());
-                }
-                run.server_observation = backend.observe_server().await?;
-                run.run_memory.observed_cluster = None;
-            }
+            Operation::AdoptFromForeignService => run.adopt().await?,
+            Operation::RevertAdoption => run.revert_adoption().await?,
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
                 run.consume_member_survey();
                 backend
@@ -209,22 +192,11 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
             }
             Operation::RemoveOldPeerUrls => {
                 if let Some(survey) = run.consume_member_survey() {
-                    run.verify_peer_connections(false).await?;
+                    run.verify_peer_connections::<EtcdMemberLogic>().await?;
                     backend.remove_old_peer_urls(&survey).await?;
                 }
             }
-            Operation::CountStartedInitialMembers => {
-                let started = backend.count_started_initial_members().await;
-                run.run_memory.initial_members_started = Some(started);
-                // A member that came back may be in a cluster that has few of its initial members left.
-                if started < quorum(run.desired.member.initial_member_count)
-                    && let Ok(status) = backend
-                        .query_status(run.run_memory.accepted_data_from_other_machine)
-                        .await?
-                {
-                    run.record_status_and_check_identity(status).await;
-                }
-            }
+            Operation::CountStartedInitialMembers => run.count_started_initial_members().await?,
         }
         Ok(())
     }
@@ -235,8 +207,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// so that the download happens before the member takes its turn.
     async fn fetch_binary_and_get_observed_member(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {
         let mut observed = self.backend.to_observed_member(&self.server_observation);
-        let restarts = observed.restart_needed && observed.service_state == MemberServiceState::Running;
-        if restarts || observed.adoption_stage == Some(AdoptionStage::ForeignServiceRunning) {
+        let needs_restart = observed.restart_needed && observed.service_state == MemberServiceState::Running;
+        if needs_restart || observed.adoption_stage == Some(AdoptionStage::ForeignServiceRunning) {
             self.announce_pending_restart();
             if let Some(observation) = self.backend.fetch_binary_if_missing(&self.server_observation).await? {
                 self.server_observation = observation;
@@ -246,15 +218,17 @@ impl<B: Backend> MemberReconciler<'_, B> {
             self.run_memory.minor_version_before_change = None;
             return Ok(observed);
         }
+
         // A member that is adopted keeps its minor version.
         if observed.adoption_stage.is_some() {
             self.run_memory.log_is_unreadable_by_desired_version = Some(false);
         } else if self.run_memory.log_is_unreadable_by_desired_version.is_none() {
-            let desired = self.desired.member.minor_version;
-            let present = self.backend.current_minor_version(&self.server_observation).await?;
+            let desired_minor = self.desired.member.minor_version;
+            let current_minor = self.backend.current_minor_version(&self.server_observation).await?;
             // A member that has just been started may have no process yet.
-            let present = present.or(self.run_memory.minor_version_before_change);
-            self.run_memory.minor_version_before_change = present.filter(|present| present.abs_diff(desired) == 1);
+            let current_minor = current_minor.or(self.run_memory.minor_version_before_change);
+            self.run_memory.minor_version_before_change =
+                current_minor.filter(|current_minor| current_minor.abs_diff(desired_minor) == 1);
             self.run_memory.log_is_unreadable_by_desired_version = Some(
                 self.backend
                     .log_is_unreadable_by_desired_version(&self.server_observation)
@@ -286,13 +260,12 @@ impl<B: Backend> MemberReconciler<'_, B> {
     async fn query_versions_if_minor_changes(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let is_due = self.run_memory.observed_cluster.is_some()
             || self.backend.to_observed_member(&self.server_observation).service_state != MemberServiceState::Running;
-        self.run_memory.reported_versions = match self.run_memory.minor_version_before_change.filter(|_| is_due) {
-            Some(from) => Some(
-                self.backend
-                    .query_member_versions((from > self.desired.member.minor_version).then_some(from))
-                    .await?,
-            ),
-            None => None,
+        self.run_memory.reported_versions = match self.run_memory.minor_version_before_change {
+            Some(current_minor) if is_due => {
+                let downgrade_from = (current_minor > self.desired.member.minor_version).then_some(current_minor);
+                Some(self.backend.query_member_versions(downgrade_from).await?)
+            }
+            _ => None,
         };
         Ok(())
     }
@@ -302,24 +275,61 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// the preflight is switched off.
     async fn redial_peers_and_check_quorum(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = self.backend;
-        let observation = &self.session.cluster_observations;
-        if !observation.had_quorum_before_peer_address_change() && backend.survey_members(None).await?.is_some() {
-            observation.record_quorum_before_peer_address_change();
+        let observations = &self.session.cluster_observations;
+        if !observations.had_quorum_before_peer_address_change() && backend.survey_members(None).await?.is_some() {
+            observations.record_quorum_before_peer_address_change();
         }
         backend.redial_peers_at_new_addresses().await?;
         self.run_memory.redialed_peers_at_new_addresses = true;
-        let until = Instant::now() + PEER_HEALTH_WAIT_TIMEOUT.min(self.limits.time_remaining());
-        while observation.had_quorum_before_peer_address_change() && backend.survey_members(None).await?.is_none() {
-            if Instant::now() >= until {
+
+        let deadline = Instant::now() + PEER_HEALTH_WAIT_TIMEOUT.min(self.limits.time_remaining());
+        while observations.had_quorum_before_peer_address_change() && backend.survey_members(None).await?.is_none() {
+            if Instant::now() >= deadline {
                 return Err(ReconcileMemberError::Refused(
                     MemberRefusal::QuorumLostAtNewAddresses,
                     None,
                 ));
             }
-            self.limits
-                .sleep_unless_interrupted(RETRY_INTERVAL)
-                .await
-                .map_err(|_| self.interrupted_error())?;
+            self.sleep(RETRY_INTERVAL).await?;
+        }
+        Ok(())
+    }
+
+    async fn adopt(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.mark_restarted_unless_other_failed()?;
+        self.log("restarting under the provider's service");
+        let survey = self.consume_member_survey();
+        self.server_observation = self
+            .backend
+            .adopt_from_foreign_service(&self.server_observation, survey.as_ref())
+            .await?;
+        self.run_memory.reported_role = None;
+        self.run_memory.started_for_adoption_with_old_url = true;
+        Ok(())
+    }
+
+    /// Returns the member to its foreign service. Fails after that if this run has tried the adoption.
+    async fn revert_adoption(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        let adoption_error = self.backend.revert_adoption(&self.server_observation).await?;
+        if self.run_memory.started_for_adoption_with_old_url {
+            return Err(adoption_error.into());
+        }
+        self.server_observation = self.backend.observe_server().await?;
+        self.run_memory.observed_cluster = None;
+        Ok(())
+    }
+
+    async fn count_started_initial_members(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        let started_count = self.backend.count_started_initial_members().await;
+        self.run_memory.initial_members_started = Some(started_count);
+        // A member that came back may be in a cluster that has few of its initial members left.
+        if started_count < quorum(self.desired.member.initial_member_count)
+            && let Ok(status) = self
+                .backend
+                .query_status(self.run_memory.accepted_data_from_other_machine)
+                .await?
+        {
+            self.record_status_and_check_identity(status).await;
         }
         Ok(())
     }
@@ -329,7 +339,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let has_quorum = matches!(self.run_memory.observed_cluster, Some(ObservedCluster::HasLeader(_)));
         // It changes no list, and others that are to make the quorum may wait for their turn.
         self.release_turn_and_cluster_lock().await;
-        let before = backend.to_observed_member(&self.server_observation);
+
+        let prior_state = backend.to_observed_member(&self.server_observation);
         if let Some(observation) = backend.fetch_binary_if_missing(&self.server_observation).await? {
             self.server_observation = observation;
         }
@@ -344,9 +355,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
         {
             return Err(backend.persistent_drift_error(&self.server_observation).into());
         }
-        self.run_memory.accepted_data_from_other_machine = before.data_dir_state == DataDirState::MemberData
-            && before.service_state != MemberServiceState::Running
-            && !before.token_file_is_damaged;
+
+        self.run_memory.accepted_data_from_other_machine = prior_state.data_dir_state == DataDirState::MemberData
+            && prior_state.service_state != MemberServiceState::Running
+            && !prior_state.token_file_is_damaged;
         self.run_memory.cluster_is_known_to_exist |= has_quorum;
         Ok(())
     }
@@ -357,14 +369,14 @@ impl<B: Backend> MemberReconciler<'_, B> {
         &mut self,
         observed: &ObservedMember,
     ) -> Result<bool, ReconcileMemberError<B::Error>> {
-        let goes_on = |memory: &MemberRunMemory, cluster| {
+        let may_start = |memory: &MemberRunMemory, cluster| {
             may_start_during_other_members_change(observed, memory, &self.desired.member, cluster)
         };
-        if self.cluster_change_turn.is_some() || !goes_on(&self.run_memory, ObservedCluster::NoQuorum) {
+        if self.cluster_change_turn.is_some() || !may_start(&self.run_memory, ObservedCluster::NoQuorum) {
             return Ok(false);
         }
         let survey = self.backend.survey_members(Some(self.desired.server.as_str())).await?;
-        if !goes_on(&self.run_memory, self.observed_cluster_from_survey(survey.as_ref())) {
+        if !may_start(&self.run_memory, self.observed_cluster_from_survey(survey.as_ref())) {
             return Ok(false);
         }
         self.record_member_survey(survey.as_ref());
@@ -390,12 +402,14 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 None,
             ));
         }
+
         if self.backend.set_stable_name_peer_url_if_reachable(&survey).await?
-            && let Err(error) = self.verify_peer_connections(false).await
+            && let Err(error) = self.verify_peer_connections::<EtcdMemberLogic>().await
         {
             self.backend.restore_peer_urls(&survey).await;
             return Err(error);
         }
+
         self.backend.mark_adoption_complete().await?;
         self.server_observation = self.backend.observe_server().await?;
         // Its connections are verified once more at the end, with the certificate that stays.

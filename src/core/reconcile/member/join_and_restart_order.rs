@@ -26,27 +26,29 @@ impl<B: Backend> MemberReconciler<'_, B> {
         };
         if effect == RestartOrJoin::Join {
             let joins = &self.session.pending_joins;
-            let joining = self
+            let join_guard = self
                 .pending_join_guard
                 .get_or_insert_with(|| joins.mark_member_as_joining(&self.desired.server));
-            joining.set_waiting_for_restarts(false);
+            join_guard.resume();
         }
         match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
             VoterDataComparison::Same => Some(step),
-            VoterDataComparison::Different(found)
+            VoterDataComparison::Different(divergence)
                 if effect == RestartOrJoin::Join
-                    && found
+                    && divergence
                         .allows_join_on_server(&self.desired.server, self.backend.member_list(survey).leader_id) =>
             {
                 Some(step)
             }
             // The entry of a member without data may keep a suspect from leaving.
-            VoterDataComparison::Different(found)
-                if matches!(step, Step::RemoveMemberThatLostData) && found.correct_group_is_known() =>
+            VoterDataComparison::Different(divergence)
+                if matches!(step, Step::RemoveMemberThatLostData) && divergence.correct_group_is_known() =>
             {
                 Some(step)
             }
-            VoterDataComparison::Different(found) => Some(Step::Refuse(MemberRefusal::VotersDataDiffers(found))),
+            VoterDataComparison::Different(divergence) => {
+                Some(Step::Refuse(MemberRefusal::VotersDataDiffers(divergence)))
+            }
             VoterDataComparison::TookTooLongForMemberSurvey => {
                 self.consume_member_survey();
                 None
@@ -63,10 +65,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.release_turn_and_cluster_lock().await;
         while self.session.pending_joins.is_any_in_progress() && self.limits.time_remaining() > RETRY_INTERVAL * 2 {
             self.last_awaited_join_or_restart_at = Some(Instant::now());
-            self.limits
-                .sleep_unless_interrupted(FAST_POLL_INTERVAL)
-                .await
-                .map_err(|_| self.interrupted_error())?;
+            self.sleep(FAST_POLL_INTERVAL).await?;
         }
         self.sleep_or_refuse_if_peers_are_idle(refusal).await
     }
@@ -86,8 +85,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
     }
 
     pub(super) fn mark_join_waiting_for_restarts(&self) {
-        if let Some(joining) = &self.pending_join_guard {
-            joining.set_waiting_for_restarts(true);
+        if let Some(join_guard) = &self.pending_join_guard {
+            join_guard.suspend();
         }
     }
 
@@ -95,13 +94,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
         &mut self,
         refusal: MemberRefusal,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
-        let since = *self.last_awaited_join_or_restart_at.get_or_insert_with(Instant::now);
-        if since.elapsed() >= STOPPED_PEER_WAIT_TIMEOUT || self.limits.time_remaining() <= RETRY_INTERVAL * 2 {
+        let last_activity = *self.last_awaited_join_or_restart_at.get_or_insert_with(Instant::now);
+        if last_activity.elapsed() >= STOPPED_PEER_WAIT_TIMEOUT || self.limits.time_remaining() <= RETRY_INTERVAL * 2 {
             return Err(ReconcileMemberError::Refused(refusal, None));
         }
-        self.limits
-            .sleep_unless_interrupted(RETRY_INTERVAL)
-            .await
-            .map_err(|_| self.interrupted_error())
+        self.sleep(RETRY_INTERVAL).await
     }
 }

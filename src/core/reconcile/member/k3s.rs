@@ -43,7 +43,7 @@ pub trait Backend: super::Backend + K3sClusterServers {
     /// The desired values of the options that all servers must share.
     fn desired_cluster_wide_options(&self) -> ClusterWideOptions;
     /// Whether the server's current values of the options that all servers must share differ from the desired ones.
-    fn changes_cluster_wide_options(&self, _seen: &Self::ServerObservation) -> bool {
+    fn changes_cluster_wide_options(&self, _observation: &Self::ServerObservation) -> bool {
         false
     }
     /// Puts the k3s binary and the token on the server, and then observes the server. This is slow, and does not need
@@ -125,22 +125,26 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
     ) -> Result<Step, ReconcileMemberError<B::Error>> {
         let backend = run.backend;
         let facts = &mut self.next_step_inputs;
-        if !std::mem::replace(&mut self.has_fetched_binary, true) {
+        if !self.has_fetched_binary {
+            self.has_fetched_binary = true;
             run.server_observation = backend
                 .install_binary_and_token_then_observe(&run.server_observation)
                 .await?;
         }
+
         let observed = backend.to_observed_member(&run.server_observation);
         if facts.start_progress == StartProgress::NotStarted {
-            match observed.restart_needed
+            let needs_restart = observed.restart_needed
                 && observed.service_state == MemberServiceState::Running
-                && observed.data_dir_state == DataDirState::MemberData
-            {
-                true => run.announce_pending_restart(),
+                && observed.data_dir_state == DataDirState::MemberData;
+            if needs_restart {
+                run.announce_pending_restart();
+            } else {
                 // The leader must not wait for it: to join, it may have to wait for the leader's restart.
-                false => run.pending_restart_guard = None,
+                run.pending_restart_guard = None;
             }
         }
+
         run.run_memory.others_await_restart = run.others_await_restart();
         run.run_memory.restart_must_precede_joins = backend.changes_cluster_wide_options(&run.server_observation);
         facts.not_in_member_list_reason = run
@@ -151,7 +155,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
         facts.has_other_learner = run
             .member_survey
             .as_ref()
-            .is_some_and(|survey| backend.member_list(survey).other_entries().any(|one| !one.is_voter));
+            .is_some_and(|survey| backend.member_list(survey).other_entries().any(|entry| !entry.is_voter));
         facts.member_list_is_unconfirmed = backend.is_member_list_unconfirmed();
         Ok(next_step(&observed, &run.run_memory, &run.desired.member, facts))
     }
@@ -164,47 +168,16 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
         let backend = run.backend;
         let facts = &mut self.next_step_inputs;
         match operation {
-            Operation::TakeTurnAndSurveyMembers => {
-                run.wait_for_turn_to_change_cluster().await?;
-                run.server_observation = backend.observe_server().await?;
-                backend
-                    .check_version_and_reset_node_password(&run.server_observation)
-                    .await?;
-                let survey = backend.survey_members(Some(facts.server.as_str())).await?;
-                run.record_member_survey(survey.as_ref());
-                run.member_survey = survey;
-                (
-                    facts.observed_servers,
-                    facts.other_server_states,
-                    facts.join_options_check,
-                    facts.member_list_was_read_under_lock,
-                ) = (None, None, None, false);
-            }
-            Operation::ObserveAllServers => {
-                let mut fleet = backend.observe_all_servers().await;
-                let answers = |name: &String| {
-                    run.servers_to_verify_connections_with
-                        .as_ref()
-                        .is_some_and(|scope| scope.contains(name))
-                };
-                fleet
-                    .cluster_wide_options_by_server
-                    .retain(|name, _| *name != facts.server && answers(name));
-                facts.join_options_check = Some(check_join_options(
-                    &backend.desired_cluster_wide_options(),
-                    &fleet.cluster_wide_options_by_server,
-                    run.session.pending_restarts.is_any_pending(),
-                ));
-                facts.observed_servers = Some(fleet.servers);
-            }
+            Operation::TakeTurnAndSurveyMembers => take_turn_and_survey(run, facts).await?,
+            Operation::ObserveAllServers => observe_all_servers(run, facts).await,
             Operation::CheckOthersAreRunning => facts.other_server_states = Some(backend.observe_other_servers().await),
             Operation::TakeClusterLockAndSurveyMembers => {
-                let before = backend.to_observed_member(&run.server_observation);
+                let prior_state = backend.to_observed_member(&run.server_observation);
                 run.lock_cluster_and_survey_members().await?;
                 run.server_observation = backend.observe_server().await?;
                 facts.member_list_was_read_under_lock = true;
                 // Another run was at work, or k3s has joined by itself.
-                if backend.to_observed_member(&run.server_observation).data_dir_state != before.data_dir_state {
+                if backend.to_observed_member(&run.server_observation).data_dir_state != prior_state.data_dir_state {
                     run.run_memory.observed_cluster = None;
                 }
             }
@@ -215,9 +188,10 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                     facts.start_progress = StartProgress::Started;
                 }
             }
-            Operation::InstallAndStart(start, then) => {
-                run.install_and_start(start).await?;
-                (facts.start_progress, facts.other_server_states) = (then, None);
+            Operation::InstallAndStart(mode, progress) => {
+                run.install_and_start(mode).await?;
+                facts.start_progress = progress;
+                facts.other_server_states = None;
             }
             Operation::AwaitReady => {
                 backend.wait_until_ready_and_mark_bootstrapped().await?;
@@ -227,19 +201,57 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                 backend.record_started_with_current_files().await?;
                 facts.start_progress = StartProgress::LeftRunningBeforeReady;
             }
-            Operation::YieldTurnToOtherServers(why) => {
+            Operation::YieldTurnToOtherServers(refusal) => {
                 run.mark_join_waiting_for_restarts();
                 run.release_turn_and_cluster_lock().await;
                 if run.limits.time_remaining() <= RETRY_INTERVAL * 2 {
-                    return Err(ReconcileMemberError::Refused(MemberRefusal::K3s(why), None));
+                    return Err(ReconcileMemberError::Refused(MemberRefusal::K3s(refusal), None));
                 }
                 facts.times_yielded_to_other_servers = facts.times_yielded_to_other_servers.saturating_add(1);
-                run.limits
-                    .sleep_unless_interrupted(RETRY_INTERVAL)
-                    .await
-                    .map_err(|_| run.interrupted_error())?;
+                run.sleep(RETRY_INTERVAL).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Takes the turn, observes the server and the members, and forgets what was observed of the other servers.
+async fn take_turn_and_survey<B: Backend>(
+    run: &mut MemberReconciler<'_, B>,
+    facts: &mut K3sServerFacts,
+) -> Result<(), ReconcileMemberError<B::Error>> {
+    let backend = run.backend;
+    run.wait_for_turn_to_change_cluster().await?;
+    run.server_observation = backend.observe_server().await?;
+    backend
+        .check_version_and_reset_node_password(&run.server_observation)
+        .await?;
+    let survey = backend.survey_members(Some(facts.server.as_str())).await?;
+    run.record_member_survey(survey.as_ref());
+    run.member_survey = survey;
+    facts.observed_servers = None;
+    facts.other_server_states = None;
+    facts.join_options_check = None;
+    facts.member_list_was_read_under_lock = false;
+    Ok(())
+}
+
+/// Observes all servers, and compares this server's shared options with those of the healthy ones.
+async fn observe_all_servers<B: Backend>(run: &MemberReconciler<'_, B>, facts: &mut K3sServerFacts) {
+    let backend = run.backend;
+    let mut observed = backend.observe_all_servers().await;
+    let is_healthy = |name: &String| {
+        run.servers_to_verify_connections_with
+            .as_ref()
+            .is_some_and(|scope| scope.contains(name))
+    };
+    observed
+        .cluster_wide_options_by_server
+        .retain(|name, _| *name != facts.server && is_healthy(name));
+    facts.join_options_check = Some(check_join_options(
+        &backend.desired_cluster_wide_options(),
+        &observed.cluster_wide_options_by_server,
+        run.session.pending_restarts.is_any_pending(),
+    ));
+    facts.observed_servers = Some(observed.servers);
 }

@@ -2,6 +2,7 @@
 //! connections.
 
 use super::*;
+use std::collections::BTreeSet;
 
 impl<B: Backend> MemberReconciler<'_, B> {
     pub(super) fn interrupted_error(&self) -> ReconcileMemberError<B::Error> {
@@ -9,6 +10,17 @@ impl<B: Backend> MemberReconciler<'_, B> {
             member_is_running: self.backend.to_observed_member(&self.server_observation).service_state
                 == MemberServiceState::Running,
         }
+    }
+
+    /// Sleeps, and fails as soon as Terraform asks to stop.
+    pub(super) async fn sleep(&self, duration: Duration) -> Result<(), ReconcileMemberError<B::Error>> {
+        let result = self.limits.sleep_unless_interrupted(duration).await;
+        result.map_err(|_| self.interrupted_error())
+    }
+
+    /// The members that this run creates or updates, and that have not failed.
+    fn members_expected_to_start(&self) -> BTreeSet<String> {
+        &self.session.member_changes.created_or_updated_members() - &self.session.member_failures.failed_members()
     }
 
     /// Takes this member's turn to change the cluster, after waiting for the other calls of this process. Does nothing
@@ -31,10 +43,10 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let limits = self.limits;
         self.wait_for_turn_to_change_cluster().await?;
         let turn = self.cluster_change_turn.as_mut().expect("the turn was just taken");
-        let own = Some(self.desired.server.as_str());
+        let own_server = Some(self.desired.server.as_str());
         let observation = &mut self.server_observation;
-        let observe_again = async move { backend.observe_server().await.map(|now| *observation = now) };
-        let survey = survey_members_under_cluster_lock(backend, turn, own, limits, observe_again).await?;
+        let observe_again = async move { backend.observe_server().await.map(|latest| *observation = latest) };
+        let survey = survey_members_under_cluster_lock(backend, turn, own_server, limits, observe_again).await?;
         self.record_member_survey(survey.as_ref());
         self.member_survey = survey;
         Ok(())
@@ -68,21 +80,18 @@ impl<B: Backend> MemberReconciler<'_, B> {
 
     pub(super) async fn let_others_restart_first(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.release_turn_and_cluster_lock().await;
-        let Some(restarting) = &self.pending_restart_guard else {
+        let Some(restart_guard) = &self.pending_restart_guard else {
             return Ok(());
         };
         self.log("waiting for the others to restart first");
-        restarting.set_lets_others_restart_first(true);
-        while restarting.others_await_restart() {
-            self.limits
-                .sleep_unless_interrupted(FAST_POLL_INTERVAL)
-                .await
-                .map_err(|_| self.interrupted_error())?;
+        restart_guard.start_yielding();
+        while restart_guard.others_await_restart() {
+            self.sleep(FAST_POLL_INTERVAL).await?;
             if Instant::now() >= self.limits.deadline {
                 return Err(ReconcileMemberError::TimedOutWaitingForTurn(TimedOutWaitingForTurn));
             }
         }
-        restarting.set_lets_others_restart_first(false);
+        restart_guard.stop_yielding();
         Ok(())
     }
 
@@ -97,22 +106,22 @@ impl<B: Backend> MemberReconciler<'_, B> {
         if refusal.is_transient() {
             self.check_no_other_restart_failed()?;
         }
+
         let now = Instant::now();
         // A download and a restore take their time.
-        let at_work =
-            &self.session.member_changes.created_or_updated_members() - &self.session.member_failures.failed_members();
-        let first_member = self.desired.member.other_server_restoring_snapshot.as_ref();
+        let starting_members = self.members_expected_to_start();
+        let restoring_server = self.desired.member.other_server_restoring_snapshot.as_ref();
         if refusal == MemberRefusal::NoClusterToJoin
-            && first_member.is_some_and(|first| at_work.contains(first))
+            && restoring_server.is_some_and(|server| starting_members.contains(server))
             && now + RETRY_INTERVAL < self.limits.deadline
         {
             self.transient_refusal_timers = None;
         }
-        let over = self
+        let has_timed_out = self
             .transient_refusal_timers
             .as_ref()
-            .is_some_and(|wait| now >= wait.deadline);
-        if !refusal.is_transient() || over || self.is_quorum_impossible_after_long_wait().await {
+            .is_some_and(|timers| now >= timers.deadline);
+        if !refusal.is_transient() || has_timed_out || self.is_quorum_impossible_after_long_wait().await {
             let damage = self
                 .run_memory
                 .copied_data_damage
@@ -120,39 +129,20 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 .filter(|_| refusal == MemberRefusal::DataCopiedBetweenServers);
             return Err(ReconcileMemberError::Refused(refusal, damage));
         }
-        let mut wait = match self.transient_refusal_timers.take() {
-            Some(wait) => wait,
-            None => {
-                self.log(&format!("waiting for other members ({})", <&str>::from(&refusal)));
-                let stay_down = self
-                    .backend
-                    .unhealthy_members_will_stay_down(
-                        &refusal,
-                        &self.session.member_changes.created_or_updated_members(),
-                    )
-                    .await;
-                // Only the replacement of a member in this run ends a difference of the data.
-                let time = if stay_down || matches!(refusal, MemberRefusal::VotersDataDiffers(_)) {
-                    STOPPED_PEER_WAIT_TIMEOUT
-                } else {
-                    PEER_HEALTH_WAIT_TIMEOUT
-                };
-                TransientRefusalTimers {
-                    deadline: self.limits.deadline.min(now + time),
-                    stale_connection_timer: StaleConnectionCloseTimer::start(),
-                }
-            }
+
+        let mut timers = match self.transient_refusal_timers.take() {
+            Some(timers) => timers,
+            None => self.begin_wait(&refusal, now).await,
         };
         tracing::debug!(%refusal, "not yet");
         // A stale connection may be the reason for the wait.
-        wait.stale_connection_timer
+        timers
+            .stale_connection_timer
             .close_stale_connections_if_due(self.backend.close_stale_connections(None))
             .await;
-        self.transient_refusal_timers = Some(wait);
-        self.limits
-            .sleep_unless_interrupted(RETRY_INTERVAL)
-            .await
-            .map_err(|_| self.interrupted_error())?;
+        self.transient_refusal_timers = Some(timers);
+        self.sleep(RETRY_INTERVAL).await?;
+
         // A member that has exited meanwhile needs a start, and no quorum for a restart.
         if self.pending_restart_guard.is_some()
             && self.backend.to_observed_member(&self.server_observation).service_state == MemberServiceState::Running
@@ -163,19 +153,33 @@ impl<B: Backend> MemberReconciler<'_, B> {
         Ok(())
     }
 
+    /// Starts the timers of a wait for other members. The wait is short if they are unlikely to come back.
+    async fn begin_wait(&self, refusal: &MemberRefusal, now: Instant) -> TransientRefusalTimers {
+        self.log(&format!("waiting for other members ({})", <&str>::from(refusal)));
+        let peers_stay_down = self
+            .backend
+            .unhealthy_members_will_stay_down(refusal, &self.session.member_changes.created_or_updated_members())
+            .await;
+        // Only the replacement of a member in this run ends a difference of the data.
+        let timeout = if peers_stay_down || matches!(refusal, MemberRefusal::VotersDataDiffers(_)) {
+            STOPPED_PEER_WAIT_TIMEOUT
+        } else {
+            PEER_HEALTH_WAIT_TIMEOUT
+        };
+        TransientRefusalTimers {
+            deadline: self.limits.deadline.min(now + timeout),
+            stale_connection_timer: StaleConnectionCloseTimer::start(),
+        }
+    }
+
     /// Whether a quorum would need members that can't start. The other servers are queried only during a long wait;
     /// until then the result is `false`.
     async fn is_quorum_impossible_after_long_wait(&mut self) -> bool {
-        if self
-            .last_quorum_possible_check_at
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            < STOPPED_PEER_WAIT_TIMEOUT
-        {
+        let last_check = self.last_quorum_possible_check_at.get_or_insert_with(Instant::now);
+        if last_check.elapsed() < STOPPED_PEER_WAIT_TIMEOUT {
             return false;
         }
-        let repairable =
-            &self.session.member_changes.created_or_updated_members() - &self.session.member_failures.failed_members();
+        let repairable = self.members_expected_to_start();
         let is_blocked = self.backend.too_many_voters_cannot_start(&repairable).await;
         self.last_quorum_possible_check_at = Some(Instant::now());
         is_blocked
@@ -183,8 +187,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
 
     /// Records this member as overdue if it holds the turn and has been waiting for long, so that the members that wait
     /// for the turn can report the cause.
-    fn record_if_slow_while_blocking_others(&self, began: Instant) {
-        if self.cluster_change_turn.is_some() && began.elapsed() >= STOPPED_PEER_WAIT_TIMEOUT {
+    fn record_if_slow_while_blocking_others(&self, started_at: Instant) {
+        if self.cluster_change_turn.is_some() && started_at.elapsed() >= STOPPED_PEER_WAIT_TIMEOUT {
             self.session
                 .member_failures
                 .record_slow_member_blocking_others(&self.desired.server);
@@ -198,16 +202,13 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let Some(survey) = &self.member_survey else {
             return Ok(());
         };
-        let until = Instant::now() + PEER_HEALTH_WAIT_TIMEOUT.min(self.limits.time_remaining() / 2);
-        let mut waited = StaleConnectionCloseTimer::start();
-        while self.backend.any_peer_has_stale_member_list(survey).await && Instant::now() < until {
-            waited
+        let deadline = Instant::now() + PEER_HEALTH_WAIT_TIMEOUT.min(self.limits.time_remaining() / 2);
+        let mut stale_timer = StaleConnectionCloseTimer::start();
+        while self.backend.any_peer_has_stale_member_list(survey).await && Instant::now() < deadline {
+            stale_timer
                 .close_stale_connections_if_due(self.backend.close_stale_connections(None))
                 .await;
-            self.limits
-                .sleep_unless_interrupted(FAST_POLL_INTERVAL)
-                .await
-                .map_err(|_| self.interrupted_error())?;
+            self.sleep(FAST_POLL_INTERVAL).await?;
         }
         Ok(())
     }
@@ -224,88 +225,93 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// caught up, because only then may the next member be restarted.
     pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = self.backend;
-        let began = Instant::now();
-        let mut waited = StaleConnectionCloseTimer::start();
+        let started_at = Instant::now();
+        let mut stale_timer = StaleConnectionCloseTimer::start();
         loop {
-            let last = match backend
-                .query_status(self.has_restarted || self.run_memory.accepted_data_from_other_machine)
-                .await?
-            {
+            let must_catch_up = self.has_restarted || self.run_memory.accepted_data_from_other_machine;
+            let reason = match backend.query_status(must_catch_up).await? {
                 Ok(status) => {
                     self.record_status_and_check_identity(status).await;
                     return Ok(());
                 }
-                Err(last) => last,
+                Err(reason) => reason,
             };
+
             if !backend.is_running().await? {
-                let may_go_back =
+                let may_revert_adoption =
                     self.run_memory.started_for_adoption_with_old_url && Instant::now() < self.limits.deadline;
-                if may_go_back || (std::mem::take(&mut self.may_start_again_if_process_exits) && !self.has_restarted) {
+                if may_revert_adoption
+                    || (std::mem::take(&mut self.may_start_again_if_process_exits) && !self.has_restarted)
+                {
                     self.server_observation = backend.observe_server().await?;
                     return Ok(());
                 }
                 return Err(backend.process_exited_error().await.into());
             }
-            self.record_if_slow_while_blocking_others(began);
+
+            self.record_if_slow_while_blocking_others(started_at);
             // etcd waits on a stale connection as long as the kernel does, and sends into it meanwhile.
-            waited
+            stale_timer
                 .close_stale_connections_if_due(backend.close_stale_connections(None))
                 .await;
             self.sleep_while_member_is_running(FAST_POLL_INTERVAL).await?;
             if Instant::now() >= self.limits.deadline || self.is_quorum_impossible_after_long_wait().await {
-                return Err(backend.no_response_error(began.elapsed(), last).await.into());
+                return Err(backend.no_response_error(started_at.elapsed(), reason).await.into());
             }
         }
     }
 
-    /// Waits until all members that responded to the last survey are connected to each other. If `yields` is true,
-    /// members that wait for a restart get the turn first.
-    pub(super) async fn verify_peer_connections(
+    /// Waits until all members that responded to the last survey are connected to each other. If that may take a
+    /// restart, members that wait for a restart get the turn first.
+    pub(super) async fn verify_peer_connections<K: EtcdOrK3sMemberLogic<B>>(
         &mut self,
-        yields: bool,
     ) -> Result<B::PeerConnectionVerification, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
-        let began = Instant::now();
-        let mut until = self.limits.deadline.min(began + VERIFY_CONNECTIONS_TIMEOUT);
-        let (mut pause, longest) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
-        let mut waited = StaleConnectionCloseTimer::start();
-        let mut last = None;
+        let started_at = Instant::now();
+        let mut deadline = self.limits.deadline.min(started_at + VERIFY_CONNECTIONS_TIMEOUT);
+        let (mut pause, max_pause) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
+        let mut stale_timer = StaleConnectionCloseTimer::start();
+        let mut last_missing = None;
         loop {
             let missing = match backend
-                .check_peer_connections(self.servers_to_verify_connections_with.as_ref(), last.take())
+                .check_peer_connections(self.servers_to_verify_connections_with.as_ref(), last_missing.take())
                 .await?
             {
-                PeerConnectivity::Connected(verified) => {
+                PeerConnectivity::Connected(verification) => {
                     self.log("healthy, and connected to its peers");
-                    return Ok(verified);
+                    return Ok(verification);
                 }
                 PeerConnectivity::ConnectionsMissing(missing) => missing,
             };
-            if yields
+
+            if K::PEERS_MAY_NEED_RESTART_TO_RECONNECT
                 && self
                     .session
                     .pending_restarts
                     .only_other_members_await_restart(&self.desired.server)
             {
                 self.release_turn_and_cluster_lock().await;
-                until = self.limits.deadline.min(Instant::now() + VERIFY_CONNECTIONS_TIMEOUT);
+                deadline = self.limits.deadline.min(Instant::now() + VERIFY_CONNECTIONS_TIMEOUT);
             }
-            self.record_if_slow_while_blocking_others(began);
-            if Instant::now() >= until {
-                return Err(backend.peers_not_connected_error(began.elapsed(), missing).await.into());
+            self.record_if_slow_while_blocking_others(started_at);
+            if Instant::now() >= deadline {
+                return Err(backend
+                    .peers_not_connected_error(started_at.elapsed(), missing)
+                    .await
+                    .into());
             }
-            last = Some(missing);
-            waited
+            last_missing = Some(missing);
+            stale_timer
                 .close_stale_connections_if_due(backend.close_stale_connections(None))
                 .await;
             self.sleep_while_member_is_running(pause).await?;
-            pause = (pause * 2).min(longest);
+            pause = (pause * 2).min(max_pause);
         }
     }
 
-    async fn sleep_while_member_is_running(&self, time: Duration) -> Result<(), ReconcileMemberError<B::Error>> {
-        let paused = self.limits.sleep_unless_interrupted(time).await;
-        paused.map_err(|_| ReconcileMemberError::Interrupted {
+    async fn sleep_while_member_is_running(&self, duration: Duration) -> Result<(), ReconcileMemberError<B::Error>> {
+        let result = self.limits.sleep_unless_interrupted(duration).await;
+        result.map_err(|_| ReconcileMemberError::Interrupted {
             member_is_running: true,
         })
     }

@@ -2,12 +2,12 @@
 //! [`crate::reconcile::cluster`]. All servers are worked on concurrently, each after its own random delay.
 
 mod backend;
+mod cleanup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::join_all;
 
 use super::call_outcome::{CallError, CallOutcome};
@@ -18,14 +18,12 @@ use super::shared_simulation::SharedSimulation;
 use crate::membership::bootstrap::{ClusterFilesOnServer, ObservedServer, is_bootstrapped};
 use crate::membership::bootstrap_phase::BootstrapPhase;
 use crate::membership::{k3s, server_location};
-use crate::reconcile::cleanup::{
-    CleanupBackend, CleanupOutcome, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
-    clean_up_all_servers, servers_still_in_cluster,
-};
+use crate::reconcile::cleanup::{FailureCause, ServerFailure, clean_up_all_servers, servers_still_in_cluster};
 use crate::reconcile::cluster::{
     self, ClusterChange, ClusterKind, PriorClusterState, ReconcileClusterOutcome, reconcile_cluster,
 };
 use backend::SimulatedClusterBackend;
+use cleanup::cleanup_call_outcome;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -63,8 +61,8 @@ impl AddressMistakes {
     /// were swapped.
     fn machine_reached_for(&self, server: ServerId) -> ServerId {
         match self.swapped_servers {
-            Some((one, other)) if server == one => other,
-            Some((one, other)) if server == other => one,
+            Some((first, second)) if server == first => second,
+            Some((first, second)) if server == second => first,
             _ => server,
         }
     }
@@ -104,31 +102,25 @@ pub(super) fn observe_servers_for_bootstrap(
     servers: &ServerSet,
     ports: &PeerPorts,
 ) -> BTreeMap<String, ObservedServer> {
-    let observation = |server: &ServerId| match &simulation.machines[*server] {
+    let observe = |server: &ServerId| match &simulation.machines[*server] {
         machine if machine.is_up => ObservedServer::Reachable(cluster_files_on_machine(machine, ports)),
         _ => ObservedServer::Unreachable("down".to_owned()),
     };
     servers
         .iter()
-        .map(|server| (server_name(*server), observation(server)))
+        .map(|server| (server_name(*server), observe(server)))
         .collect()
 }
 
 fn cluster_files_on_machine(machine: &Machine, ports: &PeerPorts) -> ClusterFilesOnServer {
+    let bootstrap_peers = &machine.peers_in_bootstrap_config;
     ClusterFilesOnServer {
         cluster_token: machine.token.map(|token| token.to_string()),
         has_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.is_some()
             && machine.bootstrap_permit_peers == *ports,
         member_data_dir: machine.data.map(|_| "data".to_owned()),
-        initial_members: Some(
-            machine
-                .peers_in_bootstrap_config
-                .keys()
-                .copied()
-                .map(server_name)
-                .collect(),
-        )
-        .filter(|initial_members: &BTreeSet<_>| !initial_members.is_empty()),
+        initial_members: (!bootstrap_peers.is_empty())
+            .then(|| bootstrap_peers.keys().copied().map(server_name).collect()),
         has_bootstrapped_marker: machine.has_bootstrapped_marker,
         ports_in_use: Vec::new(),
         token_file_is_damaged: machine.has_damaged_token(),
@@ -146,22 +138,13 @@ pub(super) fn bootstrap_phase_after_refresh(
 ) -> BootstrapPhase {
     let token = token.to_string();
     let servers = &ports.keys().copied().collect();
-    match simulation.is_k3s {
-        true => {
-            phase
-                .refresh_from_k3s_servers(&token, &simulation.observe_k3s_servers(servers))
-                .phase
-        }
-        false => {
-            phase
-                .refresh_from_etcd_servers(
-                    &token,
-                    &server_names(initial_members),
-                    &observe_servers_for_bootstrap(simulation, servers, ports),
-                )
-                .phase
-        }
-    }
+    let state = if simulation.is_k3s {
+        phase.refresh_from_k3s_servers(&token, &simulation.observe_k3s_servers(servers))
+    } else {
+        let observations = observe_servers_for_bootstrap(simulation, servers, ports);
+        phase.refresh_from_etcd_servers(&token, &server_names(initial_members), &observations)
+    };
+    state.phase
 }
 
 /// Whether the cluster was bootstrapped, or `None` if its servers don't show it either way.
@@ -192,36 +175,30 @@ impl ClusterResourceCall {
         process: &ProviderProcess,
         token: u32,
     ) -> (ClusterCallResult, CallOutcome) {
-        let on = |previous| ClusterResource::from_prior_state(previous, simulation, process);
+        let resource_for = |prior| ClusterResource::from_prior_state(prior, simulation, process);
         match self {
-            Self::Delete(previous) => (ClusterCallResult::default(), on(previous).delete().await),
+            Self::Delete(prior) => (ClusterCallResult::default(), resource_for(prior).delete().await),
             Self::Create {
                 peer_ports,
-                tainted_cluster_to_clean_up: cleared,
+                tainted_cluster_to_clean_up: tainted_cluster,
             } => {
-                if let Some(previous) = cleared {
-                    let outcome = on(previous).delete().await;
+                if let Some(prior) = tainted_cluster {
+                    let outcome = resource_for(prior).delete().await;
                     if !matches!(outcome, CallOutcome::Done) {
                         return (ClusterCallResult::default(), outcome);
                     }
                 }
-                let new = ClusterResource {
+                let resource = ClusterResource {
                     simulation,
                     process,
                     token,
                     prior_state: None,
                 };
-                let (made, outcome) = new
+                let (mut result, outcome) = resource
                     .create_or_update(peer_ports, &AddressMistakes::default(), &ServerSet::new())
                     .await;
-                let cleared = cleared.is_some();
-                (
-                    ClusterCallResult {
-                        cleaned_up_tainted_cluster: cleared,
-                        ..made
-                    },
-                    outcome,
-                )
+                result.cleaned_up_tainted_cluster = tainted_cluster.is_some();
+                (result, outcome)
             }
             Self::Update {
                 peer_ports,
@@ -229,7 +206,7 @@ impl ClusterResourceCall {
                 address_mistakes,
                 servers_with_new_peer_port,
             } => {
-                on(prior_state)
+                resource_for(prior_state)
                     .create_or_update(peer_ports, address_mistakes, servers_with_new_peer_port)
                     .await
             }
@@ -246,20 +223,20 @@ struct ClusterResource<'a> {
 
 impl<'a> ClusterResource<'a> {
     fn from_prior_state(
-        previous: &'a PriorCluster,
+        prior: &'a PriorCluster,
         simulation: &'a SharedSimulation,
         process: &'a ProviderProcess,
     ) -> Self {
         Self {
             simulation,
             process,
-            token: previous.token,
-            prior_state: Some(previous),
+            token: prior.token,
+            prior_state: Some(prior),
         }
     }
 
     async fn delete(&self) -> CallOutcome {
-        let servers = self.prior_state.map(|previous| server_names(&previous.servers));
+        let servers = self.prior_state.map(|prior| server_names(&prior.servers));
         cleanup_call_outcome(&clean_up_all_servers(self, &servers.unwrap_or_default()).await)
     }
 
@@ -267,54 +244,11 @@ impl<'a> ClusterResource<'a> {
         &self,
         peer_ports: &PeerPorts,
         address_mistakes: &AddressMistakes,
-        moved: &ServerSet,
+        servers_with_new_port: &ServerSet,
     ) -> (ClusterCallResult, CallOutcome) {
         let servers: &ServerSet = &peer_ports.keys().copied().collect();
-        let place = |server: &ServerId| {
-            let place = server_location::ServerWithObservedMachine {
-                network: "A".to_owned(),
-                private_address: private_ip(address_mistakes.machine_reached_for(*server)),
-                public_address: None,
-                is_new_or_moved: false,
-                responding_machine: None,
-            };
-            (server_name(*server), place)
-        };
-        let before = self.prior_state;
-        let is_new = |server: &&ServerId| {
-            before.is_none_or(|before| !before.servers.contains(*server))
-                || address_mistakes.machine_reached_for(**server) != **server
-                || address_mistakes.servers_pointing_at_empty_machine.contains(*server)
-        };
-        let kind = match self.simulation.lock().is_k3s {
-            true => ClusterKind::K3s {
-                needs_new_bootstrap_permit: before.is_some_and(|before| before.needs_new_bootstrap_permits),
-            },
-            false => ClusterKind::Etcd,
-        };
-        let change = ClusterChange {
-            kind,
-            token: self.token.to_string(),
-            desired_servers: servers.iter().map(place).collect(),
-            prior_state: before.map(|before| PriorClusterState {
-                servers: server_names(&before.servers),
-                initial_members: server_names(&before.initial_members),
-                needs_new_bootstrap_permits: before.needs_new_bootstrap_permits,
-                is_recovering_from_quorum_loss: before.is_recovering_from_quorum_loss,
-            }),
-            new_or_moved_servers: servers
-                .iter()
-                .filter(|server| kind == ClusterKind::Etcd && is_new(server))
-                .copied()
-                .map(server_name)
-                .collect(),
-            servers_with_new_peer_port: server_names(moved),
-            changes_peer_addresses: !address_mistakes.servers_blocked_at_new_address.is_empty()
-                || self.any_has_outdated_peer_address(servers),
-            servers_with_new_ssh_address: server_names(&address_mistakes.servers_pointing_at_empty_machine),
-            k3s_servers_with_new_member_address: self.k3s_servers_with_new_member_address(servers),
-        };
-        let view = SimulatedClusterBackend {
+        let change = self.to_cluster_change(servers, address_mistakes, servers_with_new_port);
+        let backend = SimulatedClusterBackend {
             cluster: self,
             servers,
             peer_ports,
@@ -322,33 +256,88 @@ impl<'a> ClusterResource<'a> {
             change: &change,
             has_borrowed_client_certificate: false.into(),
         };
-        let done = reconcile_cluster(&view, &self.process.session, &change, LOCK_TIMEOUT).await;
-        self.simulation.lock().log_and_count_cluster_outcome(&done);
-        let outcome = match &done.error {
+        let result = reconcile_cluster(&backend, &self.process.session, &change, LOCK_TIMEOUT).await;
+        self.simulation.lock().log_and_count_cluster_outcome(&result);
+        let outcome = match &result.error {
             Some(error) => CallOutcome::Failed(to_call_error(error)),
-            None if !done.write_failures_by_server.is_empty() || !done.failed_snapshot_uploads.is_empty() => {
+            None if !result.write_failures_by_server.is_empty() || !result.failed_snapshot_uploads.is_empty() => {
                 CallOutcome::Failed(CallError::Unreachable)
             }
-            None => cleanup_call_outcome(&done.removed_server_cleanup_outcomes),
+            None => cleanup_call_outcome(&result.removed_server_cleanup_outcomes),
         };
-        (to_cluster_call_result(&done), outcome)
+        (to_cluster_call_result(&result), outcome)
+    }
+
+    fn to_cluster_change(
+        &self,
+        servers: &ServerSet,
+        address_mistakes: &AddressMistakes,
+        servers_with_new_port: &ServerSet,
+    ) -> ClusterChange {
+        let locate = |server: &ServerId| {
+            let location = server_location::ServerWithObservedMachine {
+                network: "A".to_owned(),
+                private_address: private_ip(address_mistakes.machine_reached_for(*server)),
+                public_address: None,
+                is_new_or_moved: false,
+                responding_machine: None,
+            };
+            (server_name(*server), location)
+        };
+        let prior = self.prior_state;
+        let is_new = |server: &&ServerId| {
+            prior.is_none_or(|prior| !prior.servers.contains(*server))
+                || address_mistakes.machine_reached_for(**server) != **server
+                || address_mistakes.servers_pointing_at_empty_machine.contains(*server)
+        };
+        let kind = if self.simulation.lock().is_k3s {
+            ClusterKind::K3s {
+                needs_new_bootstrap_permit: prior.is_some_and(|prior| prior.needs_new_bootstrap_permits),
+            }
+        } else {
+            ClusterKind::Etcd
+        };
+
+        ClusterChange {
+            kind,
+            token: self.token.to_string(),
+            desired_servers: servers.iter().map(locate).collect(),
+            prior_state: prior.map(|prior| PriorClusterState {
+                servers: server_names(&prior.servers),
+                initial_members: server_names(&prior.initial_members),
+                needs_new_bootstrap_permits: prior.needs_new_bootstrap_permits,
+                is_recovering_from_quorum_loss: prior.is_recovering_from_quorum_loss,
+            }),
+            new_or_moved_servers: servers
+                .iter()
+                .filter(|server| kind == ClusterKind::Etcd && is_new(server))
+                .copied()
+                .map(server_name)
+                .collect(),
+            servers_with_new_peer_port: server_names(servers_with_new_port),
+            changes_peer_addresses: !address_mistakes.servers_blocked_at_new_address.is_empty()
+                || self.any_has_outdated_peer_address(servers),
+            servers_with_new_ssh_address: server_names(&address_mistakes.servers_pointing_at_empty_machine),
+            k3s_servers_with_new_member_address: self.k3s_servers_with_new_member_address(servers),
+        }
     }
 
     /// Whether one of these servers has an outdated address for another one in its view.
     fn any_has_outdated_peer_address(&self, servers: &ServerSet) -> bool {
         let simulation = self.simulation.lock();
-        let now = simulation.current_addresses_of(servers);
+        let current = simulation.current_addresses_of(servers);
         let mut views = servers
             .iter()
             .flat_map(|server| &simulation.machines[*server].hosts_entries);
-        self.prior_state.is_some() && views.any(|(other, address)| now.get(other).is_some_and(|now| now != address))
+        self.prior_state.is_some()
+            && views.any(|(other, address)| current.get(other).is_some_and(|current| current != address))
     }
 
     /// Returns the empty machines of a k3s cluster, which the simulation treats as having new private addresses.
     /// Returns none if the user would have to start servers by hand for that change.
     fn k3s_servers_with_new_member_address(&self, servers: &ServerSet) -> BTreeSet<String> {
         let simulation = self.simulation.lock();
-        let Some(previous) = self.prior_state.filter(|_| simulation.is_k3s) else {
+        let Some(prior) = self.prior_state.filter(|_| simulation.is_k3s) else {
             return BTreeSet::new();
         };
         let is_empty = |server: &ServerId| {
@@ -358,13 +347,14 @@ impl<'a> ClusterResource<'a> {
                 && !machine.is_running()
                 && machine.unmounted_data_mount_point().is_none()
         };
-        let renewed = servers.intersection(&previous.servers).copied().filter(is_empty);
-        let renewed = renewed.map(server_name).collect();
-        let survey = simulation.survey_members(&previous.servers, ServerId::MAX);
+        let replaced_servers = servers.intersection(&prior.servers).copied().filter(is_empty);
+        let replaced_servers = replaced_servers.map(server_name).collect();
+
+        let survey = simulation.survey_members(&prior.servers, ServerId::MAX);
         match survey.map(|survey| {
-            k3s::member_addresses::old_member_ids_to_remove(&survey.to_member_list(&previous.servers), &renewed)
+            k3s::member_addresses::old_member_ids_to_remove(&survey.to_member_list(&prior.servers), &replaced_servers)
         }) {
-            Some(Ok(listed)) if !listed.is_empty() => renewed,
+            Some(Ok(old_ids)) if !old_ids.is_empty() => replaced_servers,
             _ => BTreeSet::new(),
         }
     }
@@ -374,28 +364,29 @@ impl<'a> ClusterResource<'a> {
     async fn run_on_each_server<T>(
         &self,
         names: &BTreeSet<String>,
-        places: &AddressMistakes,
+        mistakes: &AddressMistakes,
         work: impl Fn(ServerId, &mut Simulation) -> Result<T, ServerFailure>,
     ) -> BTreeMap<String, Result<T, ServerFailure>> {
         let work = &work;
-        let all = parse_server_names(names).into_iter().map(|server| async move {
+        let tasks = parse_server_names(names).into_iter().map(|server| async move {
             self.simulation.simulate_latency().await;
-            let failed = |cause| ServerFailure {
+            let failure = |cause| ServerFailure {
                 cause,
                 message: "down".to_owned(),
             };
             if self.process.stop_token.is_cancelled() {
-                return (server_name(server), Err(failed(FailureCause::StepFailed)));
+                return (server_name(server), Err(failure(FailureCause::StepFailed)));
             }
             let mut simulation = self.simulation.lock();
-            let machine = places.machine_reached_for(server);
-            let outcome = match simulation.machines[machine].is_up {
-                true => work(machine, &mut simulation),
-                false => Err(failed(FailureCause::Unreachable)),
+            let machine = mistakes.machine_reached_for(server);
+            let outcome = if simulation.machines[machine].is_up {
+                work(machine, &mut simulation)
+            } else {
+                Err(failure(FailureCause::Unreachable))
             };
             (server_name(server), outcome)
         });
-        join_all(all).await.into_iter().collect()
+        join_all(tasks).await.into_iter().collect()
     }
 }
 
@@ -414,20 +405,20 @@ fn private_ip(server: ServerId) -> IpAddr {
     Ipv4Addr::new(10, 0, 0, u8::try_from(server).unwrap_or(u8::MAX)).into()
 }
 
-fn to_cluster_call_result(done: &ReconcileClusterOutcome<()>) -> ClusterCallResult {
-    let unwritten = done
+fn to_cluster_call_result(outcome: &ReconcileClusterOutcome<()>) -> ClusterCallResult {
+    let unwritten = outcome
         .unreachable_servers
         .keys()
-        .chain(done.write_failures_by_server.keys());
+        .chain(outcome.write_failures_by_server.keys());
     ClusterCallResult {
         cleaned_up_tainted_cluster: false,
-        wrote_to_servers: done.wrote_to_servers,
-        is_bootstrapped: done.is_bootstrapped,
-        needs_new_bootstrap_permits: done.needs_new_bootstrap_permits,
-        initial_members: done.initial_members.as_ref().map(parse_server_names),
+        wrote_to_servers: outcome.wrote_to_servers,
+        is_bootstrapped: outcome.is_bootstrapped,
+        needs_new_bootstrap_permits: outcome.needs_new_bootstrap_permits,
+        initial_members: outcome.initial_members.as_ref().map(parse_server_names),
         servers_with_unwritten_peer_addresses: parse_server_names(unwritten),
         removed_servers_not_cleaned_up: parse_server_names(&servers_still_in_cluster(
-            &done.removed_server_cleanup_outcomes,
+            &outcome.removed_server_cleanup_outcomes,
         )),
     }
 }
@@ -441,84 +432,5 @@ fn to_call_error(error: &cluster::ReconcileClusterError) -> CallError {
             CallError::ServerRemovalRefused(refused.values().cloned().collect())
         }
         error => CallError::OtherClusterError(format!("{error:?}")),
-    }
-}
-
-/// Converts the outcomes of cleaning up servers into the outcome of the Terraform call. The first problem fails the
-/// call.
-fn cleanup_call_outcome(left: &[(String, CleanupOutcome)]) -> CallOutcome {
-    let why = left.iter().find_map(|(_, left)| match left {
-        CleanupOutcome::Ran(cleared) if cleared.blocked_by_running_member => {
-            Some(CallError::UnmanagedMemberBlocksCleanup)
-        }
-        CleanupOutcome::Ran(cleared) if cleared.blocking_member_data_dir.is_some() => {
-            Some(CallError::MemberDataBlocksCleanup)
-        }
-        CleanupOutcome::Ran(_) | CleanupOutcome::Unreachable(_) => None,
-        CleanupOutcome::Failed(_) => Some(CallError::Unreachable),
-        CleanupOutcome::Skipped(why) => Some(CallError::OtherClusterError(format!("{why:?}"))),
-    });
-    why.map_or(CallOutcome::Done, CallOutcome::Failed)
-}
-
-#[async_trait]
-impl CleanupBackend for ClusterResource<'_> {
-    async fn is_bootstrapped(&self) -> Option<bool> {
-        self.simulation.simulate_latency().await;
-        match self.prior_state {
-            None => Some(false),
-            Some(previous) if previous.is_bootstrapped => Some(true),
-            Some(previous) => observe_bootstrapped(
-                &self.simulation.lock(),
-                self.token,
-                &previous.initial_members,
-                &previous.servers,
-            ),
-        }
-    }
-
-    /// Simulates `clear.sh` on each server.
-    async fn remove_cluster_files(
-        &self,
-        names: &BTreeSet<String>,
-        members: LeftoverMemberPolicy,
-    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>> {
-        let token = self.token;
-        let clear = |server: ServerId, simulation: &mut Simulation| {
-            let machine = &simulation.machines[server];
-            let mut cleared = CleanupReport::default();
-            if let Some(other) = machine.token.filter(|other| *other != token) {
-                cleared.other_cluster_token = Some(other.to_string());
-                return Ok(cleared);
-            }
-            if members == LeftoverMemberPolicy::RefuseIfRunningAndManaged && machine.left_running_by_delete {
-                simulation.machines[server].stop_and_keep_data();
-            }
-            let machine = &simulation.machines[server];
-            if members != LeftoverMemberPolicy::StopAndMoveDataAside && machine.is_running() {
-                cleared.blocked_by_running_member = true;
-                return Ok(cleared);
-            }
-            let needed = members == LeftoverMemberPolicy::RefuseIfRunningAndManaged
-                && machine.has_bootstrapped_marker
-                && !machine.was_stopped_by_delete_with_data;
-            if (members == LeftoverMemberPolicy::RefuseIfRunningOrHasData || needed) && machine.data.is_some() {
-                cleared.blocking_member_data_dir = Some("data".to_owned());
-                return Ok(cleared);
-            }
-            let cut = std::mem::take(&mut simulation.machines[server].crashes_in_next_script);
-            if !cut || simulation.rng.one_in(2) {
-                if let Err(violation) = simulation.check_data_removal_invariants(server) {
-                    simulation.record_violation(violation);
-                }
-                simulation.machines[server].remove_all_cluster_files();
-            }
-            if cut {
-                simulation.count_event("cut off while it was cleared");
-                return Err(crash_during_script(server, simulation));
-            }
-            Ok(cleared)
-        };
-        self.run_on_each_server(names, &AddressMistakes::default(), clear).await
     }
 }

@@ -37,7 +37,9 @@ impl MemberEntry {
 pub(super) type MemberEntries = BTreeMap<MemberId, MemberEntry>;
 
 pub(super) fn voters(list: &MemberEntries) -> impl Iterator<Item = (MemberId, &MemberEntry)> {
-    list.iter().filter(|(_, one)| one.is_voter).map(|(id, one)| (*id, one))
+    list.iter()
+        .filter(|(_, entry)| entry.is_voter)
+        .map(|(id, entry)| (*id, entry))
 }
 
 /// The committed history of one simulated cluster: the length of its log, its member lists, and its leader.
@@ -69,7 +71,7 @@ pub(super) struct ClusterHistory {
 impl ClusterHistory {
     /// Creates the history of a newly bootstrapped cluster, with these initial members as voters.
     pub(super) fn new(token: u32, initial_members: &PeerPorts) -> Self {
-        let founder = |(server, port): (&ServerId, &u8)| {
+        let initial_entry = |(server, port): (&ServerId, &u8)| {
             let listed = MemberEntry {
                 server: *server,
                 peer_port_bit_mask: peer_port_bit(*port),
@@ -82,7 +84,7 @@ impl ClusterHistory {
         Self {
             token,
             initial_members: initial_members.clone(),
-            member_lists_by_log_length: vec![(1, initial_members.iter().map(founder).collect())],
+            member_lists_by_log_length: vec![(1, initial_members.iter().map(initial_entry).collect())],
             committed_entries: 1,
             leader: None,
             ever_had_leader: false,
@@ -96,16 +98,23 @@ impl ClusterHistory {
 
     /// Returns the member list as it is known to a member whose log has `length` entries.
     pub(super) fn member_list_at_log_length(&self, length: usize) -> &MemberEntries {
-        let known = self
+        let version = self
             .member_lists_by_log_length
             .iter()
             .rev()
             .find(|(from, _)| *from <= length);
-        &known.unwrap_or(&self.member_lists_by_log_length[0]).1
+        let (_, list) = version.unwrap_or(&self.member_lists_by_log_length[0]);
+        list
     }
 
     pub(super) fn member_list(&self) -> &MemberEntries {
-        &self.member_lists_by_log_length[self.member_lists_by_log_length.len() - 1].1
+        let (_, list) = self.member_lists_by_log_length.last().expect("the initial list");
+        list
+    }
+
+    /// Whether the cluster has had a leader, and still exists.
+    pub(super) fn is_active(&self) -> bool {
+        self.ever_had_leader && !self.is_lost_or_destroyed
     }
 
     /// Returns the number of voters that form a quorum in the current member list.

@@ -4,6 +4,7 @@ mod addresses;
 mod data_and_state_inconsistencies;
 mod k3s;
 mod membership_changes;
+mod raft;
 mod service_start;
 mod survey;
 mod versions;
@@ -22,6 +23,11 @@ pub(super) type InvariantViolation = String;
 
 /// The default quota for the database size of a simulated member.
 pub(super) const DEFAULT_QUOTA: u64 = 100;
+
+/// Members that join get IDs above this one, which no initial member has.
+const JOINED_MEMBER_ID_BASE: MemberId = 1000;
+/// How many of the last lines of the log are not repeated.
+const DEDUPLICATED_LOG_LINES: usize = 16;
 
 /// The whole simulated state: all servers, and all clusters that were ever bootstrapped on them.
 pub(super) struct Simulation {
@@ -117,7 +123,7 @@ impl Simulation {
             must_keep_three_voters: false,
             owners_not_recorded_in_etcd: Vec::new(),
             killed_provider_process_ids: Vec::new(),
-            next_member_id: 1000,
+            next_member_id: JOINED_MEMBER_ID_BASE,
             event_counts: BTreeMap::new(),
             event_log: None,
             first_violation: None,
@@ -131,14 +137,17 @@ impl Simulation {
 
     /// Returns why a member with these settings can't join, or `None` if it can. A member that `has_certificates` does
     /// not need the CA keys.
-    pub(super) fn join_refusal(&self, desired: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
-        let quota = |files: MemberSettings| {
-            DEFAULT_QUOTA / (1 + u64::from(self.option_values_with_half_quota.contains(&files.options_generation)))
+    pub(super) fn join_refusal(&self, new_settings: MemberSettings, has_certificates: bool) -> Option<JoinRefusal> {
+        let quota = |settings: MemberSettings| {
+            let is_halved = self
+                .option_values_with_half_quota
+                .contains(&settings.options_generation);
+            if is_halved { DEFAULT_QUOTA / 2 } else { DEFAULT_QUOTA }
         };
         join_checks::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_ca_keys),
             largest_db_size: Some(self.database_size),
-            joining_member_quota: Some(quota(desired)),
+            joining_member_quota: Some(quota(new_settings)),
             min_existing_quota: self
                 .machines
                 .iter()
@@ -149,48 +158,48 @@ impl Simulation {
     }
 
     /// Whether the provider process holds the lock of the given cluster.
-    pub(super) fn process_holds_cluster_lock(&self, history: usize, process: u32) -> bool {
-        self.cluster_histories[history].process_holding_lock == Some(process)
+    pub(super) fn process_holds_cluster_lock(&self, cluster_index: usize, process: u32) -> bool {
+        self.cluster_histories[cluster_index].process_holding_lock == Some(process)
     }
 
     /// Tries to acquire a cluster's lock for a provider process. Returns `false` if another process holds the lock, or
     /// if there is no quorum to grant it.
-    pub(super) fn try_take_cluster_lock(&mut self, history: usize, process: u32) -> bool {
-        if self.cluster_histories[history]
+    pub(super) fn try_take_cluster_lock(&mut self, cluster_index: usize, process: u32) -> bool {
+        if self.cluster_histories[cluster_index]
             .process_holding_lock
             .is_some_and(|holder| holder != process)
         {
             self.count_event("waited for the lock");
             return false;
         }
-        if !self.commit_member_list_change(history, |_| {}) {
+        if !self.commit_member_list_change(cluster_index, |_| {}) {
             return false;
         }
-        self.cluster_histories[history].process_holding_lock = Some(process);
+        self.cluster_histories[cluster_index].process_holding_lock = Some(process);
         true
     }
 
     /// Releases a cluster's lock, if the process holds it. In real etcd, a lock that can't be released for lack of a
     /// quorum lasts until its lease expires, as does the lock of a killed process.
-    pub(super) fn release_cluster_lock(&mut self, history: usize, process: u32) {
-        if self.process_holds_cluster_lock(history, process) {
-            self.commit_member_list_change(history, |_| {});
-            self.cluster_histories[history].process_holding_lock = None;
+    pub(super) fn release_cluster_lock(&mut self, cluster_index: usize, process: u32) {
+        if self.process_holds_cluster_lock(cluster_index, process) {
+            self.commit_member_list_change(cluster_index, |_| {});
+            self.cluster_histories[cluster_index].process_holding_lock = None;
         }
     }
 
-    pub(super) fn count_event(&mut self, what: &'static str) {
-        *self.event_counts.entry(what).or_default() += 1;
+    pub(super) fn count_event(&mut self, event: &'static str) {
+        *self.event_counts.entry(event).or_default() += 1;
     }
 
     /// Logs an event, if logging is on.
-    pub(super) fn log_event(&mut self, what: impl FnOnce() -> String) {
-        if let Some(told) = &mut self.event_log {
-            let what = what();
+    pub(super) fn log_event(&mut self, describe: impl FnOnce() -> String) {
+        if let Some(lines) = &mut self.event_log {
+            let line = describe();
             // A waiting call logs the same line repeatedly.
-            let recent = &told[told.len().saturating_sub(16)..];
-            if !recent.contains(&what) {
-                told.push(what);
+            let recent = &lines[lines.len().saturating_sub(DEDUPLICATED_LOG_LINES)..];
+            if !recent.contains(&line) {
+                lines.push(line);
             }
         }
     }
@@ -198,112 +207,118 @@ impl Simulation {
     /// Whether a server has a copy of the data of another server's member. The peers dial the original server, so the
     /// copy takes no part in the cluster.
     pub(super) fn has_copied_data(&self, server: ServerId) -> bool {
-        let log = self.machines[server].data.as_ref();
-        let listed = log.and_then(|log| {
-            self.cluster_histories[log.cluster_index]
+        let data = self.machines[server].data.as_ref();
+        let listed = data.and_then(|data| {
+            self.cluster_histories[data.cluster_index]
                 .member_list()
-                .get(&log.member_id)
+                .get(&data.member_id)
         });
-        listed.is_some_and(|own| own.server != server)
+        listed.is_some_and(|entry| entry.server != server)
     }
 
     /// Returns the servers on which members of a cluster are running, with their machines and logs. Servers with copied
     /// data are left out.
-    fn running_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
-        let logs = self.machines.iter().enumerate();
-        logs.filter_map(move |(server, machine)| {
-            let log = machine.data_if_running().filter(|log| log.cluster_index == history)?;
-            (!self.has_copied_data(server)).then_some((server, machine, log))
+    fn running_members(&self, cluster_index: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
+        let machines = self.machines.iter().enumerate();
+        machines.filter_map(move |(server, machine)| {
+            let data = machine
+                .data_if_running()
+                .filter(|data| data.cluster_index == cluster_index)?;
+            (!self.has_copied_data(server)).then_some((server, machine, data))
         })
     }
 
     /// Whether etcd is running on the server, and listens on the port at which its peers dial it.
     pub(super) fn listens_where_peers_dial(&self, server: ServerId) -> bool {
         let machine = &self.machines[server];
-        let (Some(files), Some(log)) = (machine.running_settings(), &machine.data) else {
+        let (Some(settings), Some(data)) = (machine.running_settings(), &machine.data) else {
             return false;
         };
-        let of = &self.cluster_histories[log.cluster_index];
+        let history = &self.cluster_histories[data.cluster_index];
         // One that was removed is dialed by those that have not heard of it.
-        let listed = of
+        let listed = history
             .member_list()
-            .get(&log.member_id)
-            .or_else(|| of.member_list_at_log_length(log.log_length).get(&log.member_id));
-        listed.is_none_or(|own| own.server == server && own.has_peer_port(files.peer_port))
+            .get(&data.member_id)
+            .or_else(|| history.member_list_at_log_length(data.log_length).get(&data.member_id));
+        listed.is_none_or(|entry| entry.server == server && entry.has_peer_port(settings.peer_port))
     }
 
     /// Returns the running members of a cluster that listen on the port at which their peers dial them.
-    fn dialable_members(&self, history: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
-        self.running_members(history)
+    fn dialable_members(&self, cluster_index: usize) -> impl Iterator<Item = (ServerId, &Machine, &MemberData)> {
+        self.running_members(cluster_index)
             .filter(|(server, ..)| self.listens_where_peers_dial(*server))
     }
 
     /// Whether the etcd processes on two servers can communicate in both directions.
-    pub(super) fn are_connected(&self, one: ServerId, other: ServerId) -> bool {
+    pub(super) fn are_connected(&self, first: ServerId, second: ServerId) -> bool {
         let is_cut = |from: ServerId, to: ServerId| {
             from != to
                 && (self.machines[from].peers_with_stale_connections.contains(&to)
                     || self.cut_pair == Some((from, to))
                     || self.refuses_connection_from(to, from))
         };
-        self.machines[one].network_partition == self.machines[other].network_partition
-            && !is_cut(one, other)
-            && !is_cut(other, one)
+        self.machines[first].network_partition == self.machines[second].network_partition
+            && !is_cut(first, second)
+            && !is_cut(second, first)
     }
 
     /// Returns the server of the cluster's leader, or `None` if there is no leader that is connected to a quorum.
-    pub(super) fn leader_with_quorum(&self, history: usize) -> Option<ServerId> {
-        let of = &self.cluster_histories[history];
-        let leader = of.leader?;
-        let leads = self
-            .dialable_members(history)
-            .find(|(_, _, log)| log.member_id == leader)?
-            .0;
-        let votes = self.dialable_members(history).filter(|(server, _, log)| {
-            self.are_connected(leads, *server)
-                && of
+    pub(super) fn leader_with_quorum(&self, cluster_index: usize) -> Option<ServerId> {
+        let history = &self.cluster_histories[cluster_index];
+        let leader = history.leader?;
+        let (leader_server, ..) = self
+            .dialable_members(cluster_index)
+            .find(|(_, _, data)| data.member_id == leader)?;
+        let votes = self.dialable_members(cluster_index).filter(|(server, _, data)| {
+            self.are_connected(leader_server, *server)
+                && history
                     .member_list()
-                    .get(&log.member_id)
+                    .get(&data.member_id)
                     .is_some_and(|listed| listed.is_voter)
         });
-        (votes.count() >= of.quorum_size()).then_some(leads)
+        (votes.count() >= history.quorum_size()).then_some(leader_server)
     }
 
     /// Whether a server is connected to the cluster's leader, and that leader has a quorum.
-    pub(super) fn reaches_leader(&self, history: usize, server: ServerId) -> bool {
-        self.leader_with_quorum(history)
-            .is_some_and(|leads| self.are_connected(leads, server))
+    pub(super) fn reaches_leader(&self, cluster_index: usize, server: ServerId) -> bool {
+        self.leader_with_quorum(cluster_index)
+            .is_some_and(|leader_server| self.are_connected(leader_server, server))
     }
 
     /// Commits a log entry that applies `change` to the member list. Returns `false` if no leader has a quorum. A
     /// quorum gets the entry at once, and the other members may lag behind.
     pub(super) fn commit_member_list_change(
         &mut self,
-        history: usize,
+        cluster_index: usize,
         change: impl FnOnce(&mut MemberEntries),
     ) -> bool {
-        let Some(leads) = self.leader_with_quorum(history) else {
+        let Some(leader_server) = self.leader_with_quorum(cluster_index) else {
             return false;
         };
-        let of = &self.cluster_histories[history];
-        let leader = of.leader;
-        let needed = of.quorum_size();
-        let have: Vec<(ServerId, MemberId, bool)> = self
-            .dialable_members(history)
-            .filter(|(server, ..)| self.are_connected(leads, *server))
-            .filter_map(|(server, _, log)| {
-                Some((server, log.member_id, of.member_list().get(&log.member_id)?.is_voter))
+        let history = &self.cluster_histories[cluster_index];
+        let leader = history.leader;
+        let quorum_size = history.quorum_size();
+        let recipients: Vec<(ServerId, MemberId, bool)> = self
+            .dialable_members(cluster_index)
+            .filter(|(server, ..)| self.are_connected(leader_server, *server))
+            .filter_map(|(server, _, data)| {
+                Some((
+                    server,
+                    data.member_id,
+                    history.member_list().get(&data.member_id)?.is_voter,
+                ))
             })
             .collect();
-        let before = of.committed_entries;
-        self.cluster_histories[history].append_entry(change);
-        let mut spare = have.iter().filter(|(_, _, voter)| *voter).count() - needed;
-        for (server, id, voter) in have {
-            let lags = Some(id) != leader && (!voter || spare > 0) && self.rng.one_in(3);
+        let prior_length = history.committed_entries;
+        self.cluster_histories[cluster_index].append_entry(change);
+
+        let mut spare_voters = recipients.iter().filter(|(_, _, is_voter)| *is_voter).count() - quorum_size;
+        for (server, id, is_voter) in recipients {
+            let lags = Some(id) != leader && (!is_voter || spare_voters > 0) && self.rng.one_in(3);
             if lags {
-                spare -= usize::from(voter);
-            } else if let Some(log) = &mut self.machines[server].data {
-                log.log_length = before + 1;
+                spare_voters -= usize::from(is_voter);
+            } else if let Some(data) = &mut self.machines[server].data {
+                data.log_length = prior_length + 1;
             }
         }
         true
@@ -311,17 +326,19 @@ impl Simulation {
 
     /// Simulates a client's write in each cluster that has a quorum.
     pub(super) fn simulate_client_write(&mut self) {
-        for history in 0..self.cluster_histories.len() {
-            if self.commit_member_list_change(history, |_| {}) {
+        for cluster_index in 0..self.cluster_histories.len() {
+            if self.commit_member_list_change(cluster_index, |_| {}) {
                 self.count_event("write");
             }
         }
     }
 
     /// Whether a member is healthy: it is running, knows a leader, and is connected to that leader.
-    pub(super) fn is_healthy(&self, history: usize, id: MemberId) -> bool {
-        let mut running = self.dialable_members(history).filter(|(_, _, log)| log.member_id == id);
-        running.any(|(server, machine, _)| machine.knows_leader && self.reaches_leader(history, server))
+    pub(super) fn is_healthy(&self, cluster_index: usize, id: MemberId) -> bool {
+        let mut running = self
+            .dialable_members(cluster_index)
+            .filter(|(_, _, data)| data.member_id == id);
+        running.any(|(server, machine, _)| machine.knows_leader && self.reaches_leader(cluster_index, server))
     }
 
     /// Simulates the passing of time: crashed members restart, failures are detected, leaders are elected, logs are
@@ -338,16 +355,16 @@ impl Simulation {
                 self.reconnect_to_peers(server);
             }
         }
-        for history in 0..self.cluster_histories.len() {
-            self.elect_leader(history)?;
-            self.replicate_log(history);
-            self.maybe_promote_k3s_learner(history);
-            if self.cluster_histories[history]
+        for cluster_index in 0..self.cluster_histories.len() {
+            self.elect_leader(cluster_index)?;
+            self.replicate_log(cluster_index);
+            self.maybe_promote_k3s_learner(cluster_index);
+            if self.cluster_histories[cluster_index]
                 .process_holding_lock
-                .is_some_and(|lock| self.killed_provider_process_ids.contains(&lock))
+                .is_some_and(|holder| self.killed_provider_process_ids.contains(&holder))
                 && self.rng.one_in(4)
             {
-                self.cluster_histories[history].process_holding_lock = None;
+                self.cluster_histories[cluster_index].process_holding_lock = None;
             }
         }
         self.check_version_skew()?;
@@ -355,136 +372,17 @@ impl Simulation {
         Ok(())
     }
 
-    /// Simulates Raft's election: a voter wins if its log is at least as long as those of a quorum of the voters in its
-    /// member list. Fails if the winner could lack committed entries, or if a second cluster gets a leader.
-    fn elect_leader(&mut self, history: usize) -> Result<(), InvariantViolation> {
-        let of = &self.cluster_histories[history];
-        let commits = self.leader_with_quorum(history).is_some();
-        let running: Vec<(ServerId, MemberData)> = self
-            .dialable_members(history)
-            .map(|(server, _, log)| (server, *log))
-            .collect();
-        let mut best: Option<&(ServerId, MemberData)> = None;
-        for candidate @ (server, log) in &running {
-            // While a leader commits, no election is held. Only a candidate that lacks entries can break the rule
-            // below.
-            if commits && log.log_length >= of.committed_entries {
-                continue;
-            }
-            let list = of.member_list_at_log_length(log.log_length);
-            if !list.get(&log.member_id).is_some_and(|own| own.is_voter) {
-                continue;
-            }
-            let votes = running.iter().filter(|(there, other)| {
-                self.are_connected(*server, *there)
-                    && other.log_length <= log.log_length
-                    && list.get(&other.member_id).is_some_and(|one| one.is_voter)
-            });
-            // Two that run with one ID have one vote.
-            let votes: BTreeSet<MemberId> = votes.map(|(_, other)| other.member_id).collect();
-            if votes.len() < quorum(voters(list).count()) {
-                continue;
-            }
-            if log.log_length < of.committed_entries && !of.is_lost_or_destroyed {
-                return Err(format!(
-                    "s{server} can be elected with {} of {} acknowledged entries",
-                    log.log_length, of.committed_entries
-                ));
-            }
-            if best.is_none_or(|(_, best)| best.log_length < log.log_length) {
-                best = Some(candidate);
-            }
-        }
-        if commits {
-            return Ok(());
-        }
-        let elected = best.map(|(_, log)| log.member_id);
-        if let Some((server, log)) = best {
-            self.log_event(|| format!("s{server} leads cluster {history} with {} entries", log.log_length));
-        }
-        self.cluster_histories[history].leader = elected;
-        if elected.is_some() && !self.cluster_histories[history].ever_had_leader {
-            self.cluster_histories[history].ever_had_leader = true;
-            let others = self.cluster_histories.iter().enumerate();
-            let mut others =
-                others.filter(|(other, one)| *other != history && one.ever_had_leader && !one.is_lost_or_destroyed);
-            if let Some((_, other)) = others.next() {
-                let of = &self.cluster_histories[history];
-                return Err(format!(
-                    "a second cluster was founded: {:?} with token {} beside {:?} with token {}",
-                    of.initial_members, of.token, other.initial_members, other.token
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Simulates log replication: the leader sends its log to the members that it reaches. Removed members exit, and
-    /// new members publish their names.
-    fn replicate_log(&mut self, history: usize) {
-        let leads = self.leader_with_quorum(history);
-        let reached: Vec<bool> = (0..self.machines.len())
-            .map(|server| leads.is_some_and(|leads| self.are_connected(leads, server)))
-            .collect();
-        let mut nameless = Vec::new();
-        let mut removed = Vec::new();
-        let of = &self.cluster_histories[history];
-        for (server, machine) in self.machines.iter_mut().enumerate() {
-            let Some(log) = machine.data.as_mut().filter(|log| log.cluster_index == history) else {
-                continue;
-            };
-            let ProcessState::Running(files) = machine.process_state else {
-                continue;
-            };
-            let listed = of.member_list().get(&log.member_id);
-            let copied = listed.is_some_and(|own| own.server != server);
-            if listed.is_some_and(|own| !copied && !own.has_peer_port(files.peer_port)) {
-                machine.knows_leader = false;
-                continue;
-            }
-            machine.knows_leader = reached[server] && of.member_list().contains_key(&log.member_id);
-            if reached[server] {
-                match of.member_list().get(&log.member_id) {
-                    None => removed.push(server),
-                    Some(own) => {
-                        log.log_length = of.committed_entries;
-                        if !own.has_started && !copied {
-                            nameless.push(log.member_id);
-                        }
-                    }
-                }
-            }
-        }
-        for server in removed {
-            let process = if self.rng.one_in(2) {
-                ProcessState::Stopped
-            } else {
-                ProcessState::FailedWithoutRestart
-            };
-            self.machines[server].k3s_marked_member_as_removed = self.is_k3s;
-            self.machines[server].set_process_state(process);
-        }
-        self.update_cluster_version(history);
-        for id in nameless {
-            self.commit_member_list_change(history, |list| {
-                if let Some(own) = list.get_mut(&id) {
-                    own.has_started = true;
-                }
-            });
-        }
-    }
-
     /// Checks the invariant that running members are at most one minor version apart.
     fn check_version_skew(&self) -> Result<(), InvariantViolation> {
-        for (history, of) in self.cluster_histories.iter().enumerate() {
-            let minors = self
-                .running_members(history)
-                .filter_map(|(_, machine, log)| match machine.process_state {
-                    ProcessState::Running(desired) if of.member_list().contains_key(&log.member_id) => {
-                        Some(desired.minor_version)
-                    }
-                    _ => None,
-                });
+        for (cluster_index, history) in self.cluster_histories.iter().enumerate() {
+            let minors =
+                self.running_members(cluster_index)
+                    .filter_map(|(_, machine, data)| match machine.process_state {
+                        ProcessState::Running(settings) if history.member_list().contains_key(&data.member_id) => {
+                            Some(settings.minor_version)
+                        }
+                        _ => None,
+                    });
             let minors: Vec<u64> = minors.collect();
             let oldest = minors.iter().min();
             let newest = minors.iter().max();

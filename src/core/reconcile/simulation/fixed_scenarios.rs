@@ -10,18 +10,15 @@ use crate::membership::member::MemberRefusal;
 #[test]
 fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
     for seed in 0..20 {
-        let founds = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
-        let rolls = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(5);
+        let restart_step = ScenarioStep {
             changes_options: true,
             new_options_are_invalid: true,
-            ..founds.clone()
+            ..bootstrap.clone()
         };
         let scenario = Scenario {
             is_k3s: seed % 2 == 0,
-            ..etcd_scenario(seed, 5, vec![founds, rolls])
+            ..etcd_scenario(seed, 5, vec![bootstrap, restart_step])
         };
         let mut runner = ScenarioRunner::new(&scenario);
         assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
@@ -34,23 +31,24 @@ fn after_a_member_that_does_not_come_back_no_other_is_restarted() {
 #[test]
 fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
     for seed in 0..24 {
-        let applies = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
+        let plain_step = ScenarioStep::with_parallelism(5);
         let mask = [0b001, 0b011, 0b111][usize::try_from(seed % 3).unwrap()];
-        let mut steps = vec![applies.clone(); 1 + usize::from(seed % 4 < 2)];
+        let mut steps = vec![plain_step.clone(); 1 + usize::from(seed % 4 < 2)];
         steps.push(ScenarioStep {
             special_event: Some(SpecialEvent::ReinstallServers(mask)),
-            ..applies
+            ..plain_step
         });
         let scenario = Scenario {
             is_k3s: seed % 2 == 0,
             ..etcd_scenario(seed, 3, steps)
         };
         let mut runner = ScenarioRunner::new(&scenario);
-        let end = runner.run_scenario(&scenario).unwrap();
-        assert_eq!(end == ApplyOutcome::Converged, mask == 0b001, "{scenario:?}: {end:?}");
+        let outcome = runner.run_scenario(&scenario).unwrap();
+        assert_eq!(
+            outcome == ApplyOutcome::Converged,
+            mask == 0b001,
+            "{scenario:?}: {outcome:?}"
+        );
         let simulation = runner.simulation.lock();
         let recovered = simulation
             .event_counts
@@ -70,16 +68,13 @@ fn a_cluster_that_had_a_quorum_is_never_bootstrapped_again() {
 /// thousands of random scenarios reaches this case.
 #[test]
 fn stopped_members_start_at_their_previous_ports() {
-    let founds = ScenarioStep {
-        parallelism: 5,
-        ..ScenarioStep::default()
-    };
-    let moves = ScenarioStep {
+    let bootstrap = ScenarioStep::with_parallelism(5);
+    let port_change = ScenarioStep {
         new_peer_port_server_mask: 0b111,
         faults_with_ticks: (0..3).map(|server| (0, Fault::StopService(server))).collect(),
-        ..founds.clone()
+        ..bootstrap.clone()
     };
-    let scenario = etcd_scenario(1, 3, vec![founds, moves]);
+    let scenario = etcd_scenario(1, 3, vec![bootstrap, port_change]);
     let mut runner = ScenarioRunner::new(&scenario);
     assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
     let started = runner
@@ -95,16 +90,13 @@ fn stopped_members_start_at_their_previous_ports() {
 #[test]
 fn a_recovery_waits_until_all_other_members_are_stopped() {
     for seed in 0..20 {
-        let founds = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
-        let recovers = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(5);
+        let recovery = ScenarioStep {
             special_event: Some(SpecialEvent::RecoveryAfterLosingServers(0b111)),
             faults_with_ticks: vec![(0, Fault::CrashInNextScript(3))],
-            ..founds.clone()
+            ..bootstrap.clone()
         };
-        let scenario = etcd_scenario(seed, 5, vec![founds, recovers]);
+        let scenario = etcd_scenario(seed, 5, vec![bootstrap, recovery]);
         let mut runner = ScenarioRunner::new(&scenario);
         assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
         assert_eq!(runner.simulation.lock().event_counts["recovered"], 1);
@@ -115,16 +107,16 @@ fn a_recovery_waits_until_all_other_members_are_stopped() {
 /// which object owns the member.
 #[test]
 fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
-    let mut left = 0;
+    let mut spared_count = 0;
     for step in 0..150_u16 {
-        let replaces = ScenarioStep {
+        let replacement = ScenarioStep {
             parallelism: 3,
             members_to_replace_mask: 0b111,
             create_before_destroy: true,
             kill_terraform_at_tick: Some((step * 2).into()),
             ..ScenarioStep::default()
         };
-        let goes_on = ScenarioStep {
+        let next_step = ScenarioStep {
             parallelism: 3,
             faults_with_ticks: vec![(0, Fault::PowerOff(1))],
             ..ScenarioStep::default()
@@ -132,14 +124,7 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
         let scenario = etcd_scenario(
             step.into(),
             3,
-            vec![
-                ScenarioStep {
-                    parallelism: 3,
-                    ..ScenarioStep::default()
-                },
-                replaces,
-                goes_on,
-            ],
+            vec![ScenarioStep::with_parallelism(3), replacement, next_step],
         );
         let mut runner = ScenarioRunner::new(&scenario);
         if let Err(violation) = runner.run_scenario(&scenario) {
@@ -149,13 +134,13 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
             );
         }
         let simulation = runner.simulation.lock();
-        left += simulation
+        spared_count += simulation
             .event_counts
             .get("left to the object that the cluster knows")
             .copied()
             .unwrap_or_default();
     }
-    assert!(left > 0, "no story came to that");
+    assert!(spared_count > 0, "no story came to that");
 }
 
 /// The resource block of all members is renamed without a `moved` block. With a low `-parallelism`, some deletes come
@@ -164,15 +149,12 @@ fn deleting_a_deposed_object_does_not_remove_its_successors_member() {
 fn members_survive_the_renaming_of_their_resource_block() {
     let mut left_running = 0;
     for seed in 0..100_usize {
-        let founds = ScenarioStep {
-            parallelism: 1 + seed % 5,
-            ..ScenarioStep::default()
-        };
-        let renames = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(1 + seed % 5);
+        let rename_step = ScenarioStep {
             renames_member_block: true,
-            ..founds.clone()
+            ..bootstrap.clone()
         };
-        let scenario = etcd_scenario(seed as u64, 3, vec![founds, renames]);
+        let scenario = etcd_scenario(seed as u64, 3, vec![bootstrap, rename_step]);
         let mut runner = ScenarioRunner::new(&scenario);
         assert_eq!(
             runner.run_scenario(&scenario),
@@ -180,8 +162,8 @@ fn members_survive_the_renaming_of_their_resource_block() {
             "{}",
             ScenarioRunner::replay_and_return_log_tail(&scenario)
         );
-        let observation = std::mem::take(&mut runner.simulation.lock().event_counts);
-        left_running += observation.get("left running").copied().unwrap_or_default();
+        let event_counts = std::mem::take(&mut runner.simulation.lock().event_counts);
+        left_running += event_counts.get("left running").copied().unwrap_or_default();
     }
     assert!(left_running > 0 || skips_coverage_checks(), "no story came to that");
 }
@@ -192,29 +174,26 @@ fn members_survive_the_renaming_of_their_resource_block() {
 fn data_that_runs_on_another_server_is_moved_back() {
     let mut moved_back = 0;
     for seed in 0..20 {
-        let founds = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
+        let bootstrap = ScenarioStep::with_parallelism(5);
         let faults = [
             Fault::StopService(0),
             Fault::CopyDataFromTo(0, 1),
             Fault::PowerOff(1),
             Fault::PowerOn(1),
         ];
-        let copies = ScenarioStep {
+        let copy_step = ScenarioStep {
             faults_with_ticks: faults.into_iter().map(|fault| (0, fault)).collect(),
-            ..founds.clone()
+            ..bootstrap.clone()
         };
-        let scenario = etcd_scenario(seed, 5, vec![founds, copies]);
+        let scenario = etcd_scenario(seed, 5, vec![bootstrap, copy_step]);
         let mut runner = ScenarioRunner::new(&scenario);
-        let end = runner.run_scenario(&scenario);
+        let outcome = runner.run_scenario(&scenario);
         assert!(
             matches!(
-                end,
+                outcome,
                 Ok(ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_))
             ),
-            "{end:?}"
+            "{outcome:?}"
         );
         moved_back += runner
             .simulation
@@ -231,24 +210,20 @@ fn data_that_runs_on_another_server_is_moved_back() {
 /// two must not wait for each other.
 #[test]
 fn a_rolling_restart_completes_despite_a_leader_change() {
-    let founds = ScenarioStep {
-        parallelism: 4,
-        ..ScenarioStep::default()
-    };
-    for (initial_members, moment) in
-        (2..=3).flat_map(|initial_members| (0..100).map(move |moment| (initial_members, moment)))
+    let bootstrap = ScenarioStep::with_parallelism(4);
+    for (initial_members, tick) in (2..=3).flat_map(|initial_members| (0..100).map(move |tick| (initial_members, tick)))
     {
-        let rolls = ScenarioStep {
+        let restart_step = ScenarioStep {
             changes_options: true,
-            faults_with_ticks: vec![(moment, Fault::LeaderChange)],
-            ..founds.clone()
+            faults_with_ticks: vec![(tick, Fault::LeaderChange)],
+            ..bootstrap.clone()
         };
-        let scenario = etcd_scenario(moment as u64, initial_members, vec![founds.clone(), rolls]);
+        let scenario = etcd_scenario(tick as u64, initial_members, vec![bootstrap.clone(), restart_step]);
         let mut runner = ScenarioRunner::new(&scenario);
-        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged), "{moment}");
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged), "{tick}");
         assert!(
             !runner.simulation.lock().event_counts.contains_key("no turn in time"),
-            "{moment}"
+            "{tick}"
         );
     }
 }
@@ -257,64 +232,65 @@ fn a_rolling_restart_completes_despite_a_leader_change() {
 /// leader.
 #[test]
 fn a_member_that_runs_on_copied_data_without_a_quorum_is_refused() {
-    let founds = ScenarioStep {
+    let bootstrap = ScenarioStep {
         parallelism: 4,
         faults_with_ticks: vec![(30, Fault::CopyDataFromTo(0, 1))],
         ..ScenarioStep::default()
     };
     let scenario = Scenario {
         bootstraps_from_snapshot: true,
-        ..etcd_scenario(17_738_038_809_026_870_752, 2, vec![founds])
+        ..etcd_scenario(17_738_038_809_026_870_752, 2, vec![bootstrap])
     };
-    let end = ScenarioRunner::new(&scenario).run_scenario(&scenario);
-    let Ok(ApplyOutcome::AppliedWithErrorList(failed)) = &end else {
-        panic!("{end:?}");
+    let outcome = ScenarioRunner::new(&scenario).run_scenario(&scenario);
+    let Ok(ApplyOutcome::AppliedWithErrorList(failures)) = &outcome else {
+        panic!("{outcome:?}");
     };
-    let copied = failed
+    let is_refused_as_copy = failures
         .iter()
-        .any(|(_, why)| *why == CallError::MemberRefused(MemberRefusal::DataCopiedBetweenServers));
-    assert!(copied, "{failed:?}");
+        .any(|(_, error)| *error == CallError::MemberRefused(MemberRefusal::DataCopiedBetweenServers));
+    assert!(is_refused_as_copy, "{failures:?}");
 }
 
 /// The copied data has log entries from etcd 3.5, while the member that it came from has been upgraded to 3.7, which
 /// can't read them.
 #[test]
 fn a_member_that_can_not_read_its_copied_data_is_replaced() {
-    let founds = ScenarioStep {
-        parallelism: 4,
-        ..ScenarioStep::default()
-    };
-    let upgrades = ScenarioStep {
+    let bootstrap = ScenarioStep::with_parallelism(4);
+    let upgrade = ScenarioStep {
         changes_version: true,
-        ..founds.clone()
+        ..bootstrap.clone()
     };
-    let adopts = ScenarioStep {
+    let adoption = ScenarioStep {
         special_event: Some(SpecialEvent::Adoption),
         parallelism: 1,
         ..ScenarioStep::default()
     };
     // The member has to stop in the middle of the upgrade, and that moment moves with each step that the loop gets.
-    let is_replaced = |(seed, moment)| {
-        let copies = ScenarioStep {
+    let is_replaced = |(seed, tick)| {
+        let copy_step = ScenarioStep {
             servers_without_member_mask: 1,
             parallelism: 3,
-            faults_with_ticks: vec![(moment, Fault::StopService(4)), (7, Fault::CopyDataFromTo(4, 5))],
-            ..upgrades.clone()
+            faults_with_ticks: vec![(tick, Fault::StopService(4)), (7, Fault::CopyDataFromTo(4, 5))],
+            ..upgrade.clone()
         };
-        let scenario = etcd_scenario(seed, 7, vec![founds.clone(), upgrades.clone(), adopts.clone(), copies]);
+        let scenario = etcd_scenario(
+            seed,
+            7,
+            vec![bootstrap.clone(), upgrade.clone(), adoption.clone(), copy_step],
+        );
         let mut runner = ScenarioRunner::new(&scenario);
-        let end = runner.run_scenario(&scenario);
-        assert!(end.is_ok(), "{moment}: {end:?}");
-        end == Ok(ApplyOutcome::Converged)
+        let outcome = runner.run_scenario(&scenario);
+        assert!(outcome.is_ok(), "{tick}: {outcome:?}");
+        outcome == Ok(ApplyOutcome::Converged)
             && runner
                 .simulation
                 .lock()
                 .event_counts
                 .contains_key("copy too old for its member")
     };
-    let mut tries = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |moment| (seed, moment)));
+    let mut cases = (0..40).flat_map(|seed| (20..140).step_by(4).map(move |tick| (seed, tick)));
     assert!(
-        tries.any(is_replaced) || skips_coverage_checks(),
+        cases.any(is_replaced) || skips_coverage_checks(),
         "no story came to that"
     );
 }
@@ -330,7 +306,8 @@ fn a_cluster_grows_into_a_second_network() {
             ..ScenarioStep::default()
         };
         let mut steps = vec![scenario_step; 1 + applies];
-        (steps[1].add_or_remove_server_mask, steps[1].adds_second_network) = (0b11000, true);
+        steps[1].add_or_remove_server_mask = 0b11000;
+        steps[1].adds_second_network = true;
         let scenario = etcd_scenario(seed, initial_members, steps);
         let mut runner = ScenarioRunner::new(&scenario);
         runner.simulation.lock().event_log = Some(Vec::new());
@@ -340,10 +317,10 @@ fn a_cluster_grows_into_a_second_network() {
             "{}",
             ScenarioRunner::replay_and_return_log_tail(&scenario)
         );
-        let told = runner.simulation.lock().event_log.take().unwrap();
-        let failed: Vec<_> = told.iter().filter(|line| line.contains("Failed(")).collect();
-        let are_expected = failed.iter().all(|line| line.contains("RestartFirst"));
-        assert!(are_expected && failed.len() <= 2 * (applies - 1), "{told:#?}");
+        let log_lines = runner.simulation.lock().event_log.take().unwrap();
+        let failures: Vec<_> = log_lines.iter().filter(|line| line.contains("Failed(")).collect();
+        let are_expected = failures.iter().all(|line| line.contains("RestartFirst"));
+        assert!(are_expected && failures.len() <= 2 * (applies - 1), "{log_lines:#?}");
     }
 }
 
@@ -351,17 +328,14 @@ fn a_cluster_grows_into_a_second_network() {
 #[test]
 fn the_member_that_bridges_a_cut_keeps_the_leadership() {
     for seed in 0..18 {
-        let bootstraps = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
+        let bootstrap = ScenarioStep::with_parallelism(5);
         let events = [SpecialEvent::ConcurrentRestarts, SpecialEvent::DefragmentDuringRestart];
-        let restarts = ScenarioStep {
+        let restart_step = ScenarioStep {
             special_event: Some(events[seed % 2]),
             faults_with_ticks: vec![(0, Fault::CutPair(seed % 3, (seed + 1) % 3))],
-            ..bootstraps.clone()
+            ..bootstrap.clone()
         };
-        let scenario = etcd_scenario(seed as u64, 3, vec![bootstraps, restarts]);
+        let scenario = etcd_scenario(seed as u64, 3, vec![bootstrap, restart_step]);
         assert_eq!(
             ScenarioRunner::new(&scenario).run_scenario(&scenario),
             Ok(ApplyOutcome::Converged)

@@ -30,13 +30,13 @@ impl Simulation {
     /// Returns the index of the active cluster that lists this server's member, and the member's ID. Returns `None` if
     /// there is no such cluster, or if the server's data is a copy.
     fn active_cluster_index_and_member_id(&self, server: ServerId) -> Option<(usize, MemberId)> {
-        let log = self.machines[server]
+        let data = self.machines[server]
             .data
             .as_ref()
             .filter(|_| !self.has_copied_data(server))?;
-        let of = &self.cluster_histories[log.cluster_index];
-        (of.ever_had_leader && !of.is_lost_or_destroyed && of.member_list().contains_key(&log.member_id))
-            .then_some((log.cluster_index, log.member_id))
+        let history = &self.cluster_histories[data.cluster_index];
+        (history.is_active() && history.member_list().contains_key(&data.member_id))
+            .then_some((data.cluster_index, data.member_id))
     }
 
     /// Checks that starting or restarting a member with the data on its server does not run two processes with one
@@ -55,15 +55,16 @@ impl Simulation {
         if self.has_copied_data(server) && is_known {
             return Err(format!("s{server} is started with the data of another member"));
         }
-        let Some((history, id)) = self
+
+        let Some((cluster_index, id)) = self
             .active_cluster_index_and_member_id(server)
             .filter(|_| !self.machines[server].is_running())
         else {
             return Ok(());
         };
         let has_copy = |other: &Machine| {
-            let log = other.data_if_running();
-            log.is_some_and(|log| (log.cluster_index, log.member_id) == (history, id) && other.knows_leader)
+            let data = other.data_if_running();
+            data.is_some_and(|data| (data.cluster_index, data.member_id) == (cluster_index, id) && other.knows_leader)
         };
         match self.machines.iter().position(has_copy) {
             Some(other) => Err(format!(
@@ -80,46 +81,52 @@ impl Simulation {
         server: ServerId,
         survey: Option<&MemberSurvey>,
         process: u32,
-        locked: bool,
+        holds_lock: bool,
     ) -> Result<(), InvariantViolation> {
         // An option that stops one member may stop all of them.
-        if let Some(lost) = self
+        if let Some(failed_server) = self
             .machines
             .iter()
-            .position(|one| one.process_whose_restart_failed == Some(process))
+            .position(|machine| machine.process_whose_restart_failed == Some(process))
         {
-            return Err(format!("s{server} is restarted after s{lost} did not come back"));
+            return Err(format!(
+                "s{server} is restarted after s{failed_server} did not come back"
+            ));
         }
-        let Some((history, id)) = self.active_cluster_index_and_member_id(server) else {
+        let Some((cluster_index, id)) = self.active_cluster_index_and_member_id(server) else {
             return Ok(());
         };
-        let list = self.cluster_histories[history].member_list();
-        if !list.get(&id).is_some_and(|own| own.is_voter) {
+        let list = self.cluster_histories[cluster_index].member_list();
+        if !list.get(&id).is_some_and(|entry| entry.is_voter) {
             return Ok(());
         }
-        if !locked {
+        if !holds_lock {
             return Err(format!("s{server} is restarted out of its turn"));
         }
         if !survey.is_some_and(|survey| self.nothing_changed_since_survey(survey)) {
             return Ok(());
         }
+
         let others: Vec<MemberId> = voters(list)
             .map(|(other, _)| other)
             .filter(|other| *other != id)
             .collect();
-        let healthy = others.iter().filter(|other| self.is_healthy(history, **other)).count();
-        let all = others.len() + 1;
-        if let [one, other] = others[..]
+        let healthy = others
+            .iter()
+            .filter(|other| self.is_healthy(cluster_index, **other))
+            .count();
+        let voter_count = others.len() + 1;
+        if let [first, other] = others[..]
             && let Some((from, to)) = self.cut_pair
-            && [[from, to], [to, from]].contains(&[list[&one].server, list[&other].server])
+            && [[from, to], [to, from]].contains(&[list[&first].server, list[&other].server])
         {
             return Err(format!(
                 "s{server} is restarted, and the other two don't reach each other"
             ));
         }
-        if healthy < quorum(all) && (self.must_keep_three_voters || all > 2 || healthy < others.len()) {
+        if healthy < quorum(voter_count) && (self.must_keep_three_voters || voter_count > 2 || healthy < others.len()) {
             return Err(format!(
-                "s{server} is restarted, and {healthy} of {all} voters stay healthy"
+                "s{server} is restarted, and {healthy} of {voter_count} voters stay healthy"
             ));
         }
         // etcd's check at the start would end it.
@@ -128,7 +135,7 @@ impl Simulation {
         {
             return Err(format!("s{server} is restarted, and the data of {damaged:?} differs"));
         }
-        if self.cluster_histories[history].leader == Some(id) && healthy > 0 {
+        if self.cluster_histories[cluster_index].leader == Some(id) && healthy > 0 {
             self.count_event("leader restarted");
         }
         self.count_event("restart");
@@ -139,32 +146,39 @@ impl Simulation {
     /// healthy quorum.
     pub(super) fn check_removal_invariants(
         &mut self,
-        history: usize,
+        cluster_index: usize,
         id: MemberId,
         survey: &MemberSurvey,
-        locked: bool,
+        holds_lock: bool,
     ) -> Result<(), InvariantViolation> {
-        let list = self.cluster_histories[history].member_list();
-        let Some(own) = list.get(&id).copied() else {
+        let list = self.cluster_histories[cluster_index].member_list();
+        let Some(member) = list.get(&id).copied() else {
             return Ok(());
         };
-        if !locked {
-            return Err(format!("the member of s{} is taken out by who has no turn", own.server));
+        if !holds_lock {
+            return Err(format!(
+                "the member of s{} is taken out by who has no turn",
+                member.server
+            ));
         }
-        if !own.is_voter {
+        if !member.is_voter {
             self.count_event("learner removed");
             return Ok(());
         }
-        let rest: Vec<MemberId> = voters(list)
+
+        let other_voters: Vec<MemberId> = voters(list)
             .map(|(other, _)| other)
             .filter(|other| *other != id)
             .collect();
-        let healthy = rest.iter().filter(|other| self.is_healthy(history, **other)).count();
-        if self.nothing_changed_since_survey(survey) && healthy < quorum(rest.len()) {
+        let healthy = other_voters
+            .iter()
+            .filter(|other| self.is_healthy(cluster_index, **other))
+            .count();
+        if self.nothing_changed_since_survey(survey) && healthy < quorum(other_voters.len()) {
             return Err(format!(
                 "s{} is taken out, and {healthy} of {} voters stay healthy",
-                own.server,
-                rest.len()
+                member.server,
+                other_voters.len()
             ));
         }
         self.count_event("voter removed");
@@ -175,26 +189,27 @@ impl Simulation {
     pub(super) fn check_peer_url_update_invariants(
         &self,
         server: ServerId,
-        locked: bool,
+        holds_lock: bool,
     ) -> Result<(), InvariantViolation> {
-        match locked {
-            true => Ok(()),
-            false => Err(format!("s{server} gets another peer URL out of its turn")),
+        if holds_lock {
+            Ok(())
+        } else {
+            Err(format!("s{server} gets another peer URL out of its turn"))
         }
     }
 
     /// Checks that a learner may be added or promoted: the lock is held, and the cluster has at most one learner.
     pub(super) fn check_join_invariants(
         &mut self,
-        history: usize,
+        cluster_index: usize,
         survey: &MemberSurvey,
-        locked: bool,
+        holds_lock: bool,
     ) -> Result<(), InvariantViolation> {
-        if !locked {
+        if !holds_lock {
             return Err("a member is added or promoted by who has no turn".to_owned());
         }
-        let list = self.cluster_histories[history].member_list();
-        if self.nothing_changed_since_survey(survey) && list.values().filter(|one| !one.is_voter).count() > 1 {
+        let list = self.cluster_histories[cluster_index].member_list();
+        if self.nothing_changed_since_survey(survey) && list.values().filter(|entry| !entry.is_voter).count() > 1 {
             return Err("a second learner".to_owned());
         }
         Ok(())
@@ -202,13 +217,10 @@ impl Simulation {
 
     /// Returns the servers of all members in the member list of the active cluster.
     pub(super) fn servers_in_active_member_list(&self) -> ServerSet {
-        let lives = self
-            .cluster_histories
-            .iter()
-            .filter(|of| of.ever_had_leader && !of.is_lost_or_destroyed);
-        lives
-            .flat_map(|of| of.member_list().values())
-            .map(|one| one.server)
+        let active_clusters = self.cluster_histories.iter().filter(|history| history.is_active());
+        active_clusters
+            .flat_map(|history| history.member_list().values())
+            .map(|entry| entry.server)
             .collect()
     }
 
@@ -216,8 +228,8 @@ impl Simulation {
     /// whole cluster is being destroyed.
     pub(super) fn check_data_removal_invariants(&mut self, server: ServerId) -> Result<(), InvariantViolation> {
         match self.active_cluster_index_and_member_id(server) {
-            Some((history, _)) if self.is_destroying_cluster => {
-                self.cluster_histories[history].is_lost_or_destroyed = true;
+            Some((cluster_index, _)) if self.is_destroying_cluster => {
+                self.cluster_histories[cluster_index].is_lost_or_destroyed = true;
                 Ok(())
             }
             Some(_) => Err(format!(
@@ -237,33 +249,36 @@ impl Simulation {
         if self.tokens_with_observed_quorum.contains(&token) {
             return Err("a cluster that had a quorum is founded again".to_owned());
         }
-        let held = |history: usize| {
-            let mut logs = self.machines.iter().filter_map(|machine| machine.data.as_ref());
-            logs.any(|log| log.cluster_index == history)
+        let has_data = |cluster_index: usize| {
+            let mut data_dirs = self.machines.iter().filter_map(|machine| machine.data.as_ref());
+            data_dirs.any(|data| data.cluster_index == cluster_index)
         };
-        let of = self.cluster_histories.iter().enumerate();
-        let same = |of: &ClusterHistory| of.token == token && of.initial_members == *initial_members;
-        let mut led =
-            of.filter(|(history, of)| of.ever_had_leader && !of.is_lost_or_destroyed && held(*history) && !same(of));
-        match led.next() {
-            Some((_, of)) => Err(format!(
+        let histories = self.cluster_histories.iter().enumerate();
+        let is_same_cluster =
+            |history: &ClusterHistory| history.token == token && history.initial_members == *initial_members;
+        let mut rivals = histories.filter(|(cluster_index, history)| {
+            history.is_active() && has_data(*cluster_index) && !is_same_cluster(history)
+        });
+        match rivals.next() {
+            Some((_, history)) => Err(format!(
                 "permits to found are left beside the cluster of {:?}",
-                of.initial_members
+                history.initial_members
             )),
             None => Ok(()),
         }
     }
 
-    /// Checks that the views, and the permits if `permits` is true, may be written to the servers. `observations` is
-    /// the observed state of the servers, and `previous` has the cluster's servers before the change.
+    /// Checks that the views, and the permits if `writes_permits` is true, may be written to the servers.
+    /// `observations` is the observed state of the servers, and `prior_servers` has the cluster's servers before the
+    /// change.
     pub(super) fn check_peer_address_write_invariants(
         &mut self,
         change: &ClusterChange,
         observations: Option<&ObservedClusterServers>,
-        permits: bool,
-        previous: Option<&ServerSet>,
+        writes_permits: bool,
+        prior_servers: Option<&ServerSet>,
     ) -> Result<(), InvariantViolation> {
-        let leaving: ServerSet = previous
+        let removed_servers: ServerSet = prior_servers
             .into_iter()
             .flatten()
             .copied()
@@ -273,51 +288,27 @@ impl Simulation {
         let holds_data = |server: &&ServerId| self.machines[**server].data.is_some();
         if let Some(server) = self
             .servers_in_active_member_list()
-            .intersection(&leaving)
+            .intersection(&removed_servers)
             .find(holds_data)
         {
             return Err(format!(
                 "s{server} leaves the map, and its member is in the member list"
             ));
         }
+
         let Some(observations) = observations else {
-            let known = !permits
-                && leaving.is_empty()
+            let needs_no_observation = !writes_permits
+                && removed_servers.is_empty()
                 && change.new_or_moved_servers.is_empty()
                 && change.servers_with_new_peer_port.is_empty();
-            return known
-                .then_some(())
-                .ok_or("views are written before the servers were observed".to_owned());
+            if !needs_no_observation {
+                return Err("views are written before the servers were observed".to_owned());
+            }
+            return Ok(());
         };
-        for (name, observation) in &observations.desired_servers {
-            let Ok(observation) = observation else {
-                if permits {
-                    return Err(format!("permits are left, and {name} was not reached"));
-                }
-                continue;
-            };
-            if observation
-                .machine
-                .installed_member_name
-                .as_ref()
-                .is_some_and(|member| member != name)
-            {
-                return Err(format!(
-                    "views lead to the machine of {:?} for {name}",
-                    observation.machine.installed_member_name
-                ));
-            }
-            let is_clean = observation.cluster_files.member_data_dir.is_none() && !observation.member_is_running;
-            if permits && !is_clean {
-                return Err(format!("permits are left, and {name} holds data"));
-            }
-            let tried = (change.new_or_moved_servers.contains(name) && is_clean)
-                || change.servers_with_new_peer_port.contains(name);
-            if tried && !observation.cluster_files.ports_in_use.is_empty() {
-                return Err(format!("the port of {name} is taken, and its view is written"));
-            }
-        }
-        if permits {
+        check_observed_servers(change, observations, writes_permits)?;
+
+        if writes_permits {
             self.count_event("permits");
             self.count_event(if self.bootstraps_from_snapshot {
                 "founded from a snapshot"
@@ -329,14 +320,14 @@ impl Simulation {
     }
 
     /// Logs the outcome of a cluster's create or update, and counts the kind of its refusal for the coverage checks.
-    pub(super) fn log_and_count_cluster_outcome(&mut self, done: &ReconcileClusterOutcome<()>) {
+    pub(super) fn log_and_count_cluster_outcome(&mut self, outcome: &ReconcileClusterOutcome<()>) {
         self.log_event(|| {
             format!(
                 "cluster: {:?}, not written: {:?}",
-                done.error, done.write_failures_by_server
+                outcome.error, outcome.write_failures_by_server
             )
         });
-        match &done.error {
+        match &outcome.error {
             Some(ReconcileClusterError::ServerRemovalRefused(_)) => self.count_event("kept in the map"),
             Some(ReconcileClusterError::AddressesLeadToWrongMachines(_)) => self.count_event("misplaced"),
             Some(ReconcileClusterError::NewPeerAddressUnreachable(_)) => self.count_event("closed path refused"),
@@ -347,4 +338,41 @@ impl Simulation {
             _ => {}
         }
     }
+}
+
+/// Checks that the observation of each server allows writing its view, and its permit if `writes_permits` is true.
+fn check_observed_servers(
+    change: &ClusterChange,
+    observations: &ObservedClusterServers,
+    writes_permits: bool,
+) -> Result<(), InvariantViolation> {
+    for (name, observation) in &observations.desired_servers {
+        let Ok(observation) = observation else {
+            if writes_permits {
+                return Err(format!("permits are left, and {name} was not reached"));
+            }
+            continue;
+        };
+        if observation
+            .machine
+            .installed_member_name
+            .as_ref()
+            .is_some_and(|member| member != name)
+        {
+            return Err(format!(
+                "views lead to the machine of {:?} for {name}",
+                observation.machine.installed_member_name
+            ));
+        }
+        let is_clean = observation.cluster_files.member_data_dir.is_none() && !observation.member_is_running;
+        if writes_permits && !is_clean {
+            return Err(format!("permits are left, and {name} holds data"));
+        }
+        let is_checked = (change.new_or_moved_servers.contains(name) && is_clean)
+            || change.servers_with_new_peer_port.contains(name);
+        if is_checked && !observation.cluster_files.ports_in_use.is_empty() {
+            return Err(format!("the port of {name} is taken, and its view is written"));
+        }
+    }
+    Ok(())
 }

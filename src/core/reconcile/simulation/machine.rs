@@ -212,38 +212,42 @@ impl Machine {
     pub(super) fn intact_data(&self) -> Option<&MemberData> {
         self.data
             .as_ref()
-            .filter(|log| log.file_state == DataFileState::Readable)
+            .filter(|data| data.file_state == DataFileState::Readable)
     }
 
     /// Returns the member's token, data, process and cause of failure, as the real provider would observe them on the
     /// server.
     pub(super) fn observe_member(&self) -> MemberObservation {
         let failure = match self.data {
-            Some(log) if log.file_state == DataFileState::DamagedAndStartFailed => {
+            Some(data) if data.file_state == DataFileState::DamagedAndStartFailed => {
                 Some(StartFailure::DataDamaged(DataDamage::CorruptFiles))
             }
-            _ => self.unmounted_data_mount_point().map(StartFailure::DataDiskUnmounted),
+            _ if self.data_on_unmounted_disk.is_some() => {
+                self.unmounted_data_mount_point().map(StartFailure::DataDiskUnmounted)
+            }
+            _ if self.process_state == ProcessState::FailedWithoutRestart => Some(StartFailure::ExitsForUnknownReason),
+            _ => None,
         };
         MemberObservation {
             cluster_token: self.token.map(|token| token.to_string()),
             has_data: self.data.is_some(),
             is_running: self.is_running(),
             has_leader: self.knows_leader,
-            start_failure: failure.or((self.process_state == ProcessState::FailedWithoutRestart)
-                .then_some(StartFailure::ExitsForUnknownReason)),
+            start_failure: failure,
         }
     }
 
     pub(super) fn member_state(&self, token: u32) -> MemberState {
-        match self.is_up {
-            true => self.observe_member().member_state(&[&token.to_string()]),
-            false => MemberState::Unreachable,
+        if self.is_up {
+            self.observe_member().member_state(&[&token.to_string()])
+        } else {
+            MemberState::Unreachable
         }
     }
 
     pub(super) fn log_lacks_acknowledged_entries(&self) -> bool {
         self.data
-            .is_some_and(|log| Some(log.member_id) == self.member_id_lacking_acked_entries)
+            .is_some_and(|data| Some(data.member_id) == self.member_id_lacking_acked_entries)
     }
 
     pub(super) fn has_damaged_token(&self) -> bool {
@@ -262,7 +266,7 @@ impl Machine {
     /// Returns the settings that the running etcd was started with, or `None` if etcd is not running.
     pub(super) fn running_settings(&self) -> Option<MemberSettings> {
         match self.process_state {
-            ProcessState::Running(files) => Some(files),
+            ProcessState::Running(settings) => Some(settings),
             _ => None,
         }
     }
@@ -275,10 +279,10 @@ impl Machine {
     /// Returns the minor version that a stopped member ran last, like `last` in `observe.sh`. Returns `None` if the
     /// member is running, has no data, or has a pending restart.
     pub(super) fn last_run_minor_version(&self) -> Option<u64> {
-        let files = self
-            .installed_settings
-            .filter(|_| self.data.is_some() && !self.is_running() && !self.restart_pending);
-        files.map(|files| files.minor_version)
+        if self.data.is_none() || self.is_running() || self.restart_pending {
+            return None;
+        }
+        self.installed_settings.map(|settings| settings.minor_version)
     }
 
     /// Records which Terraform object owns the machine's member, like `fleet/members/ownership_claim.rs`.
@@ -312,17 +316,16 @@ impl Machine {
     /// Stops the member, removes its files, and moves its data aside, like `fleet/shell_fragments/remove_member.sh`.
     pub(super) fn uninstall_member(&mut self) {
         self.set_process_state(ProcessState::Stopped);
-        (self.data, self.k3s_marked_member_as_removed) = (None, false);
+        self.data = None;
+        self.k3s_marked_member_as_removed = false;
         self.installed_settings = None;
         self.set_owning_terraform_object(None);
         self.peers_in_bootstrap_config.clear();
         self.has_bootstrapped_marker = false;
         self.peers_in_regular_config.clear();
-        (
-            self.cluster_token_in_bootstrap_permit,
-            self.has_rollback_bootstrap_permit,
-            self.rollback_record,
-        ) = (None, false, None);
+        self.cluster_token_in_bootstrap_permit = None;
+        self.has_rollback_bootstrap_permit = false;
+        self.rollback_record = None;
         self.member_list_in_join_permit = None;
         self.is_service_enabled = false;
         self.restart_pending = false;
@@ -332,8 +335,10 @@ impl Machine {
     /// Removes the member and all other files of the cluster from the machine, like `backend/etcd/cluster/clear.sh`.
     pub(super) fn remove_all_cluster_files(&mut self) {
         self.uninstall_member();
-        (self.token, self.token_file_is_damaged) = (None, false);
-        (self.has_uploaded_snapshot, self.bootstraps_from_snapshot) = (false, false);
+        self.token = None;
+        self.token_file_is_damaged = false;
+        self.has_uploaded_snapshot = false;
+        self.bootstraps_from_snapshot = false;
         self.hosts_entries.clear();
     }
 }

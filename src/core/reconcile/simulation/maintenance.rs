@@ -18,6 +18,9 @@ use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::maintenance::{defragment, restart};
 
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_HEALTH_POLLS: usize = 100;
+
 /// The simulated backend for one invocation of a restart or defragment action.
 pub(super) struct MaintenanceActionBackend<'a> {
     pub simulation: &'a SharedSimulation,
@@ -41,10 +44,10 @@ impl MaintenanceActionBackend<'_> {
             return Err(CallError::Unreachable);
         }
         simulation.log_event(|| format!("s{server} is paused by an action"));
-        let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.process.id);
-        let allowed = simulation.check_restart_invariants(server, Some(survey), self.process.id, locked);
+        let holds_lock = simulation.process_holds_cluster_lock(survey.cluster_index, self.process.id);
+        let check = simulation.check_restart_invariants(server, Some(survey), self.process.id, holds_lock);
         simulation.crash_if_scheduled(server)?;
-        if let Err(violation) = allowed.and_then(|()| simulation.restart_service(server)) {
+        if let Err(violation) = check.and_then(|()| simulation.restart_service(server)) {
             simulation.record_violation(violation);
         }
         self.restarted_or_defragmented_servers.lock().unwrap().push(server);
@@ -53,8 +56,8 @@ impl MaintenanceActionBackend<'_> {
 }
 
 fn has_healthy_member(simulation: &Simulation, server: ServerId) -> bool {
-    let log = simulation.machines[server].data_if_running();
-    log.is_some_and(|log| simulation.is_healthy(log.cluster_index, log.member_id))
+    let data = simulation.machines[server].data_if_running();
+    data.is_some_and(|data| simulation.is_healthy(data.cluster_index, data.member_id))
 }
 
 #[async_trait]
@@ -63,12 +66,12 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
     type Lock = HeldClusterLock;
     type Error = CallError;
 
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
         self.simulation.simulate_latency().await;
         Ok(self
             .simulation
             .lock()
-            .survey_members(self.servers, server_id_or_sentinel(own)))
+            .survey_members(self.servers, server_id_or_sentinel(own_server)))
     }
 
     fn member_list(&self, survey: &MemberSurvey) -> MemberList {
@@ -118,13 +121,14 @@ impl restart::Backend for MaintenanceActionBackend<'_> {
 
     async fn check_ready_after_restart(&self, name: &str, _: &MemberSurvey) -> Result<(), ()> {
         self.simulation.simulate_latency().await;
-        let back = parse_server_name(name).is_some_and(|server| has_healthy_member(&self.simulation.lock(), server));
-        back.then_some(()).ok_or(())
+        let is_healthy =
+            parse_server_name(name).is_some_and(|server| has_healthy_member(&self.simulation.lock(), server));
+        if is_healthy { Ok(()) } else { Err(()) }
     }
 
     fn report_restarted(&self, _: &str, _: Duration) {}
 
-    fn restart_timeout_error(&self, _: &str, (): ()) -> CallError {
+    fn restart_timeout_error(&self, _: &str, _: ()) -> CallError {
         CallError::TimedOut
     }
 }
@@ -132,10 +136,10 @@ impl restart::Backend for MaintenanceActionBackend<'_> {
 #[async_trait]
 impl defragment::Backend for MaintenanceActionBackend<'_> {
     fn members_and_leader_id(&self, survey: &MemberSurvey) -> (Vec<SurveyedMember>, u64) {
-        let members = survey.member_list.iter().map(|(id, one)| SurveyedMember {
+        let members = survey.member_list.iter().map(|(id, entry)| SurveyedMember {
             id: (*id).into(),
-            name: server_name(one.server),
-            is_voter: one.is_voter,
+            name: server_name(entry.server),
+            is_voter: entry.is_voter,
             status: survey.healthy_members.get(id).map(|minor| VersionAndProgress {
                 version: (3, *minor, 0),
                 applied_index: 0,
@@ -153,8 +157,8 @@ impl defragment::Backend for MaintenanceActionBackend<'_> {
     async fn defragment(&self, survey: &MemberSurvey, id: u64) -> Result<u64, CallError> {
         let server = parse_server_name(&survey.server_names_by_id()[&id]).ok_or(CallError::Unreachable)?;
         self.restart_member_and_check_invariants(server, survey).await?;
-        for _ in 0..100 {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+        for _ in 0..MAX_HEALTH_POLLS {
+            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
             if has_healthy_member(&self.simulation.lock(), server) {
                 return Ok(0);
             }

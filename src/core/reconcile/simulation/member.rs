@@ -1,6 +1,7 @@
 //! Performs the steps of reconciling a member on simulated servers, for the production loop in
 //! [`crate::reconcile::member`].
 
+mod cluster_operations;
 mod etcd;
 mod k3s;
 mod server_operations;
@@ -81,7 +82,7 @@ impl MemberPlan {
             .session
             .member_changes
             .announce_create_or_update(&server_name(self.server));
-        let member = SimulatedMemberBackend {
+        let backend = SimulatedMemberBackend {
             simulation,
             process,
             plan: self,
@@ -101,16 +102,19 @@ impl MemberPlan {
                 ..self.desired_member(cluster_token)
             },
         };
-        let before = (!self.exists_in_state)
+
+        let previous_object = (!self.exists_in_state)
             .then(|| process.replace_newest_terraform_object(self.server, Some(self.terraform_object_id.clone())));
-        let done = match member.is_k3s {
-            true => member::k3s::reconcile_member(&member, &process.session, &desired, &member.limits).await,
-            false => member::etcd::reconcile_member(&member, &process.session, &desired, &member.limits).await,
+        let result = if backend.is_k3s {
+            member::k3s::reconcile_member(&backend, &process.session, &desired, &backend.limits).await
+        } else {
+            member::etcd::reconcile_member(&backend, &process.session, &desired, &backend.limits).await
         };
-        if let (Some(before), Err(_)) = (before, &done) {
-            process.replace_newest_terraform_object(self.server, before);
+        if let (Some(previous_object), Err(_)) = (previous_object, &result) {
+            process.replace_newest_terraform_object(self.server, previous_object);
         }
-        match done {
+
+        match result {
             Ok(_) => CallOutcome::Done,
             Err(ReconcileMemberError::Refused(refusal, _)) => CallOutcome::Failed(CallError::MemberRefused(refusal)),
             Err(ReconcileMemberError::OtherMembersRestartFailed(_)) => {
@@ -121,12 +125,12 @@ impl MemberPlan {
                 CallOutcome::Failed(CallError::TimedOut)
             }
             Err(ReconcileMemberError::Interrupted { member_is_running }) => CallOutcome::Interrupted {
-                member_is_running: member_is_running && !member.is_k3s,
+                member_is_running: member_is_running && !backend.is_k3s,
             },
             Err(ReconcileMemberError::StepFailed(CallError::Interrupted)) => CallOutcome::Interrupted {
                 member_is_running: false,
             },
-            Err(ReconcileMemberError::StepFailed(why)) => CallOutcome::Failed(why),
+            Err(ReconcileMemberError::StepFailed(error)) => CallOutcome::Failed(error),
         }
     }
 
@@ -144,117 +148,6 @@ impl MemberPlan {
             prior_and_planned_cluster_size: self.prior_and_planned_cluster_size,
             other_server_restoring_snapshot: None,
         }
-    }
-}
-
-#[async_trait]
-impl EtcdAdmin for SimulatedMemberBackend<'_> {
-    type MemberSurvey = MemberSurvey;
-    type Lock = HeldClusterLock;
-    type Error = CallError;
-
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
-        self.simulation.simulate_latency().await;
-        let survey = self
-            .simulation
-            .lock()
-            .survey_members(&self.plan.cluster_servers, server_id_or_sentinel(own));
-        self.last_member_survey.lock().unwrap().clone_from(&survey);
-        Ok(survey)
-    }
-
-    fn member_list(&self, survey: &MemberSurvey) -> MemberList {
-        survey.to_member_list(&self.plan.cluster_servers)
-    }
-
-    async fn acquire_cluster_lock(
-        &self,
-        survey: &MemberSurvey,
-        limits: &DeadlineAndCancellation,
-    ) -> Result<HeldClusterLock, CallError> {
-        self.simulation.acquire_cluster_lock(self.process, survey, limits).await
-    }
-
-    async fn find_voter_data_divergence(
-        &self,
-        survey: &MemberSurvey,
-    ) -> Option<crate::membership::data_consistency::DataDivergence> {
-        self.simulation.lock().find_voter_data_divergence(survey)
-    }
-
-    async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
-        self.simulation.move_leader_away_from(survey, survey.own_id).await;
-    }
-}
-
-#[async_trait]
-impl RemoveMember for SimulatedMemberBackend<'_> {
-    async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
-        let history = survey.cluster_index;
-        let id = to_simulated_id(id);
-        if survey.own_id == Some(id) {
-            self.simulation.lock().cancel_k3s_join(self.plan.server);
-        }
-        self.retry_until_member_list_confirms(|simulation| {
-            simulation.log_event(|| {
-                format!(
-                    "s{} has {id} removed from {:?}",
-                    self.plan.server,
-                    survey.member_list.keys()
-                )
-            });
-            let locked = self.holds_cluster_lock(simulation, survey);
-            simulation.check_removal_invariants(history, id, survey, locked)?;
-            Ok(simulation.remove_member(history, id))
-        })
-        .await
-    }
-}
-
-#[async_trait]
-impl ClusterServerScripts for SimulatedMemberBackend<'_> {
-    async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {
-        self.simulation
-            .close_stale_connections(&self.plan.cluster_servers)
-            .await;
-    }
-
-    async fn unhealthy_members_will_stay_down(
-        &self,
-        refusal: &MemberRefusal,
-        incoming_servers: &BTreeSet<String>,
-    ) -> bool {
-        self.simulation.simulate_latency().await;
-        let mut simulation = self.simulation.lock();
-        simulation.log_event(|| format!("s{} waits: {refusal:?}", self.plan.server));
-        let takes_part = |machine: &Machine| machine.is_up && machine.is_running() && machine.knows_leader;
-        let stays_down = |server: &ServerId| {
-            let machine = &simulation.machines[*server];
-            !machine.is_up || (!machine.is_running() && !incoming_servers.contains(&server_name(*server)))
-        };
-        let mut down = self
-            .plan
-            .cluster_servers
-            .iter()
-            .filter(|one| !takes_part(&simulation.machines[**one]))
-            .peekable();
-        down.peek().is_some() && down.all(stays_down)
-    }
-
-    async fn count_started_initial_members(&self) -> usize {
-        self.simulation.simulate_latency().await;
-        let simulation = self.simulation.lock();
-        let plan = self.plan;
-        let others = plan.initial_members.intersection(&plan.cluster_servers);
-        let started = others
-            .filter(|other| **other != plan.server)
-            .map(|other| &simulation.machines[*other])
-            .filter(|machine| {
-                machine.is_up
-                    && machine.cluster_token_in_bootstrap_permit.is_none()
-                    && machine.data_if_running().is_some()
-            });
-        1 + started.count()
     }
 }
 
@@ -280,12 +173,10 @@ impl Backend for SimulatedMemberBackend<'_> {
             token_file_is_damaged: machine.has_damaged_token(),
             ids_in_data_dir: self
                 .data_if_wal_ids_would_be_read(machine)
-                .map(|log| log.cluster_and_member_id()),
+                .map(|data| data.cluster_and_member_id()),
             unmounted_mount_point: machine.unmounted_data_mount_point(),
             mount_point_inside_data_dir: None,
-            was_never_installed: machine.installed_settings.is_none()
-                && machine.data.is_none()
-                && machine.process_state == ProcessState::Stopped,
+            was_never_installed: machine.has_no_member(),
             data_dir_state: match machine.data {
                 Some(_) if machine.wal_deleted => DataDirState::RunningWithDeletedWal,
                 Some(_) if machine.k3s_marked_member_as_removed => DataDirState::RemovedMemberData,
@@ -304,29 +195,18 @@ impl Backend for SimulatedMemberBackend<'_> {
             files_are_up_to_date: self.is_installed_as_planned(machine),
             restart_needed: machine
                 .installed_settings
-                .is_some_and(|files| files != self.plan.settings)
+                .is_some_and(|settings| settings != self.plan.settings)
                 || machine.restart_pending
                 || (self.is_k3s && !self.is_installed_as_planned(machine)),
             certificate_has_expired: false,
             ca_has_expired: false,
             port_in_use: (machine.is_peer_port_taken && !machine.is_running()).then(|| (2380, "nginx".to_owned())),
             last_run_minor_version: machine.last_run_minor_version(),
-            adoption_stage: match (
-                machine.has_foreign_service,
-                machine.has_adoption_marker,
-                machine.is_running(),
-            ) {
-                _ if machine.is_reverting_adoption => Some(AdoptionStage::RevertingToForeignService),
-                (false, false, _) => None,
-                (true, _, true) => Some(AdoptionStage::ForeignServiceRunning),
-                (true, false, false) => Some(AdoptionStage::ForeignServiceStopped),
-                (_, true, false) => Some(AdoptionStage::ServiceHandoverBegun),
-                (false, true, true) => Some(AdoptionStage::UpdatingPeerUrl),
-            },
+            adoption_stage: adoption_stage(machine),
             previous_data_dir_with_data: None,
             files_have_old_peer_url: machine
                 .installed_settings
-                .is_some_and(|files| files.peer_port != self.plan.settings.peer_port),
+                .is_some_and(|settings| settings.peer_port != self.plan.settings.peer_port),
         }
     }
 
@@ -334,8 +214,8 @@ impl Backend for SimulatedMemberBackend<'_> {
         machine.owning_terraform_object.clone()
     }
 
-    async fn record_owner_on_server(&self, now: Option<&TerraformObjectId>) -> Result<bool, CallError> {
-        if now == Some(&self.plan.terraform_object_id) {
+    async fn record_owner_on_server(&self, current_owner: Option<&TerraformObjectId>) -> Result<bool, CallError> {
+        if current_owner == Some(&self.plan.terraform_object_id) {
             return Ok(false);
         }
         self.run_script(|simulation| {
@@ -349,11 +229,14 @@ impl Backend for SimulatedMemberBackend<'_> {
     async fn record_owner_in_etcd(&self, _: Option<&MemberStatus>) {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
-        if let Some(log) = simulation.machines[self.plan.server].data
-            && simulation.commit_member_list_change(log.cluster_index, |_| {})
+        if let Some(data) = simulation.machines[self.plan.server].data
+            && simulation.commit_member_list_change(data.cluster_index, |_| {})
         {
-            let objects = &mut simulation.cluster_histories[log.cluster_index].member_owners_recorded_in_etcd;
-            objects.insert((log.member_id, self.plan.server), self.plan.terraform_object_id.clone());
+            let objects = &mut simulation.cluster_histories[data.cluster_index].member_owners_recorded_in_etcd;
+            objects.insert(
+                (data.member_id, self.plan.server),
+                self.plan.terraform_object_id.clone(),
+            );
         } else {
             simulation
                 .owners_not_recorded_in_etcd
@@ -361,16 +244,16 @@ impl Backend for SimulatedMemberBackend<'_> {
         }
     }
 
-    async fn restore_previous_owner_on_server(&self, before: Option<&TerraformObjectId>) {
+    async fn restore_previous_owner_on_server(&self, previous_owner: Option<&TerraformObjectId>) {
         if self.plan.exists_in_state {
             return;
         }
-        let given = self.run_script(|simulation| {
-            simulation.machines[self.plan.server].set_owning_terraform_object(before.cloned());
+        let script = self.run_script(|simulation| {
+            simulation.machines[self.plan.server].set_owning_terraform_object(previous_owner.cloned());
             Ok(())
         });
         // A server that is down keeps what it has.
-        let _ = given.await;
+        let _ = script.await;
     }
 
     fn persistent_drift_error(&self, _: &Self::ServerObservation) -> CallError {
@@ -382,10 +265,10 @@ impl Backend for SimulatedMemberBackend<'_> {
     }
 
     fn listed_peer_urls(&self, survey: &MemberSurvey) -> ListedPeerUrls {
-        let desired = self.plan.settings.peer_port;
-        match survey.own_id.and_then(|own| survey.member_list.get(&own)) {
-            Some(own) if own.peer_port_bit_mask == peer_port_bit(desired) => ListedPeerUrls::OnlyDesired,
-            Some(own) if own.has_peer_port(desired) => ListedPeerUrls::DesiredAndOld,
+        let desired_port = self.plan.settings.peer_port;
+        match survey.own_id.and_then(|id| survey.member_list.get(&id)) {
+            Some(entry) if entry.peer_port_bit_mask == peer_port_bit(desired_port) => ListedPeerUrls::OnlyDesired,
+            Some(entry) if entry.has_peer_port(desired_port) => ListedPeerUrls::DesiredAndOld,
             Some(_) => ListedPeerUrls::OnlyOld,
             None => ListedPeerUrls::OnlyDesired,
         }
@@ -393,34 +276,35 @@ impl Backend for SimulatedMemberBackend<'_> {
 
     fn member_id_in_data(&self, observation: &Machine) -> Option<u64> {
         self.data_if_wal_ids_would_be_read(observation)
-            .map(|log| log.member_id.into())
+            .map(|data| data.member_id.into())
     }
 
     /// Simulates the detection of copied data in `backend/etcd/member/copied_data_detection.rs`.
     fn detect_copied_data(&self, observation: &Machine, survey: Option<&MemberSurvey>) -> Option<DataDamage> {
         let server = server_name(self.plan.server);
-        let own = self.data_if_wal_ids_would_be_read(observation);
+        let own_data = self.data_if_wal_ids_would_be_read(observation);
         let Some(survey) = survey else {
             let simulation = self.simulation.lock();
-            let log = own.filter(|log| {
-                !self.is_k3s && simulation.cluster_histories[log.cluster_index].token == self.cluster_token
+            let data = own_data.filter(|data| {
+                !self.is_k3s && simulation.cluster_histories[data.cluster_index].token == self.cluster_token
             })?;
             let initial_members = self.plan.cluster_servers.iter();
             let initial_members =
                 initial_members.map(|server| (initial_member_id(*server).into(), server_name(*server)));
-            return detect_copied_data(&server, log.member_id.into(), &initial_members.collect());
+            return detect_copied_data(&server, data.member_id.into(), &initial_members.collect());
         };
+
         let copies = survey
             .servers_running_on_copied_data
             .iter()
             .map(|(server, id)| (server_name(*server), (*id).into()))
             .collect();
-        let id = own.map(|log| log.member_id.into());
-        let listed = survey.own_id.map(Into::into);
+        let id = own_data.map(|data| data.member_id.into());
+        let listed_id = survey.own_id.map(Into::into);
         detect_copied_data_by_member_list(
             (&server, observation.is_running()),
             id,
-            listed,
+            listed_id,
             &survey.server_names_by_id(),
             &copies,
         )
@@ -429,36 +313,33 @@ impl Backend for SimulatedMemberBackend<'_> {
     async fn install_and_start(
         &self,
         observation: &Machine,
-        start: StartMode,
+        mode: StartMode,
         survey: Option<&MemberSurvey>,
     ) -> Result<Machine, CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
-            simulation.log_event(|| format!("s{server}: {start:?}"));
-            if !matches!(start, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
+            simulation.log_event(|| format!("s{server}: {mode:?}"));
+            if !matches!(mode, StartMode::KeepRunning | StartMode::Bootstrap | StartMode::Join)
                 && let Err(violation) =
                     simulation.check_start_invariants(server, self.last_member_survey.lock().unwrap().as_ref())
             {
                 simulation.record_violation(violation);
             }
-            if matches!(start, StartMode::Restart | StartMode::RestartToWriteRaftSnapshot) {
-                let locked = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
-                if let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, locked) {
+            if matches!(mode, StartMode::Restart | StartMode::RestartToWriteRaftSnapshot) {
+                let holds_lock = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
+                if let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, holds_lock)
+                {
                     simulation.record_violation(violation);
                 }
             }
-            let waits = matches!(start, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
-            if waits && self.process.session.try_take_turn_to_change_cluster().is_none() {
+            let resumes = matches!(mode, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
+            if resumes && self.process.session.try_take_turn_to_change_cluster().is_none() {
                 simulation.count_event("started out of turn");
             }
-            match self.is_k3s {
-                true => self.start_k3s(simulation, start)?,
-                false => self.write_files_and_start(
-                    simulation,
-                    observation,
-                    start,
-                    survey.map(|survey| &survey.member_list),
-                )?,
+            if self.is_k3s {
+                self.start_k3s(simulation, mode)?
+            } else {
+                self.write_files_and_start(simulation, observation, mode, survey.map(|survey| &survey.member_list))?
             }
             Ok(simulation.machines[server].clone())
         })
@@ -479,12 +360,11 @@ impl Backend for SimulatedMemberBackend<'_> {
             simulation.count_event("set aside");
             let machine = &mut simulation.machines[server];
             machine.set_process_state(ProcessState::Stopped);
-            (machine.data, machine.k3s_marked_member_as_removed) = (None, false);
+            machine.data = None;
+            machine.k3s_marked_member_as_removed = false;
             if self.is_k3s {
-                (
-                    machine.cluster_token_in_bootstrap_permit,
-                    machine.member_list_in_join_permit,
-                ) = (None, None);
+                machine.cluster_token_in_bootstrap_permit = None;
+                machine.member_list_in_join_permit = None;
             }
             Ok(())
         })
@@ -492,26 +372,27 @@ impl Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn promote_to_voter(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
-        let history = survey.cluster_index;
+        let cluster_index = survey.cluster_index;
         let id = to_simulated_id(id);
         self.retry_until_member_list_confirms(|simulation| {
-            let locked = self.holds_cluster_lock(simulation, survey);
-            simulation.check_join_invariants(history, survey, locked)?;
-            Ok(simulation.promote(history, id))
+            let holds_lock = self.holds_cluster_lock(simulation, survey);
+            simulation.check_join_invariants(cluster_index, survey, holds_lock)?;
+            Ok(simulation.promote(cluster_index, id))
         })
         .await
     }
 
-    async fn query_status(&self, caught_up: bool) -> Result<Result<MemberStatus, ()>, CallError> {
+    async fn query_status(&self, must_catch_up: bool) -> Result<Result<MemberStatus, ()>, CallError> {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
         let machine = &simulation.machines[self.plan.server];
-        let reads = machine
+        let can_read = machine
             .data_if_running()
-            .is_some_and(|log| simulation.reaches_leader(log.cluster_index, self.plan.server));
-        let answer = self.status_if_member_has_leader(&simulation);
-        let answer = answer.filter(|report| !caught_up || report.reported_role == ReportedRole::Learner || reads);
-        Ok(answer.ok_or(()))
+            .is_some_and(|data| simulation.reaches_leader(data.cluster_index, self.plan.server));
+        let status = self.status_if_member_has_leader(&simulation);
+        let status =
+            status.filter(|report| !must_catch_up || report.reported_role == ReportedRole::Learner || can_read);
+        Ok(status.ok_or(()))
     }
 
     fn reported_role(&self, status: &MemberStatus) -> ReportedRole {
@@ -552,7 +433,7 @@ impl Backend for SimulatedMemberBackend<'_> {
         CallError::ExitedWhileStarting
     }
 
-    async fn no_response_error(&self, _: Duration, (): ()) -> CallError {
+    async fn no_response_error(&self, _: Duration, _: ()) -> CallError {
         CallError::TimedOut
     }
 
@@ -564,9 +445,10 @@ impl Backend for SimulatedMemberBackend<'_> {
     ) -> Result<PeerConnectivity<(), ()>, CallError> {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
-        let own = self.plan.server;
+        let own_server = self.plan.server;
         let scope = scope.map(parse_server_names);
-        let in_scope = |server: &ServerId| *server == own || scope.as_ref().is_none_or(|scope| scope.contains(server));
+        let in_scope =
+            |server: &ServerId| *server == own_server || scope.as_ref().is_none_or(|scope| scope.contains(server));
         if !self.plan.exists_in_state && !self.is_k3s {
             simulation.tokens_with_observed_quorum.insert(self.cluster_token);
             for server in self.plan.cluster_servers.iter().filter(|server| in_scope(server)) {
@@ -574,27 +456,47 @@ impl Backend for SimulatedMemberBackend<'_> {
                 machine.has_bootstrapped_marker |= machine.is_up && machine.token == Some(self.cluster_token);
             }
         }
-        let machine = &simulation.machines[own];
-        let all_connected = machine.data_if_running().is_some_and(|log| {
-            let listed = simulation.cluster_histories[log.cluster_index]
-                .member_list_at_log_length(log.log_length)
+
+        let machine = &simulation.machines[own_server];
+        let all_connected = machine.data_if_running().is_some_and(|data| {
+            let entries = simulation.cluster_histories[data.cluster_index]
+                .member_list_at_log_length(data.log_length)
                 .values();
-            let ours = listed
-                .map(|one| one.server)
-                .filter(|one| self.plan.cluster_servers.contains(one));
-            let mut asked = ours
+            let servers = entries
+                .map(|entry| entry.server)
+                .filter(|server| self.plan.cluster_servers.contains(server));
+            let mut peers = servers
                 .filter(in_scope)
                 .filter(|server| simulation.machines[*server].is_up);
-            asked.all(|server| simulation.listens_where_peers_dial(server) && simulation.are_connected(own, server))
+            peers.all(|server| {
+                simulation.listens_where_peers_dial(server) && simulation.are_connected(own_server, server)
+            })
         });
-        Ok(match all_connected {
-            true => PeerConnectivity::Connected(()),
-            false => PeerConnectivity::ConnectionsMissing(()),
+        Ok(if all_connected {
+            PeerConnectivity::Connected(())
+        } else {
+            PeerConnectivity::ConnectionsMissing(())
         })
     }
 
-    async fn peers_not_connected_error(&self, _: Duration, (): ()) -> CallError {
+    async fn peers_not_connected_error(&self, _: Duration, _: ()) -> CallError {
         CallError::PeersNotConnected
+    }
+}
+
+fn adoption_stage(machine: &Machine) -> Option<AdoptionStage> {
+    if machine.is_reverting_adoption {
+        Some(AdoptionStage::RevertingToForeignService)
+    } else if machine.has_foreign_service && machine.is_running() {
+        Some(AdoptionStage::ForeignServiceRunning)
+    } else if !machine.has_adoption_marker {
+        machine
+            .has_foreign_service
+            .then_some(AdoptionStage::ForeignServiceStopped)
+    } else if machine.is_running() {
+        Some(AdoptionStage::UpdatingPeerUrl)
+    } else {
+        Some(AdoptionStage::ServiceHandoverBegun)
     }
 }
 

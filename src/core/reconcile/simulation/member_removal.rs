@@ -24,6 +24,9 @@ use crate::reconcile::member_removal::{Backend, RemovalRequest, RemoveMemberErro
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// One in this many responses of etcd is lost.
+const LOST_RESPONSE_ODDS: usize = 8;
+
 pub(super) struct RemovalBackend<'a> {
     pub simulation: &'a SharedSimulation,
     pub process: &'a ProviderProcess,
@@ -43,13 +46,13 @@ impl RemovalBackend<'_> {
         delete_reason: DeleteReason,
         planned_cluster_outcome: PlannedClusterOutcome,
     ) -> CallOutcome {
-        let desired = RemovalRequest {
+        let request = RemovalRequest {
             server: server_name(self.server),
             cluster_servers: self.cluster_servers.iter().copied().map(server_name).collect(),
             delete_reason,
             planned_cluster_outcome,
         };
-        match remove_member(self, &self.process.session, &desired, &self.limits).await {
+        match remove_member(self, &self.process.session, &request, &self.limits).await {
             Ok(()) => CallOutcome::Done,
             Err(RemoveMemberError::Refused(refusal)) => CallOutcome::Failed(CallError::MemberRemovalRefused(refusal)),
             Err(RemoveMemberError::TimedOutWaitingForTurn(_)) => CallOutcome::Failed(CallError::TimedOut),
@@ -57,7 +60,7 @@ impl RemovalBackend<'_> {
                 member_is_running: false,
             },
             Err(RemoveMemberError::OwnedByNewerTerraformObject) => CallOutcome::Done,
-            Err(RemoveMemberError::StepFailed(why)) => CallOutcome::Failed(why),
+            Err(RemoveMemberError::StepFailed(error)) => CallOutcome::Failed(error),
         }
     }
 }
@@ -77,20 +80,20 @@ impl MemberSurvey {
         let names = self
             .member_list
             .iter()
-            .map(|(id, one)| (u64::from(*id), server_name(one.server)));
+            .map(|(id, entry)| (u64::from(*id), server_name(entry.server)));
         names.collect()
     }
 
     /// Converts the survey into the member list that the decisions take. Members on servers outside `servers`, the
     /// servers in Terraform's state, are marked as unknown.
     pub(super) fn to_member_list(&self, servers: &ServerSet) -> MemberList {
-        let entry = |(id, one): (&u32, &super::cluster_history::MemberEntry)| MemberListEntry {
+        let entry = |(id, member): (&u32, &super::cluster_history::MemberEntry)| MemberListEntry {
             id: u64::from(*id),
-            server: Some(server_name(one.server)),
-            server_is_in_terraform_state: servers.contains(&one.server),
+            server: Some(server_name(member.server)),
+            server_is_in_terraform_state: servers.contains(&member.server),
             has_peer_url_without_stable_name: false,
-            is_voter: one.is_voter,
-            has_started: one.has_started,
+            is_voter: member.is_voter,
+            has_started: member.has_started,
             is_healthy: self.healthy_members.contains_key(id) || self.unqueried_connected_members.contains(id),
             minor_version: self.healthy_members.get(id).copied(),
         };
@@ -98,8 +101,10 @@ impl MemberSurvey {
             entries: self.member_list.iter().map(entry).collect(),
             own_id: self.own_id.map(u64::from),
             leader_id: self.leader.map(u64::from),
-            cuts: (self.cut_pair.into_iter())
-                .flat_map(|(one, other)| [(one, other), (other, one)])
+            cuts: self
+                .cut_pair
+                .into_iter()
+                .flat_map(|(from, to)| [(from, to), (to, from)])
                 .map(|(from, to)| (server_name(from), server_name(to)))
                 .collect(),
         }
@@ -130,26 +135,30 @@ impl ClusterLock for HeldClusterLock {
 }
 
 impl SharedSimulation {
-    /// Repeats a change of the member list until it is confirmed. `ask` makes the request, and returns whether the
+    /// Repeats a change of the member list until it is confirmed. `change` makes the request, and returns whether the
     /// simulated etcd applied it. Some responses are lost at random.
     pub(super) async fn retry_until_member_list_confirms<M: Future<Output = ()>>(
         &self,
         limits: &DeadlineAndCancellation,
-        ask: impl Fn(&mut Simulation) -> Result<bool, InvariantViolation>,
+        change: impl Fn(&mut Simulation) -> Result<bool, InvariantViolation>,
         close_stale: impl Fn() -> M,
     ) -> Result<(), CallError> {
-        let made = AtomicBool::new(false);
+        let was_applied = AtomicBool::new(false);
         let request = || async {
             self.simulate_latency().await;
             let mut simulation = self.lock();
-            let done = ask(&mut simulation).map_err(|violation| simulation.record_violation(violation))?;
-            made.fetch_or(done, Ordering::Relaxed);
-            (done && !simulation.rng.one_in(8)).then_some(()).ok_or(())
+            let is_applied = change(&mut simulation).map_err(|violation| simulation.record_violation(violation))?;
+            was_applied.fetch_or(is_applied, Ordering::Relaxed);
+            if !is_applied || simulation.rng.one_in(LOST_RESPONSE_ODDS) {
+                return Err(());
+            }
+            Ok(())
         };
         let is_listed = |_| async {
-            (!self.lock().rng.one_in(8))
-                .then(|| made.load(Ordering::Relaxed))
-                .ok_or(())
+            if self.lock().rng.one_in(LOST_RESPONSE_ODDS) {
+                return Err(());
+            }
+            Ok(was_applied.load(Ordering::Relaxed))
         };
         retry_until_member_list_confirms(limits, request, is_listed, close_stale)
             .await
@@ -191,14 +200,14 @@ impl EtcdAdmin for RemovalBackend<'_> {
 
     /// Surveys the members with a client certificate that is borrowed from a server. Returns `None` if no reachable
     /// server has one.
-    async fn survey_members(&self, own: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
+    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<MemberSurvey>, CallError> {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
-        let mut asked = self.cluster_servers.iter().map(|server| &simulation.machines[*server]);
-        if !asked.any(|machine| machine.is_up && machine.installed_settings.is_some()) {
+        let mut machines = self.cluster_servers.iter().map(|server| &simulation.machines[*server]);
+        if !machines.any(|machine| machine.is_up && machine.installed_settings.is_some()) {
             return Ok(None);
         }
-        Ok(simulation.survey_members(self.cluster_servers, server_id_or_sentinel(own)))
+        Ok(simulation.survey_members(self.cluster_servers, server_id_or_sentinel(own_server)))
     }
 
     fn member_list(&self, survey: &MemberSurvey) -> MemberList {
@@ -221,8 +230,8 @@ impl EtcdAdmin for RemovalBackend<'_> {
     }
 
     async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
-        let leading = survey.own_id.filter(|_| survey.own_id == survey.leader);
-        self.simulation.move_leader_away_from(survey, leading).await;
+        let own_id_if_leader = survey.own_id.filter(|_| survey.own_id == survey.leader);
+        self.simulation.move_leader_away_from(survey, own_id_if_leader).await;
     }
 }
 
@@ -233,8 +242,8 @@ impl RemoveMember for RemovalBackend<'_> {
         self.simulation.lock().cancel_k3s_join(self.server);
         let remove = |simulation: &mut Simulation| {
             simulation.log_event(|| format!("s{} has {id} removed from {:?}", self.server, survey.member_list.keys()));
-            let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.process.id);
-            if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, locked) {
+            let holds_lock = simulation.process_holds_cluster_lock(survey.cluster_index, self.process.id);
+            if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, holds_lock) {
                 simulation.record_violation(violation);
             }
             let owner = simulation
@@ -262,23 +271,23 @@ impl RemoveMember for RemovalBackend<'_> {
 impl ClusterServerScripts for RemovalBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {}
 
-    async fn find_servers_without_needed_member(&self, asked: &BTreeSet<String>) -> ServersWithoutNeededMember {
+    async fn find_servers_without_needed_member(&self, names: &BTreeSet<String>) -> ServersWithoutNeededMember {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
-        let holds_none = |machine: &Machine| {
+        let has_no_needed_member = |machine: &Machine| {
             machine.is_up
                 && (machine.left_running_by_delete
                     || (!machine.is_running() && (machine.data.is_none() || machine.was_stopped_by_delete_with_data)))
         };
-        let without = parse_server_names(asked)
+        let servers = parse_server_names(names)
             .into_iter()
-            .filter(|one| holds_none(&simulation.machines[*one]));
-        let without: ServerSet = without.collect();
+            .filter(|server| has_no_needed_member(&simulation.machines[*server]));
+        let servers: ServerSet = servers.collect();
         ServersWithoutNeededMember {
-            any_member_is_stopped_with_data: without
+            any_member_is_stopped_with_data: servers
                 .iter()
-                .any(|one| simulation.machines[*one].was_stopped_by_delete_with_data),
-            servers: without.into_iter().map(server_name).collect(),
+                .any(|server| simulation.machines[*server].was_stopped_by_delete_with_data),
+            servers: servers.into_iter().map(server_name).collect(),
         }
     }
 }
@@ -308,30 +317,30 @@ impl Backend for RemovalBackend<'_> {
             return Ok(newest != *self.terraform_object_id);
         }
         let mut simulation = self.simulation.lock();
-        let Some((history, id)) = survey.and_then(|survey| Some((survey.cluster_index, survey.own_id?))) else {
+        let Some((cluster_index, id)) = survey.and_then(|survey| Some((survey.cluster_index, survey.own_id?))) else {
             return Ok(false);
         };
-        let known = simulation.cluster_histories[history]
+        let recorded_owner = simulation.cluster_histories[cluster_index]
             .member_owners_recorded_in_etcd
             .get(&(id, self.server));
-        let other = !simulation.machines[self.server].is_up
-            && is_superseded_by_newer_object(Some(self.terraform_object_id), known);
-        if other {
+        let is_superseded = !simulation.machines[self.server].is_up
+            && is_superseded_by_newer_object(Some(self.terraform_object_id), recorded_owner);
+        if is_superseded {
             simulation.count_event("left to the object that the cluster knows");
             simulation.servers_spared_for_newer_owner.insert(self.server);
         }
-        Ok(other)
+        Ok(is_superseded)
     }
 
     async fn check_removable_from_server(&self, _: bool) -> Result<(), CallError> {
         Ok(())
     }
 
-    async fn remove_from_server(&self, how: &LeaveDecision) -> Result<(), CallError> {
+    async fn remove_from_server(&self, decision: &LeaveDecision) -> Result<(), CallError> {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
-        simulation.log_event(|| format!("s{} off its server: {how:?}", self.server));
-        if *how == LeaveDecision::LeaveRunningForClusterDelete && simulation.machines[self.server].is_running() {
+        simulation.log_event(|| format!("s{} off its server: {decision:?}", self.server));
+        if *decision == LeaveDecision::LeaveRunningForClusterDelete && simulation.machines[self.server].is_running() {
             simulation.count_event("left running");
             simulation.machines[self.server].set_owning_terraform_object(None);
             simulation.machines[self.server].left_running_by_delete = true;
@@ -340,23 +349,23 @@ impl Backend for RemovalBackend<'_> {
                 .member_owners_in_terraform_state
                 .retain(|_, owner| owner != self.terraform_object_id);
         } else if matches!(
-            how,
+            decision,
             LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete
         ) {
-            let everyone: BTreeSet<String> = self.cluster_servers.iter().copied().map(server_name).collect();
-            let together = self
+            let all_servers: BTreeSet<String> = self.cluster_servers.iter().copied().map(server_name).collect();
+            let all_leave = self
                 .process
                 .session
                 .member_changes
-                .are_all_removals_announced(&everyone);
-            simulation.count_event(if together { "stopped together" } else { "left to rest" });
+                .are_all_removals_announced(&all_servers);
+            simulation.count_event(if all_leave { "stopped together" } else { "left to rest" });
             // No turn is taken for it: the member that has the turn may have surveyed earlier.
             simulation.injected_fault_count += 1;
             stop_and_keep_data(&mut simulation, self.server);
         } else {
             uninstall_member(&mut simulation, self.server);
             let machine = &mut simulation.machines[self.server];
-            machine.has_bootstrapped_marker |= machine.is_up && *how == LeaveDecision::RemoveFromMemberListAndStop;
+            machine.has_bootstrapped_marker |= machine.is_up && *decision == LeaveDecision::RemoveFromMemberListAndStop;
         }
         Ok(())
     }

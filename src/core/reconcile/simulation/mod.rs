@@ -47,9 +47,13 @@ use scenario::{
     any_maintenance_scenario, any_rollback_scenario, any_scenario,
 };
 
+const DEFAULT_SCENARIO_COUNT: u32 = 2000;
+
 fn random_scenario_count() -> u32 {
-    let given = std::env::var("WORLD_STORIES").ok();
-    given.and_then(|number| number.parse().ok()).unwrap_or(2000)
+    let setting = std::env::var("WORLD_STORIES").ok();
+    setting
+        .and_then(|number| number.parse().ok())
+        .unwrap_or(DEFAULT_SCENARIO_COUNT)
 }
 
 /// Whether only violated invariants fail a test, and missing coverage does not. `tests/mutants` sets this, because a
@@ -143,9 +147,9 @@ impl ScenarioStats {
     fn run_and_record(&mut self, scenario: &Scenario) -> Result<(), InvariantViolation> {
         let mut runner = ScenarioRunner::new(scenario);
         match runner.run_scenario(scenario) {
-            Ok(end) => {
+            Ok(outcome) => {
                 self.scenarios_converged += usize::from(matches!(
-                    end,
+                    outcome,
                     ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_)
                 ))
             }
@@ -155,8 +159,8 @@ impl ScenarioStats {
             Err(violation) => return Err(violation),
         }
         self.scenarios_run += 1;
-        for (what, times) in std::mem::take(&mut runner.simulation.lock().event_counts) {
-            *self.event_counts.entry(what).or_default() += times;
+        for (event, count) in std::mem::take(&mut runner.simulation.lock().event_counts) {
+            *self.event_counts.entry(event).or_default() += count;
         }
         Ok(())
     }
@@ -173,7 +177,7 @@ impl ScenarioStats {
         EVENTS_SCENARIOS_MUST_COVER
             .iter()
             .copied()
-            .filter(|what| !self.event_counts.contains_key(what))
+            .filter(|event| !self.event_counts.contains_key(event))
             .collect()
     }
 }
@@ -182,17 +186,17 @@ impl ScenarioStats {
 /// that most of them converge.
 #[test]
 fn no_random_scenario_violates_an_invariant() {
-    let any = any_scenario();
-    let mut tally = run_random_scenarios(&any, random_scenario_count());
+    let strategy = any_scenario();
+    let mut stats = run_random_scenarios(&strategy, random_scenario_count());
     if skips_coverage_checks() {
         return;
     }
     // Rare cases may need more scenarios.
     let mut runner = TestRunner::deterministic();
-    let most = tally.scenarios_run + 10_000;
-    while tally.scenarios_run < 400 || (tally.scenarios_run < most && !tally.uncovered_events().is_empty()) {
-        let scenario = any.new_tree(&mut runner).unwrap().current();
-        if let Err(violation) = tally.run_and_record(&scenario) {
+    let max_scenarios = stats.scenarios_run + 10_000;
+    while stats.scenarios_run < 400 || (stats.scenarios_run < max_scenarios && !stats.uncovered_events().is_empty()) {
+        let scenario = strategy.new_tree(&mut runner).unwrap().current();
+        if let Err(violation) = stats.run_and_record(&scenario) {
             panic!(
                 "{violation}\n{scenario:#?}\n{}",
                 ScenarioRunner::replay_and_return_log_tail(&scenario)
@@ -200,14 +204,14 @@ fn no_random_scenario_violates_an_invariant() {
         }
     }
     assert!(
-        tally.uncovered_events().is_empty(),
-        "{:?}: {tally:?}",
-        tally.uncovered_events()
+        stats.uncovered_events().is_empty(),
+        "{:?}: {stats:?}",
+        stats.uncovered_events()
     );
-    tally.assert_few_unrecoverable_scenarios();
+    stats.assert_few_unrecoverable_scenarios();
     assert!(
-        tally.scenarios_converged * 8 > tally.scenarios_run * 5,
-        "too few converged: {tally:?}"
+        stats.scenarios_converged * 8 > stats.scenarios_run * 5,
+        "too few converged: {stats:?}"
     );
 }
 
@@ -223,49 +227,46 @@ fn a_member_with_intact_data_stays_listed_after_a_disk_incident() {
 
 #[test]
 fn no_change_spreads_corrupt_data_or_applies_an_outdated_state() {
-    let observation = run_random_scenarios(&any_inconsistency_scenario(), random_scenario_count() / 5).event_counts;
-    let tried = ["damaged member replaced", "older state applied"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 2] || skips_coverage_checks(), "{observation:?}");
+    let event_counts = run_random_scenarios(&any_inconsistency_scenario(), random_scenario_count() / 5).event_counts;
+    let coverage = ["damaged member replaced", "older state applied"].map(|event| event_counts.contains_key(event));
+    assert!(coverage == [true; 2] || skips_coverage_checks(), "{event_counts:?}");
 }
 
 #[test]
 fn no_member_is_removed_if_its_replacement_can_not_join() {
-    let observation = run_random_scenarios(&any_blocked_join_scenario(), random_scenario_count() / 10).event_counts;
-    let tried =
-        ["replaced in spite of a hindrance", "CAs rotated", "quota raised"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
+    let event_counts = run_random_scenarios(&any_blocked_join_scenario(), random_scenario_count() / 10).event_counts;
+    let coverage = ["replaced in spite of a hindrance", "CAs rotated", "quota raised"]
+        .map(|event| event_counts.contains_key(event));
+    assert!(coverage == [true; 3] || skips_coverage_checks(), "{event_counts:?}");
 }
 
 #[test]
 fn no_address_change_breaks_the_quorum() {
-    let observation = run_random_scenarios(&any_bad_address_scenario(), random_scenario_count() / 20).event_counts;
-    let tried =
-        ["closed path refused", "empty machines refused", "moved by itself"].map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
+    let event_counts = run_random_scenarios(&any_bad_address_scenario(), random_scenario_count() / 20).event_counts;
+    let coverage = ["closed path refused", "empty machines refused", "moved by itself"]
+        .map(|event| event_counts.contains_key(event));
+    assert!(coverage == [true; 3] || skips_coverage_checks(), "{event_counts:?}");
 }
 
 #[test]
 fn no_rollback_leaves_two_clusters() {
-    let observation = run_random_scenarios(&any_rollback_scenario(), random_scenario_count() / 10).event_counts;
-    let tried = ["rolled back", "rolled back onto new servers", "rollback continued"]
-        .map(|what| observation.contains_key(what));
-    assert!(tried == [true; 3] || skips_coverage_checks(), "{observation:?}");
+    let event_counts = run_random_scenarios(&any_rollback_scenario(), random_scenario_count() / 10).event_counts;
+    let coverage = ["rolled back", "rolled back onto new servers", "rollback continued"]
+        .map(|event| event_counts.contains_key(event));
+    assert!(coverage == [true; 3] || skips_coverage_checks(), "{event_counts:?}");
 }
 
 #[test]
 fn members_without_a_wal_join_again_one_by_one() {
     for (seed, is_k3s) in (0..10).zip([false, true].into_iter().cycle()) {
-        let applies = ScenarioStep {
-            parallelism: 5,
-            ..ScenarioStep::default()
-        };
-        let deletes = ScenarioStep {
+        let plain_step = ScenarioStep::with_parallelism(5);
+        let wal_deletion = ScenarioStep {
             special_event: Some(SpecialEvent::WalDeleted),
-            ..applies.clone()
+            ..plain_step.clone()
         };
         let scenario = Scenario {
             is_k3s,
-            ..etcd_scenario(seed, 3, vec![applies, deletes])
+            ..etcd_scenario(seed, 3, vec![plain_step, wal_deletion])
         };
         let mut runner = ScenarioRunner::new(&scenario);
         assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
@@ -276,19 +277,19 @@ fn members_without_a_wal_join_again_one_by_one() {
 /// The cluster is recovered when two of its three members can't start after a power failure.
 #[test]
 fn a_quorum_with_damaged_files_is_recovered() {
-    let applies = ScenarioStep {
-        parallelism: 5,
-        ..ScenarioStep::default()
-    };
-    let cut = ScenarioStep {
+    let plain_step = ScenarioStep::with_parallelism(5);
+    let power_failure = ScenarioStep {
         changes_options: true,
         faults_with_ticks: vec![(0, Fault::CorruptDataFiles(1)), (0, Fault::CorruptDataFiles(2))],
-        ..applies.clone()
+        ..plain_step.clone()
     };
-    let scenario = etcd_scenario(1, 3, vec![applies, cut]);
+    let scenario = etcd_scenario(1, 3, vec![plain_step, power_failure]);
     let mut runner = ScenarioRunner::new(&scenario);
-    let end = runner.run_scenario(&scenario);
-    assert!(matches!(end, Ok(ApplyOutcome::ConvergedAfterRemedies(_))), "{end:?}");
+    let outcome = runner.run_scenario(&scenario);
+    assert!(
+        matches!(outcome, Ok(ApplyOutcome::ConvergedAfterRemedies(_))),
+        "{outcome:?}"
+    );
     assert_eq!(runner.simulation.lock().event_counts["recovered as advised"], 1);
 }
 
@@ -299,11 +300,8 @@ fn members_keep_their_data_after_a_disk_incident() {
         DataDiskUnmounted, OutdatedVolumeCopyOnNewMachine, PowerFailureEmptiesTokenFile,
         VolumeClonedWhileOldMachineRuns, VolumeMovedToNewMachine,
     };
-    let applies = ScenarioStep {
-        parallelism: 3,
-        ..ScenarioStep::default()
-    };
-    for (incident, note) in [
+    let plain_step = ScenarioStep::with_parallelism(3);
+    for (incident, event) in [
         (VolumeMovedToNewMachine, "reinstalled with its volume"),
         (VolumeClonedWhileOldMachineRuns, "reinstalled with its volume"),
         (OutdatedVolumeCopyOnNewMachine, "reinstalled with its volume"),
@@ -311,13 +309,13 @@ fn members_keep_their_data_after_a_disk_incident() {
         (DataDiskUnmounted, "disk not mounted"),
     ] {
         for (seed, mask) in (0..12).zip([0b001, 0b011, 0b111].into_iter().cycle()) {
-            let happens = ScenarioStep {
+            let incident_step = ScenarioStep {
                 special_event: Some(SpecialEvent::DiskIncident(incident, mask)),
-                ..applies.clone()
+                ..plain_step.clone()
             };
             let scenario = Scenario {
                 is_k3s: seed % 2 == 0,
-                ..etcd_scenario(seed, 3, vec![applies.clone(), happens])
+                ..etcd_scenario(seed, 3, vec![plain_step.clone(), incident_step])
             };
             let mut runner = ScenarioRunner::new(&scenario);
             assert_eq!(
@@ -326,17 +324,20 @@ fn members_keep_their_data_after_a_disk_incident() {
                 "{}",
                 ScenarioRunner::replay_and_return_log_tail(&scenario)
             );
-            assert!(runner.simulation.lock().event_counts.contains_key(note), "{scenario:?}");
+            assert!(
+                runner.simulation.lock().event_counts.contains_key(event),
+                "{scenario:?}"
+            );
         }
     }
 }
 
-fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> ScenarioStats {
+fn run_random_scenarios(strategy: &impl Strategy<Value = Scenario>, cases: u32) -> ScenarioStats {
     let config = Config {
         cases,
         max_shrink_iters: 20_000,
         max_shrink_time: Some(Config::default().max_shrink_time)
-            .filter(|given| *given > 0)
+            .filter(|setting| *setting > 0)
             .unwrap_or(20_000),
         source_file: Some(file!()),
         ..Config::with_failure_persistence(FileFailurePersistence::SourceParallel(
@@ -348,23 +349,23 @@ fn run_random_scenarios(any: &impl Strategy<Value = Scenario>, cases: u32) -> Sc
         Some(_) => TestRunner::new(config),
         None => TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha)),
     };
-    let tally = RefCell::new(ScenarioStats::default());
-    let outcome = runner.run(any, |scenario| {
-        tally
+    let stats = RefCell::new(ScenarioStats::default());
+    let outcome = runner.run(strategy, |scenario| {
+        stats
             .borrow_mut()
             .run_and_record(&scenario)
             .map_err(TestCaseError::fail)
     });
     match outcome {
-        Ok(()) if skips_coverage_checks() => tally.into_inner(),
+        Ok(()) if skips_coverage_checks() => stats.into_inner(),
         Ok(()) => {
-            tally.borrow().assert_few_unrecoverable_scenarios();
-            tally.into_inner()
+            stats.borrow().assert_few_unrecoverable_scenarios();
+            stats.into_inner()
         }
         Err(TestError::Fail(violation, scenario)) => panic!(
             "{violation}\n{scenario:#?}\n{}",
             ScenarioRunner::replay_and_return_log_tail(&scenario)
         ),
-        Err(failed) => panic!("{failed}"),
+        Err(error) => panic!("{error}"),
     }
 }

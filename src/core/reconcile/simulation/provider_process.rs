@@ -40,7 +40,13 @@ pub(super) fn parse_server_names<'n>(names: impl IntoIterator<Item = &'n String>
 }
 
 impl ProviderProcess {
-    pub(super) fn new(id: u32) -> Self {
+    /// The processes of the Terraform run with this number. No two runs share a process ID.
+    pub(super) fn for_run(run: u32, count: usize) -> Vec<Self> {
+        const IDS_PER_RUN: u32 = 8;
+        (run * IDS_PER_RUN..).take(count).map(Self::new).collect()
+    }
+
+    fn new(id: u32) -> Self {
         Self {
             id,
             session: Arc::default(),

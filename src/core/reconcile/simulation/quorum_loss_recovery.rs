@@ -14,7 +14,7 @@ use super::shared_simulation::SharedSimulation;
 use crate::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
 use crate::membership::voters_without_leader::MembersOwnVoterReport;
 use crate::reconcile::cleanup::{FailureCause, ServerFailure};
-use crate::reconcile::quorum_loss_recovery::Backend;
+use crate::reconcile::quorum_loss_recovery::{Backend, StepError};
 
 pub(super) struct RecoveryBackend<'a> {
     pub simulation: &'a SharedSimulation,
@@ -30,14 +30,15 @@ impl Simulation {
     /// Returns what the member on `server` reports about the voters in its own member list, or `None` if it is not
     /// running. It simulates the query in `fleet/members/local_member_list.rs`.
     pub(super) fn query_own_voter_report(&self, server: ServerId) -> Option<MembersOwnVoterReport> {
-        let log = self.machines[server].data_if_running()?;
-        if log.log_length == 0 {
+        let data = self.machines[server].data_if_running()?;
+        if data.log_length == 0 {
             return Some(MembersOwnVoterReport::NoLogEntryApplied);
         }
-        let list = self.cluster_histories[log.cluster_index].member_list_at_log_length(log.log_length);
-        Some(match list.get(&log.member_id).is_none_or(|own| own.is_voter) {
-            true => MembersOwnVoterReport::Voters(voters(list).map(|(_, one)| server_name(one.server)).collect()),
-            false => MembersOwnVoterReport::IsLearner,
+        let list = self.cluster_histories[data.cluster_index].member_list_at_log_length(data.log_length);
+        Some(if list.get(&data.member_id).is_none_or(|entry| entry.is_voter) {
+            MembersOwnVoterReport::Voters(voters(list).map(|(_, entry)| server_name(entry.server)).collect())
+        } else {
+            MembersOwnVoterReport::IsLearner
         })
     }
 }
@@ -48,7 +49,7 @@ impl RecoveryBackend<'_> {
         let has_data = |server: &ServerId| {
             simulation.machines[*server]
                 .intact_data()
-                .is_some_and(|log| log.cluster_index == self.old_cluster_index)
+                .is_some_and(|data| data.cluster_index == self.old_cluster_index)
         };
         self.servers
             .difference(&self.lost_servers)
@@ -60,7 +61,7 @@ impl RecoveryBackend<'_> {
     pub(super) async fn observe_servers(&self) -> BTreeMap<String, ObservedServer> {
         self.simulation.simulate_latency().await;
         let simulation = self.simulation.lock();
-        let observation = |server: ServerId| match &simulation.machines[server] {
+        let observe = |server: ServerId| match &simulation.machines[server] {
             machine if !self.servers.contains(&server) && machine.is_running() => {
                 ObservedServer::RespondingVoterNotInState
             }
@@ -73,36 +74,42 @@ impl RecoveryBackend<'_> {
                     mount_point_inside_data_dir: None,
                     has_data_of_recovered_cluster: machine
                         .data
-                        .is_some_and(|log| log.cluster_index != self.old_cluster_index),
+                        .is_some_and(|data| data.cluster_index != self.old_cluster_index),
                 })
             }
             _ => ObservedServer::Unreachable("down".to_owned()),
         };
-        let said: Vec<MembersOwnVoterReport> = self
+
+        let reports: Vec<MembersOwnVoterReport> = self
             .servers
             .iter()
             .filter_map(|server| simulation.query_own_voter_report(*server))
             .collect();
-        (&self.servers | &parse_server_names(said.iter().filter_map(MembersOwnVoterReport::voters).flatten()))
-            .iter()
-            .map(|server| (server_name(*server), observation(*server)))
+        let voters = parse_server_names(reports.iter().filter_map(MembersOwnVoterReport::voters).flatten());
+        self.servers
+            .union(&voters)
+            .map(|server| (server_name(*server), observe(*server)))
             .collect()
     }
 
     /// Simulates a script on `server`. The server may go down before the script has any effect, or before it reports
     /// its result.
-    pub(super) async fn run_script(&self, server: ServerId, run: impl FnOnce(&mut Simulation)) -> Result<(), String> {
+    pub(super) async fn run_script(
+        &self,
+        server: ServerId,
+        script: impl FnOnce(&mut Simulation),
+    ) -> Result<(), StepError> {
         self.simulation.simulate_latency().await;
         let mut simulation = self.simulation.lock();
         if !simulation.machines[server].is_up {
-            return Err("down".to_owned());
+            return Err(StepError::backend("down"));
         }
         if !simulation.machines[server].crashes_in_next_script || simulation.rng.one_in(2) {
-            run(&mut simulation);
+            script(&mut simulation);
         }
         simulation
             .crash_if_scheduled(server)
-            .map_err(|_| "went down".to_owned())
+            .map_err(|_| StepError::backend("went down"))
     }
 }
 
@@ -119,57 +126,54 @@ impl Backend for RecoveryBackend<'_> {
         _: &RecoveryRequest,
         names: &BTreeSet<String>,
     ) -> BTreeMap<String, ServerFailure> {
-        let mut failed = BTreeMap::new();
+        let mut failures = BTreeMap::new();
         for server in parse_server_names(names) {
-            let fenced = self.run_script(server, |simulation| {
-                let of = &simulation.cluster_histories[self.old_cluster_index];
+            let script = self.run_script(server, |simulation| {
+                let history = &simulation.cluster_histories[self.old_cluster_index];
                 let with_data = self.servers_with_intact_old_cluster_data(simulation);
-                let has_own_data = |(id, one): &(_, &MemberEntry)| {
-                    with_data.contains(&one.server)
-                        && simulation.machines[one.server]
+                let has_own_data = |(id, entry): &(_, &MemberEntry)| {
+                    with_data.contains(&entry.server)
+                        && simulation.machines[entry.server]
                             .data
-                            .is_some_and(|log| log.member_id == *id)
+                            .is_some_and(|data| data.member_id == *id)
                 };
-                if voters(of.member_list()).filter(has_own_data).count() >= of.quorum_size() {
+                if voters(history.member_list()).filter(has_own_data).count() >= history.quorum_size() {
                     simulation.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
                 }
                 let machine = &mut simulation.machines[server];
                 machine.set_process_state(ProcessState::Stopped);
-                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.new_token));
+                machine.is_service_enabled = false;
+                machine.data = None;
+                machine.token = Some(self.new_token);
             });
-            failed.extend(fenced.await.err().map(|message| {
-                (
-                    server_name(server),
-                    ServerFailure {
-                        cause: FailureCause::ConnectionLost,
-                        message,
-                    },
-                )
-            }));
+            if let Err(error) = script.await {
+                failures.insert(server_name(server), connection_lost(&error));
+            }
         }
-        failed
+        failures
     }
 
-    async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<(), String> {
-        let starts = |simulation: &mut Simulation| {
+    async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<(), StepError> {
+        let restart = |simulation: &mut Simulation| {
             let is_old = simulation.machines[self.survivor]
                 .data
-                .is_some_and(|log| log.cluster_index == self.old_cluster_index);
-            if let Some(Err(violation)) = is_old.then(|| simulation.restart_service(self.survivor)) {
+                .is_some_and(|data| data.cluster_index == self.old_cluster_index);
+            if is_old && let Err(violation) = simulation.restart_service(self.survivor) {
                 simulation.record_violation(violation);
             }
         };
-        self.run_script(self.survivor, starts).await?;
+        self.run_script(self.survivor, restart).await?;
         let machine = &self.simulation.lock().machines[self.survivor];
-        let is_made = machine
+        let is_rebuilt = machine
             .data
-            .is_some_and(|log| log.cluster_index != self.old_cluster_index);
-        (is_made || machine.is_running())
-            .then_some(())
-            .ok_or_else(|| "it does not start".to_owned())
+            .is_some_and(|data| data.cluster_index != self.old_cluster_index);
+        if !is_rebuilt && !machine.is_running() {
+            return Err(StepError::backend("it does not start"));
+        }
+        Ok(())
     }
 
-    async fn rebuild_from_survivor(&self, _: &RecoveryRequest, (): ()) -> Result<(), String> {
+    async fn rebuild_from_survivor(&self, _: &RecoveryRequest, _: ()) -> Result<(), StepError> {
         let survivor = self.survivor;
         self.run_script(survivor, |simulation| {
             if let Some(other) = self
@@ -182,20 +186,20 @@ impl Backend for RecoveryBackend<'_> {
                 ));
             }
             let machine = &mut simulation.machines[survivor];
-            if let Some((log, files)) = machine.data.zip(machine.installed_settings)
-                && log.cluster_index == self.old_cluster_index
+            if let Some((data, settings)) = machine.data.zip(machine.installed_settings)
+                && data.cluster_index == self.old_cluster_index
             {
                 machine.data = Some(MemberData {
                     cluster_index: simulation.cluster_histories.len(),
                     member_id: initial_member_id(survivor),
                     log_length: 1,
-                    ..log
+                    ..data
                 });
                 machine.token = Some(self.new_token);
                 simulation.cluster_histories[self.old_cluster_index].is_lost_or_destroyed = true;
                 simulation.cluster_histories.push(ClusterHistory::new(
                     self.new_token,
-                    &[(survivor, files.peer_port)].into(),
+                    &[(survivor, settings.peer_port)].into(),
                 ));
             }
             if let Err(violation) = simulation.restart_service(survivor) {
@@ -205,9 +209,18 @@ impl Backend for RecoveryBackend<'_> {
         .await
     }
 
-    async fn wait_until_survivor_leads(&self, _: &RecoveryRequest) -> Result<(), String> {
+    async fn wait_until_survivor_leads(&self, _: &RecoveryRequest) -> Result<(), StepError> {
         tokio::time::sleep(Duration::from_secs(20)).await;
-        let leads = self.simulation.lock().machines[self.survivor].knows_leader;
-        leads.then_some(()).ok_or_else(|| "no leader".to_owned())
+        if !self.simulation.lock().machines[self.survivor].knows_leader {
+            return Err(StepError::backend("no leader"));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn connection_lost(error: &StepError) -> ServerFailure {
+    ServerFailure {
+        cause: FailureCause::ConnectionLost,
+        message: error.to_string(),
     }
 }

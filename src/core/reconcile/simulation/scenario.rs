@@ -3,8 +3,10 @@
 mod advised_user_actions;
 mod bad_address_changes;
 mod blocked_joins;
+mod config_changes;
 mod converge_and_destroy;
 mod data_and_state_inconsistencies;
+mod dead_ends;
 mod disk_incidents;
 mod faults;
 mod follow_remedies;
@@ -70,6 +72,27 @@ pub(super) struct ScenarioStep {
     pub faults_with_ticks: Vec<(usize, Fault)>,
 }
 
+impl ScenarioStep {
+    /// An apply without changes or faults.
+    pub(super) fn with_parallelism(parallelism: usize) -> Self {
+        Self {
+            parallelism,
+            ..Self::default()
+        }
+    }
+
+    fn is_undisturbed(&self) -> bool {
+        self.faults_with_ticks.is_empty()
+            && self.interrupt_terraform_at_tick.is_none()
+            && self.kill_terraform_at_tick.is_none()
+    }
+
+    fn time_until_kill(&self) -> Duration {
+        self.kill_terraform_at_tick
+            .map_or(HANGING_RUN_TIMEOUT, duration_of_ticks)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Scenario {
     /// The seed of the random number generator, which decides the order and timing of events.
@@ -85,6 +108,11 @@ pub(super) struct Scenario {
 const PEER_PORT_COUNT: u8 = 4;
 /// The maximum number of servers in a scenario.
 const MAX_SERVERS: usize = 9;
+/// Terraform's default for `-parallelism`.
+const DEFAULT_PARALLELISM: usize = 10;
+const LOG_TAIL_LINES: usize = 120;
+/// The background steps after which restarts, elections and replication are complete.
+const STEPS_TO_SETTLE: usize = 4;
 /// The simulated time after which a Terraform run counts as hanging.
 const HANGING_RUN_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
@@ -120,7 +148,8 @@ impl ScenarioRunner {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let servers: ServerSet = (0..scenario.initial_member_count).collect();
         let mut simulation = Simulation::new(MAX_SERVERS, scenario.seed);
-        (simulation.bootstraps_from_snapshot, simulation.is_k3s) = (scenario.bootstraps_from_snapshot, scenario.is_k3s);
+        simulation.bootstraps_from_snapshot = scenario.bootstraps_from_snapshot;
+        simulation.is_k3s = scenario.is_k3s;
         Self {
             simulation: SharedSimulation::new(simulation),
             state: TerraformState::default(),
@@ -150,19 +179,22 @@ impl ScenarioRunner {
         let runtime = runtime.enable_time().start_paused(true).build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         runtime.block_on(async {
-            for (number, scenario_step) in scenario.steps.iter().enumerate() {
+            for (index, scenario_step) in scenario.steps.iter().enumerate() {
                 if let Some(event) = scenario_step.special_event {
                     self.run_event(event, scenario_step).await?;
                     continue;
                 }
-                self.apply_step_changes_to_config(scenario_step, number == 0);
+                // The first step applies the initial configuration.
+                if index > 0 {
+                    self.apply_step_changes_to_config(scenario_step);
+                }
                 self.run_scenario_step(scenario_step).await?;
             }
             self.log_event(|| "all faults are gone".to_owned());
-            let end = self.remove_faults_and_converge().await?;
-            self.log_event(|| format!("{end:?}; all of it is to go"));
+            let outcome = self.remove_faults_and_converge().await?;
+            self.log_event(|| format!("{outcome:?}; all of it is to go"));
             self.destroy_cluster().await?;
-            Ok(end)
+            Ok(outcome)
         })
     }
 
@@ -170,8 +202,8 @@ impl ScenarioRunner {
         self.simulation.lock()
     }
 
-    fn log_event(&self, what: impl FnOnce() -> String) {
-        self.simulation().log_event(what);
+    fn log_event(&self, describe: impl FnOnce() -> String) {
+        self.simulation().log_event(describe);
     }
 
     /// Replays a scenario with logging on, and returns the last lines of its log.
@@ -179,96 +211,9 @@ impl ScenarioRunner {
         let mut runner = Self::new(scenario);
         runner.simulation().event_log = Some(Vec::new());
         let _ = runner.run_scenario(scenario);
-        let told = runner.simulation().event_log.take().unwrap_or_default();
-        let last = told.len().saturating_sub(120);
-        told[last..].join("\n")
-    }
-
-    fn apply_step_changes_to_config(&mut self, scenario_step: &ScenarioStep, first: bool) {
-        let config = &mut self.config;
-        config.address_mistakes = AddressMistakes::default();
-        if first {
-            return;
-        }
-        let servers: ServerSet = config
-            .servers
-            .symmetric_difference(&servers_from_mask(scenario_step.add_or_remove_server_mask))
-            .copied()
-            .collect();
-        if scenario_step.adds_second_network {
-            config.member_settings.listens_publicly = true;
-            self.simulation
-                .lock()
-                .servers_in_second_network
-                .extend(&servers - &config.servers);
-        }
-        if !servers.is_empty() {
-            config.servers = servers;
-        }
-        config.member_servers = config
-            .servers
-            .difference(&servers_from_mask(scenario_step.servers_without_member_mask))
-            .copied()
-            .collect();
-        if config.member_servers.is_empty() {
-            config.member_servers.clone_from(&config.servers);
-        }
-        config.member_settings.options_generation += u32::from(scenario_step.changes_options);
-        if scenario_step.changes_options && scenario_step.new_options_are_invalid {
-            self.simulation
-                .lock()
-                .option_values_that_fail_start
-                .insert(config.member_settings.options_generation);
-        }
-        for server in servers_from_mask(scenario_step.new_peer_port_server_mask).intersection(&config.servers) {
-            let port = config.peer_ports.entry(*server).or_default();
-            *port = (*port + 1) % PEER_PORT_COUNT;
-        }
-        let known = self.state.member_servers();
-        for server in servers_from_mask(scenario_step.new_address_server_mask).intersection(&config.member_servers) {
-            if known.contains(server) {
-                self.simulation.lock().give_server_new_address(*server);
-            }
-        }
-        if let Some((one, other)) = scenario_step.servers_with_swapped_addresses {
-            let simulation = self.simulation.lock();
-            let holds =
-                |server| config.servers.contains(&server) && simulation.machines[server].installed_settings.is_some();
-            config.address_mistakes.swapped_servers =
-                Some((one, other)).filter(|_| one != other && holds(one) && holds(other));
-        }
-        // Versions are changed where the plan knows what all members run. Those that no state knows of, or that could
-        // not be reached since an upgrade, the user has to look after.
-        let known = self.state.member_servers();
-        let simulation = self.simulation.lock();
-        let installed = simulation.machines.iter().enumerate();
-        let mut installed = installed.filter_map(|(server, machine)| Some((server, machine.installed_settings?)));
-        let present = config.member_settings.minor_version;
-        // A change that has stopped half-way is taken back.
-        let other = installed
-            .clone()
-            .map(|(_, files)| files.minor_version)
-            .find(|minor| *minor != present);
-        let next = match other {
-            _ if simulation.is_k3s => (present + 1).min(7),
-            Some(other) => other,
-            None if present == 7 || (present == 6 && scenario_step.changes_options) => present - 1,
-            None => present + 1,
-        };
-        let all_fit = installed.all(|(server, files)| {
-            known.contains(&server)
-                && (files.minor_version == present || (files.minor_version == next && !simulation.is_k3s))
-                && !simulation
-                    .option_values_that_fail_start
-                    .contains(&files.options_generation)
-        });
-        if scenario_step.changes_version
-            && all_fit
-            && !scenario_step.renames_member_block
-            && !self.state.has_deposed_member()
-        {
-            config.member_settings.minor_version = next;
-        }
+        let lines = runner.simulation().event_log.take().unwrap_or_default();
+        let tail_start = lines.len().saturating_sub(LOG_TAIL_LINES);
+        lines[tail_start..].join("\n")
     }
 
     /// Whether any installed member has a different minor version than the configuration. Joining members can't have a
@@ -279,43 +224,55 @@ impl ScenarioRunner {
             .machines
             .iter()
             .filter_map(|machine| machine.installed_settings);
-        installed.any(|files| files.minor_version != self.config.member_settings.minor_version)
+        installed.any(|settings| settings.minor_version != self.config.member_settings.minor_version)
+    }
+
+    fn plan_apply(
+        &mut self,
+        replace: &RequestedMemberReplacements,
+        parallelism: usize,
+    ) -> Result<TerraformRun, PlanRefusal> {
+        self.plan(Some(&self.config.clone()), replace, parallelism)
+    }
+
+    fn plan_destroy(&mut self, parallelism: usize) -> Result<TerraformRun, PlanRefusal> {
+        self.plan(None, &RequestedMemberReplacements::default(), parallelism)
     }
 
     fn plan(
         &mut self,
+        config: Option<&Config>,
         replace: &RequestedMemberReplacements,
         parallelism: usize,
-        destroy: bool,
     ) -> Result<TerraformRun, PlanRefusal> {
         self.last_cluster_token += 1;
-        let config = Some(&self.config).filter(|_| !destroy);
-        let how = (self.provider_process_count, parallelism);
         TerraformRun::plan(
             &mut self.simulation(),
             &self.state,
             config,
             replace,
             self.last_cluster_token,
-            how,
+            self.provider_process_count,
+            parallelism,
         )
     }
 
     async fn run_scenario_step(&mut self, scenario_step: &ScenarioStep) -> Result<(), InvariantViolation> {
-        let before = self.config.clone();
-        self.log_event(|| format!("{before:?}"));
+        let prior_config = self.config.clone();
+        self.log_event(|| format!("{prior_config:?}"));
         let replace = RequestedMemberReplacements {
             members: servers_from_mask(scenario_step.members_to_replace_mask),
             create_before_destroy: scenario_step.create_before_destroy,
             renames_member_block: scenario_step.renames_member_block && !self.is_version_change_pending(),
         };
-        let Ok(run) = self.plan(&replace, scenario_step.parallelism, false) else {
+        let Ok(run) = self.plan_apply(&replace, scenario_step.parallelism) else {
             // The user takes it back.
-            self.config = before;
+            self.config = prior_config;
             self.revert_config_mistakes();
             return Ok(());
         };
         let run = RefCell::new(run);
+
         // Nothing tells which of two objects is the newer one. Only Terraform's lock of the state keeps two runs from
         // making one each.
         let makes_objects = scenario_step.create_before_destroy
@@ -323,69 +280,29 @@ impl ScenarioRunner {
             || self.state.has_deposed_member();
         // The same lock keeps two runs from giving a new permit of k3s each.
         let gives_permit = self.simulation().is_k3s && run.borrow().state.needs_new_bootstrap_permits();
-        let second = match scenario_step.has_concurrent_run
+        let second_run = if scenario_step.has_concurrent_run
             && !gives_permit
             && !makes_objects
             && self.state.has_untainted_cluster()
         {
-            true => self
-                .plan(
-                    &RequestedMemberReplacements::default(),
-                    scenario_step.parallelism,
-                    false,
-                )
+            self.plan_apply(&RequestedMemberReplacements::default(), scenario_step.parallelism)
                 .ok()
-                .map(RefCell::new),
-            false => None,
+                .map(RefCell::new)
+        } else {
+            None
         };
-        let killed = {
-            let first = async {
-                let killed = async {
-                    match scenario_step.kill_terraform_at_tick {
-                        Some(step) => tokio::time::sleep(duration_of_ticks(step)).await,
-                        None => std::future::pending().await,
-                    }
-                };
-                tokio::select! {
-                    biased;
-                    () = TerraformRun::run_all_calls(&run, &self.simulation) => false,
-                    () = killed => true,
-                }
-            };
-            let other = async {
-                if let Some(run) = &second {
-                    TerraformRun::run_all_calls(run, &self.simulation).await;
-                }
-            };
-            let stopped = async {
-                if let Some(step) = scenario_step.interrupt_terraform_at_tick {
-                    tokio::time::sleep(duration_of_ticks(step)).await;
-                    run.borrow_mut().interrupt();
-                }
-            };
-            let meanwhile = async {
-                tokio::join!(stopped, self.inject_scheduled_faults(scenario_step));
-                std::future::pending::<()>().await;
-            };
-            let both = async { tokio::join!(first, other).0 };
-            self.run_with_background_events(async {
-                tokio::select! {
-                    biased;
-                    () = meanwhile => false,
-                    killed = both => killed,
-                }
-            })
-            .await?
-        };
+        let killed = self.run_with_faults(&run, second_run.as_ref(), scenario_step).await?;
+
         self.revert_config_mistakes();
         let run = run.into_inner();
-        self.state = match killed {
-            true => run.kill(&mut self.simulation()),
-            false => run.state,
+        self.state = if killed {
+            run.kill(&mut self.simulation())
+        } else {
+            run.state
         };
         // The state of the second run is lost. If only that run saw the quorum, the proof of it lasts only as long as
         // the servers' disks.
-        if second.is_some() && self.state.member_servers().is_empty() && !self.state.is_bootstrapped() {
+        if second_run.is_some() && self.state.member_servers().is_empty() && !self.state.is_bootstrapped() {
             self.simulation()
                 .tokens_with_observed_quorum
                 .retain(|token| Some(*token) != self.state.token());
@@ -393,12 +310,61 @@ impl ScenarioRunner {
         Ok(())
     }
 
+    /// Runs Terraform, and perhaps a second run, with the step's faults. Returns whether the first run was killed.
+    async fn run_with_faults(
+        &self,
+        run: &RefCell<TerraformRun>,
+        second_run: Option<&RefCell<TerraformRun>>,
+        scenario_step: &ScenarioStep,
+    ) -> Result<bool, InvariantViolation> {
+        let first_calls = async {
+            let kill_timer = async {
+                match scenario_step.kill_terraform_at_tick {
+                    Some(tick) => tokio::time::sleep(duration_of_ticks(tick)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = TerraformRun::run_all_calls(run, &self.simulation) => false,
+                () = kill_timer => true,
+            }
+        };
+        let second_calls = async {
+            if let Some(run) = second_run {
+                TerraformRun::run_all_calls(run, &self.simulation).await;
+            }
+        };
+        let interruption = async {
+            if let Some(tick) = scenario_step.interrupt_terraform_at_tick {
+                tokio::time::sleep(duration_of_ticks(tick)).await;
+                run.borrow_mut().interrupt();
+            }
+        };
+        let disturbances = async {
+            tokio::join!(interruption, self.inject_scheduled_faults(scenario_step));
+            std::future::pending::<()>().await;
+        };
+        let all_calls = async {
+            let (killed, ()) = tokio::join!(first_calls, second_calls);
+            killed
+        };
+        self.run_with_background_events(async {
+            tokio::select! {
+                biased;
+                () = disturbances => false,
+                killed = all_calls => killed,
+            }
+        })
+        .await
+    }
+
     async fn inject_scheduled_faults(&self, scenario_step: &ScenarioStep) {
         let mut faults = scenario_step.faults_with_ticks.clone();
-        faults.sort_by_key(|(when, _)| *when);
+        faults.sort_by_key(|(tick, _)| *tick);
         let start = Instant::now();
-        for (when, fault) in faults {
-            tokio::time::sleep_until(start + duration_of_ticks(when)).await;
+        for (tick, fault) in faults {
+            tokio::time::sleep_until(start + duration_of_ticks(tick)).await;
             self.inject_fault(fault);
         }
     }
@@ -415,13 +381,13 @@ impl ScenarioRunner {
         }
     }
 
-    /// Runs the future `over` to completion while the simulation's background events run. Fails if an invariant is
+    /// Runs the future `work` to completion while the simulation's background events run. Fails if an invariant is
     /// violated, or if the future hangs.
-    async fn run_with_background_events<T>(&self, over: impl Future<Output = T>) -> Result<T, InvariantViolation> {
+    async fn run_with_background_events<T>(&self, work: impl Future<Output = T>) -> Result<T, InvariantViolation> {
         let outcome = tokio::select! {
             biased;
             () = self.simulation.run_background_events() => None,
-            over = over => Some(Ok(over)),
+            output = work => Some(Ok(output)),
             () = tokio::time::sleep(HANGING_RUN_TIMEOUT) => Some(Err("a run has no end".to_owned())),
         };
         match self.simulation().first_violation.take() {
@@ -434,12 +400,14 @@ impl ScenarioRunner {
     /// expiry of killed processes' locks.
     fn let_cluster_settle(&self) -> Result<(), InvariantViolation> {
         let mut simulation = self.simulation();
-        for _ in 0..4 {
+        for _ in 0..STEPS_TO_SETTLE {
             simulation.run_background_step()?;
         }
-        let killed = simulation.killed_provider_process_ids.clone();
-        for of in &mut simulation.cluster_histories {
-            of.process_holding_lock = of.process_holding_lock.filter(|lock| !killed.contains(lock));
+        let killed_ids = simulation.killed_provider_process_ids.clone();
+        for history in &mut simulation.cluster_histories {
+            history.process_holding_lock = history
+                .process_holding_lock
+                .filter(|holder| !killed_ids.contains(holder));
         }
         Ok(())
     }
@@ -451,51 +419,52 @@ impl ScenarioRunner {
 
     /// Whether a quorum of the voters is running, and has the current addresses of the other servers.
     fn has_running_quorum(&self) -> bool {
-        let now = self.simulation().current_addresses_of(&(0..MAX_SERVERS).collect());
+        let current_addresses = self.simulation().current_addresses_of(&(0..MAX_SERVERS).collect());
         self.has_quorum_of_machines_matching(|machine| {
             machine.is_running()
                 && machine
                     .hosts_entries
                     .iter()
-                    .all(|(other, address)| now[other] == *address)
+                    .all(|(other, address)| current_addresses[other] == *address)
         })
     }
 
-    fn has_quorum_of_machines_matching(&self, counts: impl Fn(&Machine) -> bool) -> bool {
+    fn has_quorum_of_machines_matching(&self, predicate: impl Fn(&Machine) -> bool) -> bool {
         let simulation = self.simulation();
-        let mut led = simulation
+        let mut active_clusters = simulation
             .cluster_histories
             .iter()
             .enumerate()
-            .filter(|(_, of)| of.ever_had_leader && !of.is_lost_or_destroyed);
-        led.next().is_some_and(|(history, of)| {
-            let with_data = voters(of.member_list()).filter(|(id, one)| {
-                let machine = &simulation.machines[one.server];
-                counts(machine)
+            .filter(|(_, history)| history.is_active());
+        active_clusters.next().is_some_and(|(cluster_index, history)| {
+            let with_data = voters(history.member_list()).filter(|(id, entry)| {
+                let machine = &simulation.machines[entry.server];
+                predicate(machine)
                     && machine
                         .intact_data()
-                        .is_some_and(|log| log.cluster_index == history && log.member_id == *id)
+                        .is_some_and(|data| data.cluster_index == cluster_index && data.member_id == *id)
             });
-            with_data.count() >= quorum(voters(of.member_list()).count())
+            with_data.count() >= quorum(voters(history.member_list()).count())
         })
     }
 
-    /// Runs an apply, kills Terraform after `steps` ticks of simulated time, and returns the resulting Terraform state.
+    /// Runs an apply, kills Terraform after this many ticks of simulated time, and returns the resulting Terraform
+    /// state.
     async fn run_terraform_and_kill_it(
         &self,
         run: TerraformRun,
-        steps: usize,
+        ticks: usize,
     ) -> Result<TerraformState, InvariantViolation> {
         let run = RefCell::new(run);
-        let cut = async {
+        let run_until_killed = async {
             tokio::select! {
                 biased;
                 () = TerraformRun::run_all_calls(&run, &self.simulation) => {}
-                () = tokio::time::sleep(duration_of_ticks(steps)) => {}
+                () = tokio::time::sleep(duration_of_ticks(ticks)) => {}
             }
         };
-        self.run_with_background_events(cut).await?;
-        self.log_event(|| format!("killed after {steps} steps"));
+        self.run_with_background_events(run_until_killed).await?;
+        self.log_event(|| format!("killed after {ticks} steps"));
         Ok(run.into_inner().kill(&mut self.simulation()))
     }
 

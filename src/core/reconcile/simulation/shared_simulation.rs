@@ -24,16 +24,16 @@ impl SharedSimulation {
     /// Sleeps for a random time that represents the latency of a script or a query, between a few milliseconds and
     /// about half a second.
     pub(super) async fn simulate_latency(&self) {
-        let time = self.lock().rng.random_log_uniform_duration(2, 9);
-        tokio::time::sleep(time).await;
+        let delay = self.lock().rng.random_log_uniform_duration(2, 9);
+        tokio::time::sleep(delay).await;
     }
 
     pub(super) async fn move_leader_away_from(&self, survey: &MemberSurvey, from: Option<MemberId>) {
         self.simulate_latency().await;
         if let Some(from) = from {
-            let connected = survey.to_member_list(&ServerSet::new()).best_connected_followers();
+            let candidates = survey.to_member_list(&ServerSet::new()).best_connected_followers();
             self.lock()
-                .move_leader(survey.cluster_index, from, |id| connected.contains(&id.into()));
+                .move_leader(survey.cluster_index, from, |id| candidates.contains(&id.into()));
         }
     }
 
@@ -51,8 +51,8 @@ impl SharedSimulation {
     /// Runs the simulation's background events, such as elections and client writes, until an invariant is violated.
     pub(super) async fn run_background_events(&self) {
         loop {
-            let time = self.lock().rng.random_log_uniform_duration(2, 13);
-            tokio::time::sleep(time).await;
+            let delay = self.lock().rng.random_log_uniform_duration(2, 13);
+            tokio::time::sleep(delay).await;
             let mut simulation = self.lock();
             if let Err(violation) = simulation.run_background_step() {
                 simulation.record_violation(violation);
@@ -68,6 +68,6 @@ impl SharedSimulation {
 }
 
 /// Converts a number of ticks into simulated time, at 20 ms for each tick.
-pub(super) fn duration_of_ticks(step: usize) -> Duration {
-    Duration::from_millis(20 * step as u64)
+pub(super) fn duration_of_ticks(ticks: usize) -> Duration {
+    Duration::from_millis(20 * ticks as u64)
 }

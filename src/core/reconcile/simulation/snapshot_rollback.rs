@@ -8,17 +8,20 @@ use async_trait::async_trait;
 use super::etcd::Simulation;
 use super::machine::{ProcessState, ServerId};
 use super::provider_process::{parse_server_names, server_name};
-use super::quorum_loss_recovery::RecoveryBackend;
+use super::quorum_loss_recovery::{RecoveryBackend, connection_lost};
 use crate::membership::snapshot_rollback::{
     InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
     RollbackServerFacts,
 };
-use crate::reconcile::cleanup::{FailureCause, ServerFailure};
+use crate::reconcile::cleanup::ServerFailure;
+use crate::reconcile::quorum_loss_recovery::StepError;
 use crate::reconcile::snapshot_rollback::Backend;
 
 /// The simulated backend for a rollback. It reuses the recovery's backend, with both the old and the planned servers in
 /// `servers`, and with `survivor` unused.
-pub(super) struct RollbackBackend<'a>(pub RecoveryBackend<'a>);
+pub(super) struct RollbackBackend<'a> {
+    pub recovery: RecoveryBackend<'a>,
+}
 
 pub(super) fn restoring_server_id(record: &RollbackRecordOnServer) -> ServerId {
     parse_server_names([&record.restoring_server])
@@ -29,13 +32,13 @@ pub(super) fn restoring_server_id(record: &RollbackRecordOnServer) -> ServerId {
 #[async_trait]
 impl Backend for RollbackBackend<'_> {
     async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
-        let servers = self.0.observe_servers().await;
-        let simulation = self.0.simulation.lock();
-        let facts = self.0.servers.iter().map(|server| {
+        let servers = self.recovery.observe_servers().await;
+        let simulation = self.recovery.simulation.lock();
+        let facts = self.recovery.servers.iter().map(|server| {
             let machine = &simulation.machines[*server];
             let facts = RollbackServerFacts {
-                installed_member: machine.installed_settings.map(|files| InstalledVersionAndQuota {
-                    minor_version: files.minor_version,
+                installed_member: machine.installed_settings.map(|settings| InstalledVersionAndQuota {
+                    minor_version: settings.minor_version,
                     quota_bytes: u64::MAX,
                 }),
                 record: machine.rollback_record.clone(),
@@ -49,68 +52,69 @@ impl Backend for RollbackBackend<'_> {
         }
     }
 
-    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
-        self.0.run_script(restoring_server_id(record), |_| {}).await
+    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
+        self.recovery.run_script(restoring_server_id(record), |_| {}).await
     }
 
-    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
-        self.0.run_script(restoring_server_id(record), |_| {}).await
+    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
+        self.recovery.run_script(restoring_server_id(record), |_| {}).await
     }
 
-    async fn stop_members_and_rename_data(&self, steps: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
-        let mut failed = BTreeMap::new();
-        for server in parse_server_names(&steps.servers_to_stop) {
+    async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
+        let mut failures = BTreeMap::new();
+        for server in parse_server_names(&plan.servers_to_stop) {
             let fence = |simulation: &mut Simulation| {
                 let machine = &mut simulation.machines[server];
                 let is_new = machine
                     .data
-                    .is_some_and(|log| log.cluster_index != self.0.old_cluster_index);
+                    .is_some_and(|data| data.cluster_index != self.recovery.old_cluster_index);
                 machine.set_process_state(ProcessState::Stopped);
-                (machine.is_service_enabled, machine.data, machine.token) = (false, None, Some(self.0.new_token));
-                (
-                    machine.cluster_token_in_bootstrap_permit,
-                    machine.has_rollback_bootstrap_permit,
-                    machine.rollback_record,
-                ) = (None, false, Some(steps.record.clone()));
+                machine.is_service_enabled = false;
+                machine.data = None;
+                machine.token = Some(self.recovery.new_token);
+                machine.cluster_token_in_bootstrap_permit = None;
+                machine.has_rollback_bootstrap_permit = false;
+                machine.rollback_record = Some(plan.record.clone());
                 if is_new {
                     simulation.record_violation(format!("s{server} loses the data of the new cluster"));
                 }
             };
-            if let Err(message) = self.0.run_script(server, fence).await {
-                let cause = FailureCause::ConnectionLost;
-                failed.insert(server_name(server), ServerFailure { cause, message });
+            if let Err(error) = self.recovery.run_script(server, fence).await {
+                failures.insert(server_name(server), connection_lost(&error));
             }
         }
-        failed
+        failures
     }
 
-    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
+    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let server = restoring_server_id(record);
         let start = |simulation: &mut Simulation| {
-            let restored = match (
+            let result = match (
                 simulation.machines[server].data,
                 simulation.machines[server].installed_settings,
             ) {
-                (None, Some(files)) => simulation.restore_snapshot_as_sole_member(server, self.0.new_token, files),
+                (None, Some(settings)) => {
+                    simulation.restore_snapshot_as_sole_member(server, self.recovery.new_token, settings)
+                }
                 _ => Ok(()),
             };
             simulation.machines[server].is_service_enabled = true;
-            if let Err(violation) = restored.and_then(|()| simulation.restart_service(server)) {
+            if let Err(violation) = result.and_then(|()| simulation.restart_service(server)) {
                 simulation.record_violation(violation);
             }
         };
-        self.0.run_script(server, start).await
+        self.recovery.run_script(server, start).await
     }
 
-    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), String> {
-        let permit = |simulation: &mut Simulation| {
-            simulation.cluster_histories[self.0.old_cluster_index].is_lost_or_destroyed = true;
+    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
+        let write_permit = |simulation: &mut Simulation| {
+            simulation.cluster_histories[self.recovery.old_cluster_index].is_lost_or_destroyed = true;
             let machine = &mut simulation.machines[restoring_server_id(record)];
-            (
-                machine.cluster_token_in_bootstrap_permit,
-                machine.has_rollback_bootstrap_permit,
-            ) = (Some(self.0.new_token), true);
+            machine.cluster_token_in_bootstrap_permit = Some(self.recovery.new_token);
+            machine.has_rollback_bootstrap_permit = true;
         };
-        self.0.run_script(restoring_server_id(record), permit).await
+        self.recovery
+            .run_script(restoring_server_id(record), write_permit)
+            .await
     }
 }

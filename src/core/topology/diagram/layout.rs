@@ -2,8 +2,6 @@
 //! row at the bottom, the fourth one at the top; further ones go on the two columns. Lines between networks run through
 //! the free space in the middle, those within a network along its outer side: none runs behind a server.
 
-use std::collections::BTreeMap;
-
 use super::{Diagram, ServerNode};
 
 pub(super) const CARD_HEIGHT: f64 = 74.0;
@@ -17,6 +15,15 @@ const NETWORK_HEADING_HEIGHT: f64 = 34.0;
 pub(super) const PAGE_MARGIN: f64 = 24.0;
 /// The space at the top of the diagram, for its title.
 pub(super) const TITLE_HEIGHT: f64 = 44.0;
+
+/// The space between the two columns, for the lines and the round trips on them.
+const COLUMN_GAP: f64 = 250.0;
+/// The space between a row and the columns.
+const ROW_GAP: f64 = 110.0;
+const ROW_HEIGHT: f64 = NETWORK_HEADING_HEIGHT + CARD_HEIGHT + NETWORK_MARGIN;
+
+/// A network's name and its servers.
+type Network<'a> = (&'a str, &'a [ServerNode]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
@@ -53,77 +60,62 @@ pub(super) struct Layout<'a> {
 
 impl<'a> Layout<'a> {
     pub(super) fn from_diagram(diagram: &'a Diagram) -> Self {
-        let card = card_width(diagram);
-        let mut sides: BTreeMap<usize, Vec<(&str, &[ServerNode])>> = BTreeMap::new();
-        for (number, (name, places)) in diagram.networks.iter().enumerate() {
-            let side = if number < 4 { number } else { number % 2 };
-            sides.entry(side).or_default().push((name, places));
-        }
-        let of_side = |side: usize| sides.get(&side).map(Vec::as_slice).unwrap_or_default();
-        let column_width = card + 2.0 * NETWORK_MARGIN;
-        let column_height = |networks: &[(&str, &[ServerNode])]| -> f64 {
-            let heights: f64 = networks.iter().map(|(_, places)| column_box_height(places.len())).sum();
-            heights + CARD_GAP * (count_as_f64(networks.len()) - 1.0).max(0.0)
-        };
-        let row_width = |networks: &[(&str, &[ServerNode])]| {
-            networks
-                .iter()
-                .map(|(_, places)| row_box_width(places.len(), card))
-                .fold(0.0, f64::max)
-        };
-        let row_height = NETWORK_HEADING_HEIGHT + CARD_HEIGHT + NETWORK_MARGIN;
-        let left = of_side(0);
-        let right = of_side(1);
-        let bottom = of_side(2);
-        let top = of_side(3);
+        let card_size = card_width(diagram);
+        let [left, right, bottom, top] = &networks_by_side(diagram);
+        let column_width = card_size + 2.0 * NETWORK_MARGIN;
         let columns_height = column_height(left).max(column_height(right));
-        // Space for the lines, and for the round trips on them.
-        let middle = if right.is_empty() { 0.0 } else { 250.0 };
-        let columns = if right.is_empty() { 1.0 } else { 2.0 };
-        let inner = (columns * column_width + middle)
-            .max(row_width(bottom))
-            .max(row_width(top));
-        let space = 110.0;
-        let top_height = if top.is_empty() { 0.0 } else { row_height + space };
-        let bottom_height = if bottom.is_empty() { 0.0 } else { row_height + space };
-        let first = TITLE_HEIGHT + PAGE_MARGIN + top_height;
+        let columns_width = if right.is_empty() {
+            column_width
+        } else {
+            2.0 * column_width + COLUMN_GAP
+        };
+        let inner_width = bottom
+            .iter()
+            .chain(top)
+            .map(|(_, nodes)| row_box_width(nodes.len(), card_size))
+            .fold(columns_width, f64::max);
+        let top_height = if top.is_empty() { 0.0 } else { ROW_HEIGHT + ROW_GAP };
+        let bottom_height = if bottom.is_empty() { 0.0 } else { ROW_HEIGHT + ROW_GAP };
+        let columns_top = TITLE_HEIGHT + PAGE_MARGIN + top_height;
+
         let mut boxes = Vec::new();
         for (side, networks, x) in [
             (Side::Left, left, PAGE_MARGIN),
-            (Side::Right, right, PAGE_MARGIN + inner - column_width),
+            (Side::Right, right, PAGE_MARGIN + inner_width - column_width),
         ] {
-            let mut y = first + (columns_height - column_height(networks)) / 2.0;
-            for (name, places) in networks {
-                let height = column_box_height(places.len());
+            let mut y = columns_top + (columns_height - column_height(networks)) / 2.0;
+            for (name, nodes) in networks {
+                let height = column_box_height(nodes.len());
                 let area = Rect {
                     x,
                     y,
                     width: column_width,
                     height,
                 };
-                boxes.push(NetworkBox::as_column(name, side, area, places, card));
+                boxes.push(NetworkBox::as_column(name, side, area, nodes, card_size));
                 y += height + CARD_GAP;
             }
         }
+
         for (side, networks, y) in [
-            (Side::Bottom, bottom, first + columns_height + space),
+            (Side::Bottom, bottom, columns_top + columns_height + ROW_GAP),
             (Side::Top, top, TITLE_HEIGHT + PAGE_MARGIN),
         ] {
-            for (name, places) in networks {
-                let width = row_box_width(places.len(), card);
-                let x = PAGE_MARGIN + (inner - width) / 2.0;
+            for (name, nodes) in networks {
+                let width = row_box_width(nodes.len(), card_size);
+                let x = PAGE_MARGIN + (inner_width - width) / 2.0;
                 let area = Rect {
                     x,
                     y,
                     width,
-                    height: row_height,
+                    height: ROW_HEIGHT,
                 };
-                boxes.push(NetworkBox::as_row(name, side, area, places, card));
+                boxes.push(NetworkBox::as_row(name, side, area, nodes, card_size));
             }
         }
         Self {
-            width: inner + 2.0 * PAGE_MARGIN,
-            height_without_legend: first + columns_height + bottom_height,
+            width: inner_width + 2.0 * PAGE_MARGIN,
+            height_without_legend: columns_top + columns_height + bottom_height,
             boxes,
         }
     }
@@ -131,21 +123,21 @@ impl<'a> Layout<'a> {
     /// A server's card, and the side that its network is on.
     pub(super) fn find_card(&self, server: &str) -> Option<(Side, Rect)> {
         self.boxes.iter().find_map(|network| {
-            let card = network.cards.iter().find(|(place, _)| place.name == server)?;
-            Some((network.side, card.1))
+            let (_, card) = network.cards.iter().find(|(node, _)| node.name == server)?;
+            Some((network.side, *card))
         })
     }
 }
 
 impl<'a> NetworkBox<'a> {
-    fn as_column(name: &'a str, side: Side, area: Rect, places: &'a [ServerNode], width: f64) -> Self {
+    fn as_column(name: &'a str, side: Side, area: Rect, nodes: &'a [ServerNode], width: f64) -> Self {
         let step = CARD_HEIGHT + CARD_GAP;
-        Self::new(name, side, area, places, width, |at| {
-            (area.x + NETWORK_MARGIN, area.y + NETWORK_HEADING_HEIGHT + at * step)
+        Self::new(name, side, area, nodes, width, |index| {
+            (area.x + NETWORK_MARGIN, area.y + NETWORK_HEADING_HEIGHT + index * step)
         })
     }
 
-    fn as_row(name: &'a str, side: Side, area: Rect, places: &'a [ServerNode], width: f64) -> Self {
+    fn as_row(name: &'a str, side: Side, area: Rect, nodes: &'a [ServerNode], width: f64) -> Self {
         // The lines within a row run at its outer side; its heading is there too.
         let y = if side == Side::Bottom {
             area.y + NETWORK_MARGIN * 0.4
@@ -153,8 +145,8 @@ impl<'a> NetworkBox<'a> {
             area.y + NETWORK_HEADING_HEIGHT + NETWORK_MARGIN * 0.6
         };
         let step = width + CARD_GAP;
-        Self::new(name, side, area, places, width, |at| {
-            (area.x + NETWORK_MARGIN + at * step, y)
+        Self::new(name, side, area, nodes, width, |index| {
+            (area.x + NETWORK_MARGIN + index * step, y)
         })
     }
 
@@ -163,14 +155,14 @@ impl<'a> NetworkBox<'a> {
         name: &'a str,
         side: Side,
         area: Rect,
-        places: &'a [ServerNode],
+        nodes: &'a [ServerNode],
         width: f64,
         corner: impl Fn(f64) -> (f64, f64),
     ) -> Self {
-        let cards = places.iter().enumerate().map(|(at, place)| {
-            let (x, y) = corner(count_as_f64(at));
+        let cards = nodes.iter().enumerate().map(|(index, node)| {
+            let (x, y) = corner(count_as_f64(index));
             let height = CARD_HEIGHT;
-            (place, Rect { x, y, width, height })
+            (node, Rect { x, y, width, height })
         });
         Self {
             name,
@@ -181,26 +173,51 @@ impl<'a> NetworkBox<'a> {
     }
 }
 
+/// The networks at the left, at the right, at the bottom and at the top.
+fn networks_by_side(diagram: &Diagram) -> [Vec<Network<'_>>; 4] {
+    let mut sides: [Vec<Network<'_>>; 4] = Default::default();
+    for (index, (name, servers)) in diagram.networks.iter().enumerate() {
+        // Further networks alternate between the two columns.
+        let side = if index < sides.len() { index } else { index % 2 };
+        sides[side].push((name, servers));
+    }
+    sides
+}
+
+fn column_height(networks: &[Network<'_>]) -> f64 {
+    let heights: f64 = networks
+        .iter()
+        .map(|(_, servers)| column_box_height(servers.len()))
+        .sum();
+    heights + CARD_GAP * (count_as_f64(networks.len()) - 1.0).max(0.0)
+}
+
 fn column_box_height(cards: usize) -> f64 {
     NETWORK_HEADING_HEIGHT + count_as_f64(cards) * (CARD_HEIGHT + CARD_GAP) - CARD_GAP + NETWORK_MARGIN / 2.0
 }
 
-fn row_box_width(cards: usize, card: f64) -> f64 {
-    count_as_f64(cards) * (card + CARD_GAP) - CARD_GAP + 2.0 * NETWORK_MARGIN
+fn row_box_width(card_count: usize, card_width: f64) -> f64 {
+    count_as_f64(card_count) * (card_width + CARD_GAP) - CARD_GAP + 2.0 * NETWORK_MARGIN
 }
 
-/// The width of all server cards, which fits the longest text in any card at 7.3 units for each monospaced character.
+/// The width of all server cards, which fits the longest text in any card.
 fn card_width(diagram: &Diagram) -> f64 {
-    let places = diagram.networks.values().flatten();
-    let longest = places.flat_map(|place| {
-        let public = place.public_address_label.as_ref().map_or(0, String::len);
+    const CHAR_WIDTH: f64 = 7.3;
+    const PADDING: f64 = 20.0;
+    const MIN_WIDTH: f64 = 150.0;
+    const ADDRESS_LABEL_CHARS: usize = 8;
+    const HEALTH_LABEL_CHARS: usize = 10;
+
+    let nodes = diagram.networks.values().flatten();
+    let lengths = nodes.flat_map(|node| {
+        let public_length = node.public_address_label.as_ref().map_or(0, String::len);
         [
-            place.private_address.to_string().len() + 8,
-            public + 8,
-            place.name.len() + 10,
+            node.private_address.to_string().len() + ADDRESS_LABEL_CHARS,
+            public_length + ADDRESS_LABEL_CHARS,
+            node.name.len() + HEALTH_LABEL_CHARS,
         ]
     });
-    (count_as_f64(longest.max().unwrap_or(0)) * 7.3 + 20.0).max(150.0)
+    (count_as_f64(lengths.max().unwrap_or(0)) * CHAR_WIDTH + PADDING).max(MIN_WIDTH)
 }
 
 /// Converts a count to `f64`. Counts in a diagram are small, so nothing is lost.

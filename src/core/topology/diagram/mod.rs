@@ -77,27 +77,27 @@ impl Diagram {
         let relays = relays_by_outbound_only_server(topology);
         let mut networks: BTreeMap<String, Vec<ServerNode>> = BTreeMap::new();
         for (name, server) in topology.servers() {
-            networks
-                .entry(server.network.to_string())
-                .or_default()
-                .push(ServerNode {
-                    name: name.to_string(),
-                    private_address: server.private_address,
-                    public_address_label: match relays.get(name).filter(|relays| !relays.is_empty()) {
-                        Some(relays) => Some(format!(
-                            "via {}",
-                            relays.iter().map(ServerName::as_str).collect::<Vec<_>>().join(", ")
-                        )),
-                        None => server.public_address.as_ref().map(ToString::to_string),
-                    },
-                    health: None,
-                });
+            let public_address_label = match relays.get(name) {
+                Some(relays) if !relays.is_empty() => {
+                    let names: Vec<&str> = relays.iter().map(ServerName::as_str).collect();
+                    Some(format!("via {}", names.join(", ")))
+                }
+                _ => server.public_address.as_ref().map(ToString::to_string),
+            };
+            let node = ServerNode {
+                name: name.to_string(),
+                private_address: server.private_address,
+                public_address_label,
+                health: None,
+            };
+            networks.entry(server.network.to_string()).or_default().push(node);
         }
+
         let names: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-        let edges = names.iter().enumerate().flat_map(|(at, one)| {
-            names[at + 1..].iter().map(|other| Edge {
-                first_server: one.clone(),
-                second_server: other.clone(),
+        let edges = names.iter().enumerate().flat_map(|(index, first)| {
+            names[index + 1..].iter().map(|second| Edge {
+                first_server: first.clone(),
+                second_server: second.clone(),
                 rtt_ms: None,
                 failing_directions: Vec::new(),
             })
@@ -112,21 +112,22 @@ impl Diagram {
     #[must_use]
     pub fn with_observations(
         mut self,
-        conditions: &BTreeMap<String, NodeHealth>,
+        health_by_server: &BTreeMap<String, NodeHealth>,
         pairs: &[ObservedConnection],
     ) -> Self {
-        for place in self.networks.values_mut().flatten() {
-            place.health = conditions.get(&place.name).copied();
+        for node in self.networks.values_mut().flatten() {
+            node.health = health_by_server.get(&node.name).copied();
         }
         for edge in &mut self.edges {
-            let ends = |pair: &&ObservedConnection| {
-                let way = (pair.from.as_str(), pair.to.as_str());
-                way == (&edge.first_server, &edge.second_server) || way == (&edge.second_server, &edge.first_server)
+            let is_on_edge = |pair: &&ObservedConnection| {
+                let direction = (pair.from.as_str(), pair.to.as_str());
+                direction == (&edge.first_server, &edge.second_server)
+                    || direction == (&edge.second_server, &edge.first_server)
             };
-            let both: Vec<&ObservedConnection> = pairs.iter().filter(ends).collect();
-            edge.rtt_ms = both.iter().filter_map(|pair| pair.rtt_ms).max_by(f64::total_cmp);
-            let dead = both.iter().filter(|pair| pair.is_failing);
-            edge.failing_directions = dead.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
+            let connections: Vec<&ObservedConnection> = pairs.iter().filter(is_on_edge).collect();
+            edge.rtt_ms = connections.iter().filter_map(|pair| pair.rtt_ms).max_by(f64::total_cmp);
+            let failures = connections.iter().filter(|pair| pair.is_failing);
+            edge.failing_directions = failures.map(|pair| (pair.from.clone(), pair.to.clone())).collect();
         }
         self
     }
@@ -142,30 +143,29 @@ impl Diagram {
         svg::draw(self)
     }
 
-    /// The address at which the server `by` dials the server `of`.
-    fn dialed_address(&self, of: &str, by: &str) -> Option<String> {
-        let inside = self.network_of_server(of)? == self.network_of_server(by)?;
-        let place = self.networks.values().flatten().find(|place| place.name == of)?;
-        if inside {
-            Some(place.private_address.to_string())
+    /// The address at which the server `from` dials the server `to`.
+    fn dialed_address(&self, to: &str, from: &str) -> Option<String> {
+        let is_same_network = self.network_of_server(to)? == self.network_of_server(from)?;
+        let node = self.networks.values().flatten().find(|node| node.name == to)?;
+        if is_same_network {
+            Some(node.private_address.to_string())
         } else {
-            place.public_address_label.clone()
+            node.public_address_label.clone()
         }
     }
 
     fn network_of_server(&self, server: &str) -> Option<&str> {
-        let holds = |places: &Vec<ServerNode>| places.iter().any(|place| place.name == server);
-        let found = self.networks.iter().find(|(_, places)| holds(places));
-        found.map(|(network, _)| network.as_str())
+        let has_server = |nodes: &Vec<ServerNode>| nodes.iter().any(|node| node.name == server);
+        let entry = self.networks.iter().find(|(_, nodes)| has_server(nodes));
+        entry.map(|(network, _)| network.as_str())
     }
 
     /// Whether the server at either end of the edge is down. The edge then fails for that reason alone, and is not
     /// shown as a separate problem.
     fn either_server_is_down(&self, edge: &Edge) -> bool {
-        let mut places = self.networks.values().flatten();
-        places.any(|place| {
-            place.health == Some(NodeHealth::Down)
-                && (place.name == edge.first_server || place.name == edge.second_server)
+        let mut nodes = self.networks.values().flatten();
+        nodes.any(|node| {
+            node.health == Some(NodeHealth::Down) && (node.name == edge.first_server || node.name == edge.second_server)
         })
     }
 
@@ -176,21 +176,21 @@ impl Diagram {
 
     /// The label for the round trips between two networks, or within one, such as `38 to 41 ms`; `None` if none was
     /// measured.
-    fn round_trip_label(&self, one: &str, other: &str) -> Option<String> {
-        let between = self.edges.iter().filter(|edge| {
+    fn round_trip_label(&self, first: &str, second: &str) -> Option<String> {
+        let edges = self.edges.iter().filter(|edge| {
             let ends = (
                 self.network_of_server(&edge.first_server),
                 self.network_of_server(&edge.second_server),
             );
-            ends == (Some(one), Some(other)) || ends == (Some(other), Some(one))
+            ends == (Some(first), Some(second)) || ends == (Some(second), Some(first))
         });
-        let times: Vec<f64> = between.filter_map(|edge| edge.rtt_ms).collect();
-        let least = format_milliseconds(times.iter().copied().min_by(f64::total_cmp)?);
-        let most = format_milliseconds(times.iter().copied().max_by(f64::total_cmp)?);
-        Some(if least == most {
-            format!("{most} ms")
+        let times: Vec<f64> = edges.filter_map(|edge| edge.rtt_ms).collect();
+        let shortest = format_milliseconds(times.iter().copied().min_by(f64::total_cmp)?);
+        let longest = format_milliseconds(times.iter().copied().max_by(f64::total_cmp)?);
+        Some(if shortest == longest {
+            format!("{longest} ms")
         } else {
-            format!("{least} to {most} ms")
+            format!("{shortest} to {longest} ms")
         })
     }
 }

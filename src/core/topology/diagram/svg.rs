@@ -8,6 +8,13 @@ use super::{Diagram, Edge, NodeHealth, ServerNode};
 /// How many failed directions of connections are listed by name below the diagram.
 const MAX_LISTED_FAILING_DIRECTIONS: usize = 8;
 const TEXT_LINE_HEIGHT: f64 = 20.0;
+const MIN_WIDTH: f64 = 640.0;
+const GAP_ABOVE_LEGEND: f64 = 34.0;
+const GAP_BELOW_LEGEND: f64 = 12.0;
+/// The distance from the top of a box or card to the baseline of its heading.
+const HEADING_BASELINE: f64 = 22.0;
+const NETWORK_PADDING: f64 = 14.0;
+const CARD_PADDING: f64 = 12.0;
 
 const STYLESHEET: &str = "\
 .page{fill:#fff}.net{fill:#f3f5f7;stroke:#9aa5b1;stroke-dasharray:6 4}.card{fill:#fff;stroke:#52606d}\
@@ -22,13 +29,15 @@ const STYLESHEET: &str = "\
 
 pub(super) fn draw(diagram: &Diagram) -> String {
     let layout = Layout::from_diagram(diagram);
-    let present = diagram.edges.iter().filter(|edge| !diagram.either_server_is_down(edge));
-    let dead: Vec<&(String, String)> = present.flat_map(|edge| &edge.failing_directions).collect();
-    let listed =
-        dead.len().min(MAX_LISTED_FAILING_DIRECTIONS) + usize::from(dead.len() > MAX_LISTED_FAILING_DIRECTIONS);
-    let foot = layout.height_without_legend + 34.0;
-    let height = foot + 12.0 + count_as_f64(listed) * TEXT_LINE_HEIGHT + PAGE_MARGIN;
-    let width = layout.width.max(640.0);
+    let edges_of_live_servers = diagram.edges.iter().filter(|edge| !diagram.either_server_is_down(edge));
+    let failures: Vec<&(String, String)> = edges_of_live_servers
+        .flat_map(|edge| &edge.failing_directions)
+        .collect();
+    let failure_lines =
+        failures.len().min(MAX_LISTED_FAILING_DIRECTIONS) + usize::from(failures.len() > MAX_LISTED_FAILING_DIRECTIONS);
+    let legend_y = layout.height_without_legend + GAP_ABOVE_LEGEND;
+    let height = legend_y + GAP_BELOW_LEGEND + count_as_f64(failure_lines) * TEXT_LINE_HEIGHT + PAGE_MARGIN;
+    let width = layout.width.max(MIN_WIDTH);
     let title = escape_xml(&diagram.title);
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" \
@@ -39,28 +48,33 @@ pub(super) fn draw(diagram: &Diagram) -> String {
          <text class=\"t h\" x=\"{PAGE_MARGIN}\" y=\"{:.0}\">{title}</text>\n",
         TITLE_HEIGHT - 8.0
     );
-    layout
-        .boxes
-        .iter()
-        .for_each(|network| draw_network_box(&mut svg, diagram, network));
+
+    for network in &layout.boxes {
+        draw_network_box(&mut svg, diagram, network);
+    }
     // Dead edges are drawn last, so that they lie above the others.
-    let (dead_edges, live): (Vec<&Edge>, Vec<&Edge>) = diagram
+    let (dead_edges, live_edges): (Vec<&Edge>, Vec<&Edge>) = diagram
         .edges
         .iter()
         .partition(|edge| !edge.failing_directions.is_empty());
-    for edge in live.into_iter().chain(dead_edges) {
+    for edge in live_edges.into_iter().chain(dead_edges) {
         draw_edge(&mut svg, diagram, &layout, edge);
     }
     for network in &layout.boxes {
-        network
-            .cards
-            .iter()
-            .for_each(|(place, area)| draw_server_card(&mut svg, place, *area));
+        for (node, area) in &network.cards {
+            draw_server_card(&mut svg, node, *area);
+        }
     }
     draw_round_trip_labels(&mut svg, diagram, &layout);
-    draw_legend(&mut svg, foot, !dead.is_empty());
-    for (at, (from, to)) in dead.iter().take(MAX_LISTED_FAILING_DIRECTIONS).enumerate() {
-        let y = foot + 12.0 + count_as_f64(at + 1) * TEXT_LINE_HEIGHT;
+    draw_legend(&mut svg, legend_y, !failures.is_empty());
+    list_failing_directions(&mut svg, diagram, &failures, legend_y + GAP_BELOW_LEGEND);
+    svg.push_str("</svg>\n");
+    svg
+}
+
+fn list_failing_directions(svg: &mut String, diagram: &Diagram, failures: &[&(String, String)], top: f64) {
+    for (index, (from, to)) in failures.iter().take(MAX_LISTED_FAILING_DIRECTIONS).enumerate() {
+        let y = top + count_as_f64(index + 1) * TEXT_LINE_HEIGHT;
         let address = diagram
             .dialed_address(to, from)
             .map(|address| format!(" at {address}"))
@@ -71,16 +85,14 @@ pub(super) fn draw(diagram: &Diagram) -> String {
             "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">{text}</text>"
         );
     }
-    if dead.len() > MAX_LISTED_FAILING_DIRECTIONS {
-        let y = foot + 12.0 + count_as_f64(MAX_LISTED_FAILING_DIRECTIONS + 1) * TEXT_LINE_HEIGHT;
-        let more = dead.len() - MAX_LISTED_FAILING_DIRECTIONS;
+    if failures.len() > MAX_LISTED_FAILING_DIRECTIONS {
+        let y = top + count_as_f64(MAX_LISTED_FAILING_DIRECTIONS + 1) * TEXT_LINE_HEIGHT;
+        let unlisted = failures.len() - MAX_LISTED_FAILING_DIRECTIONS;
         let _ = writeln!(
             svg,
-            "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">and {more} more directions are dead</text>"
+            "<text class=\"t bad\" x=\"{PAGE_MARGIN}\" y=\"{y:.0}\">and {unlisted} more directions are dead</text>"
         );
     }
-    svg.push_str("</svg>\n");
-    svg
 }
 
 fn draw_network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_>) {
@@ -89,48 +101,50 @@ fn draw_network_box(svg: &mut String, diagram: &Diagram, network: &NetworkBox<'_
         svg,
         "<rect class=\"net\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"10\"/>"
     );
-    let heading = if network.side == Side::Bottom {
+    let heading_y = if network.side == Side::Bottom {
         y + height - 10.0
     } else {
-        y + 22.0
+        y + HEADING_BASELINE
     };
-    let inside = diagram
+    let label = diagram
         .round_trip_label(network.name, network.name)
         .map(|rtt| format!("{rtt} inside"));
     let name = escape_xml(network.name);
     let _ = writeln!(
         svg,
-        "<text class=\"t b\" x=\"{:.1}\" y=\"{heading:.1}\">{name}</text>",
-        x + 14.0
+        "<text class=\"t b\" x=\"{:.1}\" y=\"{heading_y:.1}\">{name}</text>",
+        x + NETWORK_PADDING
     );
-    if let Some(inside) = inside {
-        let x = x + width - 14.0;
+    if let Some(label) = label {
+        let x = x + width - NETWORK_PADDING;
         let _ = writeln!(
             svg,
-            "<text class=\"t in end\" x=\"{x:.1}\" y=\"{heading:.1}\">{inside}</text>"
+            "<text class=\"t in end\" x=\"{x:.1}\" y=\"{heading_y:.1}\">{label}</text>"
         );
     }
 }
 
-fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
+fn draw_server_card(svg: &mut String, node: &ServerNode, area: Rect) {
     let Rect { x, y, width, height } = area;
-    let down = if place.health == Some(NodeHealth::Down) {
+    let down_class = if node.health == Some(NodeHealth::Down) {
         " down"
     } else {
         ""
     };
     let _ = writeln!(
         svg,
-        "<rect class=\"card{down}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"7\"/>"
+        "<rect class=\"card{down_class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" rx=\"7\"/>"
     );
-    let (left, right) = (x + 12.0, x + width - 12.0);
-    let name = escape_xml(&place.name);
+
+    let left = x + CARD_PADDING;
+    let right = x + width - CARD_PADDING;
+    let name = escape_xml(&node.name);
     let _ = writeln!(
         svg,
         "<text class=\"t b\" x=\"{left:.1}\" y=\"{:.1}\">{name}</text>",
-        y + 22.0
+        y + HEADING_BASELINE
     );
-    let condition = match place.health {
+    let condition = match node.health {
         Some(NodeHealth::Leader) => Some(("s", "leader")),
         Some(NodeHealth::Learner) => Some(("s", "learner")),
         Some(NodeHealth::Down) => Some(("bad", "down")),
@@ -140,9 +154,10 @@ fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
         let _ = writeln!(
             svg,
             "<text class=\"t {class} end\" x=\"{right:.1}\" y=\"{:.1}\">{text}</text>",
-            y + 22.0
+            y + HEADING_BASELINE
         );
     }
+
     let mut address = |class: &str, label: &str, address: Option<String>, y: f64| {
         let Some(address) = address else { return };
         let _ = writeln!(
@@ -151,104 +166,125 @@ fn draw_server_card(svg: &mut String, place: &ServerNode, area: Rect) {
              <text class=\"m {class} end\" x=\"{right:.1}\" y=\"{y:.1}\">{address}</text>"
         );
     };
-    address("in", "inside", Some(place.private_address.to_string()), y + 44.0);
-    address("out", "outside", place.public_address_label.clone(), y + 63.0);
+    address("in", "inside", Some(node.private_address.to_string()), y + 44.0);
+    address("out", "outside", node.public_address_label.clone(), y + 63.0);
 }
 
-/// The point on a card at which lines to other networks begin, and the direction in which they leave.
-fn anchor_for_cross_network_edges(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
-    let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
-    match side {
-        Side::Left => ((area.x + area.width, y), (1.0, 0.0)),
-        Side::Right => ((area.x, y), (-1.0, 0.0)),
-        Side::Bottom => ((x, area.y), (0.0, -1.0)),
-        Side::Top => ((x, area.y + area.height), (0.0, 1.0)),
+/// A point at which lines begin, and the direction in which they leave it.
+struct Anchor {
+    x: f64,
+    y: f64,
+    dx: f64,
+    dy: f64,
+}
+
+impl Anchor {
+    /// The middle of one side of a card.
+    fn on(side: Side, area: Rect) -> Self {
+        let center_x = area.x + area.width / 2.0;
+        let center_y = area.y + area.height / 2.0;
+        let ((x, y), (dx, dy)) = match side {
+            Side::Left => ((area.x, center_y), (-1.0, 0.0)),
+            Side::Right => ((area.x + area.width, center_y), (1.0, 0.0)),
+            Side::Bottom => ((center_x, area.y + area.height), (0.0, 1.0)),
+            Side::Top => ((center_x, area.y), (0.0, -1.0)),
+        };
+        Self { x, y, dx, dy }
     }
-}
 
-/// The point on a card's outer side at which lines within its network begin, and the direction in which they bulge.
-fn anchor_for_same_network_edges(side: Side, area: Rect) -> ((f64, f64), (f64, f64)) {
-    let (x, y) = (area.x + area.width / 2.0, area.y + area.height / 2.0);
-    match side {
-        Side::Left => ((area.x, y), (-1.0, 0.0)),
-        Side::Right => ((area.x + area.width, y), (1.0, 0.0)),
-        Side::Bottom => ((x, area.y + area.height), (0.0, 1.0)),
-        Side::Top => ((x, area.y), (0.0, -1.0)),
+    /// The anchor for lines to other networks, on a card whose network is at this side of the diagram.
+    fn facing_center(side: Side, area: Rect) -> Self {
+        let opposite = match side {
+            Side::Left => Side::Right,
+            Side::Right => Side::Left,
+            Side::Bottom => Side::Top,
+            Side::Top => Side::Bottom,
+        };
+        Self::on(opposite, area)
+    }
+
+    /// The path of a curve to `end`, whose control points are at the distance `pull` from the anchors.
+    fn curve_to(&self, end: &Self, pull: f64) -> String {
+        format!(
+            "M{:.1} {:.1}C{:.1} {:.1} {:.1} {:.1} {:.1} {:.1}",
+            self.x,
+            self.y,
+            self.x + self.dx * pull,
+            self.y + self.dy * pull,
+            end.x + end.dx * pull,
+            end.y + end.dy * pull,
+            end.x,
+            end.y
+        )
     }
 }
 
 fn draw_edge(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>, edge: &Edge) {
-    let inside = diagram.is_within_one_network(edge);
-    let class = if inside { "lin" } else { "lout" };
+    let is_same_network = diagram.is_within_one_network(edge);
+    let class = if is_same_network { "lin" } else { "lout" };
     if diagram.either_server_is_down(edge) {
-        if let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, inside) {
+        if let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, is_same_network) {
             let _ = writeln!(svg, "<path class=\"l gone\" d=\"{path}\"/>");
         }
         return;
     }
     if edge.failing_directions.len() < 2
-        && let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, inside)
+        && let Some(path) = svg_path_for_edge(layout, &edge.first_server, &edge.second_server, is_same_network)
     {
         let _ = writeln!(svg, "<path class=\"l {class}\" d=\"{path}\"/>");
     }
     for (from, to) in &edge.failing_directions {
-        if let Some(path) = svg_path_for_edge(layout, from, to, inside) {
+        if let Some(path) = svg_path_for_edge(layout, from, to, is_same_network) {
             let _ = writeln!(svg, "<path class=\"l dead\" marker-end=\"url(#x)\" d=\"{path}\"/>");
         }
     }
 }
 
-fn svg_path_for_edge(layout: &Layout<'_>, from: &str, to: &str, inside: bool) -> Option<String> {
-    let (one_side, one) = layout.find_card(from)?;
-    let (other_side, other) = layout.find_card(to)?;
-    if inside {
-        let ((ax, ay), (dx, dy)) = anchor_for_same_network_edges(one_side, one);
-        let ((bx, by), _) = anchor_for_same_network_edges(other_side, other);
-        // The farther apart, the farther out, within the box.
-        let apart = ((ax - bx).abs() + (ay - by).abs()) / 2.0;
-        let bulge = (apart * 0.5).clamp(24.0, 44.0);
-        return Some(format!(
-            "M{ax:.1} {ay:.1}C{:.1} {:.1} {:.1} {:.1} {bx:.1} {by:.1}",
-            ax + dx * bulge,
-            ay + dy * bulge,
-            bx + dx * bulge,
-            by + dy * bulge
-        ));
+fn svg_path_for_edge(layout: &Layout<'_>, from: &str, to: &str, is_same_network: bool) -> Option<String> {
+    const PULL_BETWEEN_NETWORKS: f64 = 60.0;
+    const MIN_BULGE: f64 = 24.0;
+    const MAX_BULGE: f64 = 44.0;
+
+    let (from_side, from_card) = layout.find_card(from)?;
+    let (to_side, to_card) = layout.find_card(to)?;
+    if !is_same_network {
+        let start = Anchor::facing_center(from_side, from_card);
+        return Some(start.curve_to(&Anchor::facing_center(to_side, to_card), PULL_BETWEEN_NETWORKS));
     }
-    let ((ax, ay), (adx, ady)) = anchor_for_cross_network_edges(one_side, one);
-    let ((bx, by), (bdx, bdy)) = anchor_for_cross_network_edges(other_side, other);
-    let pull = 60.0;
-    Some(format!(
-        "M{ax:.1} {ay:.1}C{:.1} {:.1} {:.1} {:.1} {bx:.1} {by:.1}",
-        ax + adx * pull,
-        ay + ady * pull,
-        bx + bdx * pull,
-        by + bdy * pull
-    ))
+    let start = Anchor::on(from_side, from_card);
+    let end = Anchor::on(to_side, to_card);
+    // The farther apart, the farther out, within the box.
+    let distance = (start.x - end.x).abs() + (start.y - end.y).abs();
+    Some(start.curve_to(&end, (distance / 4.0).clamp(MIN_BULGE, MAX_BULGE)))
 }
 
 /// Draws a label with the round trips midway between each two networks.
 fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'_>) {
+    const CHAR_WIDTH: f64 = 7.2;
+    const PADDING: f64 = 16.0;
+    /// How far the lines between two networks of one column bend toward the center.
+    const BEND: f64 = 45.0;
+
     let middle = |network: &NetworkBox<'_>| {
         let ends = network
             .cards
             .iter()
-            .map(|(_, area)| anchor_for_cross_network_edges(network.side, *area).0);
-        let (x, y) = ends.fold((0.0, 0.0), |(x, y), (ax, ay)| (x + ax, y + ay));
+            .map(|(_, area)| Anchor::facing_center(network.side, *area));
+        let (x, y) = ends.fold((0.0, 0.0), |(x, y), anchor| (x + anchor.x, y + anchor.y));
         let cards = count_as_f64(network.cards.len()).max(1.0);
         (x / cards, y / cards)
     };
-    for (at, one) in layout.boxes.iter().enumerate() {
-        for other in &layout.boxes[at + 1..] {
-            let Some(text) = diagram.round_trip_label(one.name, other.name) else {
+    for (index, first) in layout.boxes.iter().enumerate() {
+        for second in &layout.boxes[index + 1..] {
+            let Some(text) = diagram.round_trip_label(first.name, second.name) else {
                 continue;
             };
-            let (ax, ay) = middle(one);
-            let (bx, by) = middle(other);
-            let bend = if one.side == other.side { 45.0 } else { 0.0 };
-            let x = f64::midpoint(ax, bx) + if one.side == Side::Right { -bend } else { bend };
+            let (ax, ay) = middle(first);
+            let (bx, by) = middle(second);
+            let bend = if first.side == second.side { BEND } else { 0.0 };
+            let x = f64::midpoint(ax, bx) + if first.side == Side::Right { -bend } else { bend };
             let y = f64::midpoint(ay, by);
-            let width = count_as_f64(text.len()) * 7.2 + 16.0;
+            let width = count_as_f64(text.len()) * CHAR_WIDTH + PADDING;
             let _ = writeln!(
                 svg,
                 "<rect class=\"pill\" x=\"{:.1}\" y=\"{:.1}\" width=\"{width:.1}\" height=\"22\" rx=\"11\"/>\
@@ -261,14 +297,16 @@ fn draw_round_trip_labels(svg: &mut String, diagram: &Diagram, layout: &Layout<'
     }
 }
 
-fn draw_legend(svg: &mut String, y: f64, dead: bool) {
+fn draw_legend(svg: &mut String, y: f64, has_failures: bool) {
     let mut x = PAGE_MARGIN;
-    let entries = [
-        ("lin", "by the address inside", 200.0, true),
-        ("lout", "by the address outside", 210.0, true),
-        ("dead", "dead direction", 160.0, dead),
+    let mut entries = vec![
+        ("lin", "by the address inside", 200.0),
+        ("lout", "by the address outside", 210.0),
     ];
-    for (class, text, width, _) in entries.into_iter().filter(|(.., shown)| *shown) {
+    if has_failures {
+        entries.push(("dead", "dead direction", 160.0));
+    }
+    for (class, text, width) in entries {
         let _ = writeln!(
             svg,
             "<path class=\"l {class}\" d=\"M{x:.0} {:.0}h28\"/><text class=\"t s\" x=\"{:.0}\" y=\"{y:.0}\">{text}</text>",
@@ -281,8 +319,9 @@ fn draw_legend(svg: &mut String, y: f64, dead: bool) {
 
 fn escape_xml(text: &str) -> String {
     // XML forbids some characters, even escaped (XML 1.0, 2.2).
-    let known = |c: char| matches!(c, '\t' | '\n' | '\r') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
-    text.replace(|c| !known(c), "\u{fffd}")
+    let is_allowed =
+        |c: char| matches!(c, '\t' | '\n' | '\r') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
+    text.replace(|c| !is_allowed(c), "\u{fffd}")
         .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

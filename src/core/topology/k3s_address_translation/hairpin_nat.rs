@@ -32,18 +32,18 @@ pub(super) struct HairpinRules {
 }
 
 impl HairpinRules {
-    /// Adds the rules for reaching one server of this network. `own` is the private address of the server that gets the
-    /// rules.
-    pub(super) fn add_rules_for_api_server(&mut self, own: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
-        let to = format!("ip daddr {private} tcp dport {KUBE_API_PORT}");
-        let rewritten = format!("{to} ct reply ip saddr {public}");
+    /// Adds the rules for reaching one server of this network. `local_ip` is the private address of the server that
+    /// gets the rules.
+    pub(super) fn add_rules_for_api_server(&mut self, local_ip: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
+        let to_api_server = format!("ip daddr {private} tcp dport {KUBE_API_PORT}");
+        let rewritten = format!("{to_api_server} ct reply ip saddr {public}");
         self.request_rewrite_rules.push(format!(
             "ip daddr {public} tcp dport {KUBE_API_PORT} ct direction original ip daddr set {private}"
         ));
-        if private == own {
-            let source = format!("{rewritten} snat to {SELF_CONNECTION_SOURCE_IP}");
-            self.snat_rules.push(source.clone());
-            self.snat_rules_for_own_api_server.push(source);
+        if private == local_ip {
+            let snat_rule = format!("{rewritten} snat to {SELF_CONNECTION_SOURCE_IP}");
+            self.snat_rules.push(snat_rule.clone());
+            self.snat_rules_for_own_api_server.push(snat_rule);
             self.own_api_server_reply_rewrite_rules.push(format!(
                 "ip daddr {SELF_CONNECTION_SOURCE_IP} tcp sport {KUBE_API_PORT} ip saddr set {public}"
             ));
@@ -55,11 +55,11 @@ impl HairpinRules {
             return;
         }
         self.snat_rules.extend([
-            format!("{rewritten} snat to {own}:{HAIRPIN_SOURCE_PORT_RANGE}"),
-            format!("{to} snat to {own}:{NON_HAIRPIN_SOURCE_PORT_RANGE}"),
+            format!("{rewritten} snat to {local_ip}:{HAIRPIN_SOURCE_PORT_RANGE}"),
+            format!("{to_api_server} snat to {local_ip}:{NON_HAIRPIN_SOURCE_PORT_RANGE}"),
         ]);
         self.reply_rewrite_rules.push(format!(
-            "ip saddr {private} ip daddr {own} tcp sport {KUBE_API_PORT} tcp dport {HAIRPIN_SOURCE_PORT_RANGE} ip saddr set {public}"
+            "ip saddr {private} ip daddr {local_ip} tcp sport {KUBE_API_PORT} tcp dport {HAIRPIN_SOURCE_PORT_RANGE} ip saddr set {public}"
         ));
         self.after_conntrack_rules.push(format!(
             "ip saddr {public} tcp sport {KUBE_API_PORT} ct direction reply ip saddr set {private}"

@@ -10,83 +10,24 @@ use super::{
 };
 use crate::topology::names::ServerName;
 
+struct Chain {
+    name: &'static str,
+    hook: &'static str,
+    rules: Vec<String>,
+}
+
 impl K3sAddressTranslation {
     /// A server's NAT rules as input for `nft -f`: one transaction, which replaces the existing rules.
     #[must_use]
     pub fn nft_ruleset(&self, viewer: &ServerName) -> String {
         let table = self.nft_table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        let mut hairpin = HairpinRules::default();
-        let mut direct = Vec::new();
-        let own = self
-            .servers
-            .get(viewer)
-            .and_then(ipv4_addresses)
-            .filter(|_| self.join_ports.contains(&KUBE_API_PORT));
-        for ((private, public), own) in self
-            .private_and_public_ips_in_own_network(viewer)
-            .into_iter()
-            .zip(own.iter().cycle())
+        for Chain {
+            name: chain,
+            hook,
+            rules,
+        } in self.chains(viewer)
         {
-            hairpin.add_rules_for_api_server(own.private, private, public);
-            direct.push(format!(
-                "ip daddr {public} tcp dport {} dnat to {private}",
-                nft_port_set(&[KUBE_API_PORT, KUBELET_PORT])
-            ));
-        }
-        // The translations run before other NAT rules, so that those can't redirect a member's traffic.
-        for (chain, hook, rules) in [
-            (
-                "output",
-                "nat hook output priority -110",
-                [self.outgoing_dnat_rules(viewer), direct.clone()].concat(),
-            ),
-            (
-                "prerouting",
-                "nat hook prerouting priority -110",
-                [self.incoming_dnat_rules(viewer), direct].concat(),
-            ),
-            (
-                "postrouting",
-                "nat hook postrouting priority 90",
-                [
-                    self.same_network_snat_rules(viewer),
-                    hairpin.snat_rules,
-                    self.outgoing_interface_snat_rules(viewer),
-                ]
-                .concat(),
-            ),
-            (
-                "own_source",
-                "nat hook input priority 90",
-                hairpin.snat_rules_for_own_api_server,
-            ),
-            (
-                "pods",
-                "filter hook prerouting priority -90",
-                hairpin.request_rewrite_rules.clone(),
-            ),
-            (
-                "host_pods",
-                "route hook output priority -90",
-                hairpin.request_rewrite_rules,
-            ),
-            (
-                "answers",
-                "filter hook prerouting priority -310",
-                hairpin.reply_rewrite_rules,
-            ),
-            (
-                "own_answers",
-                "filter hook output priority -310",
-                hairpin.own_api_server_reply_rewrite_rules,
-            ),
-            (
-                "tracked",
-                "filter hook prerouting priority -150",
-                hairpin.after_conntrack_rules,
-            ),
-        ] {
             if rules.is_empty() {
                 continue;
             }
@@ -100,17 +41,88 @@ impl K3sAddressTranslation {
         text
     }
 
+    fn chains(&self, viewer: &ServerName) -> Vec<Chain> {
+        let mut hairpin = HairpinRules::default();
+        let mut direct_rules = Vec::new();
+        if self.join_ports.contains(&KUBE_API_PORT)
+            && let Some(viewer_ips) = self.servers.get(viewer).and_then(ipv4_addresses)
+        {
+            for (private, public) in self.private_and_public_ips_in_own_network(viewer) {
+                hairpin.add_rules_for_api_server(viewer_ips.private, private, public);
+                direct_rules.push(format!(
+                    "ip daddr {public} tcp dport {} dnat to {private}",
+                    nft_port_set(&[KUBE_API_PORT, KUBELET_PORT])
+                ));
+            }
+        }
+
+        let chain = |name, hook, rules| Chain { name, hook, rules };
+        // The translations run before other NAT rules, so that those can't redirect a member's traffic.
+        vec![
+            chain(
+                "output",
+                "nat hook output priority -110",
+                [self.outgoing_dnat_rules(viewer), direct_rules.clone()].concat(),
+            ),
+            chain(
+                "prerouting",
+                "nat hook prerouting priority -110",
+                [self.incoming_dnat_rules(viewer), direct_rules].concat(),
+            ),
+            chain(
+                "postrouting",
+                "nat hook postrouting priority 90",
+                [
+                    self.same_network_snat_rules(viewer),
+                    hairpin.snat_rules,
+                    self.outgoing_interface_snat_rules(viewer),
+                ]
+                .concat(),
+            ),
+            chain(
+                "own_source",
+                "nat hook input priority 90",
+                hairpin.snat_rules_for_own_api_server,
+            ),
+            chain(
+                "pods",
+                "filter hook prerouting priority -90",
+                hairpin.request_rewrite_rules.clone(),
+            ),
+            chain(
+                "host_pods",
+                "route hook output priority -90",
+                hairpin.request_rewrite_rules,
+            ),
+            chain(
+                "answers",
+                "filter hook prerouting priority -310",
+                hairpin.reply_rewrite_rules,
+            ),
+            chain(
+                "own_answers",
+                "filter hook output priority -310",
+                hairpin.own_api_server_reply_rewrite_rules,
+            ),
+            chain(
+                "tracked",
+                "filter hook prerouting priority -150",
+                hairpin.after_conntrack_rules,
+            ),
+        ]
+    }
+
     /// The private and the public address of each server of the viewer's network that has two, the viewer included.
     fn private_and_public_ips_in_own_network(&self, viewer: &ServerName) -> Vec<(Ipv4Addr, Ipv4Addr)> {
         let network = self.servers.get(viewer).map(|server| &server.network);
-        let near = self
+        let neighbors = self
             .servers
             .values()
             .filter(|server| Some(&server.network) == network && !server.outbound_only);
-        let both = near
+        let ip_pairs = neighbors
             .filter_map(ipv4_addresses)
-            .filter_map(|place| Some((place.private, place.public?)));
-        both.filter(|(private, public)| private != public).collect()
+            .filter_map(|ips| Some((ips.private, ips.public?)));
+        ip_pairs.filter(|(private, public)| private != public).collect()
     }
 
     /// The rules that redirect a server's outgoing connections: from each member address to the address by which this
@@ -122,14 +134,13 @@ impl K3sAddressTranslation {
             let Some(member) = self.member_addresses.get(&name) else {
                 continue;
             };
-            let pair = self.servers.get(viewer).zip(self.servers.get(&name));
-            if let Some((_, peer)) =
-                pair.filter(|(from, peer)| self.ssh_link_traffic().goes_through_ssh_link(from, peer))
+            if let (Some(from), Some(peer)) = (self.servers.get(viewer), self.servers.get(&name))
+                && self.ssh_link_traffic().goes_through_ssh_link(from, peer)
             {
-                let ends = self.ssh_link_traffic().forwards_to_server(peer).into_iter();
-                rules.extend(
-                    ends.map(|(near, own)| format!("ip daddr {member} tcp dport {} dnat to {near}", own.port())),
-                );
+                let forwards = self.ssh_link_traffic().forwards_to_server(peer).into_iter();
+                rules.extend(forwards.map(|(local_end, destination)| {
+                    format!("ip daddr {member} tcp dport {} dnat to {local_end}", destination.port())
+                }));
             } else if *member != target {
                 rules.push(format!(
                     "ip daddr {member} tcp dport {} dnat to {target}",
@@ -137,6 +148,7 @@ impl K3sAddressTranslation {
                 ));
             }
         }
+
         let network = self.servers.get(viewer).map(|server| &server.network);
         for server in self.servers.values().filter(|server| Some(&server.network) == network) {
             let Some(PrivateAndPublicIpv4 {
@@ -166,14 +178,14 @@ impl K3sAddressTranslation {
         let (Some(member), Some(server)) = (self.member_addresses.get(viewer), self.servers.get(viewer)) else {
             return Vec::new();
         };
-        let Some(place) = ipv4_addresses(server) else {
+        let Some(ips) = ipv4_addresses(server) else {
             return Vec::new();
         };
         // Without NAT, other networks' packets arrive with the public address, at which k3s' etcd does not listen.
         let is_dialed = !server.outbound_only && self.servers.values().any(|other| other.network != server.network);
-        let public = place.public.filter(|public| is_dialed && *public != place.private);
-        let others = [Some(place.private), public].into_iter().flatten();
-        others
+        let public = ips.public.filter(|public| is_dialed && *public != ips.private);
+        let addresses = [Some(ips.private), public].into_iter().flatten();
+        addresses
             .filter(|address| address != member)
             .map(|address| {
                 format!(
@@ -189,19 +201,19 @@ impl K3sAddressTranslation {
     /// connection then leaves by the other interface, and clouds drop packets with a source that is not the
     /// interface's.
     fn outgoing_interface_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
-        let Some(own) = self
+        let Some(viewer_ip) = self
             .servers
             .get(viewer)
-            .and_then(|one| Some(ipv4_addresses(one)?.private))
+            .and_then(|config| Some(ipv4_addresses(config)?.private))
         else {
             return Vec::new();
         };
-        let near = self
+        let neighbors = self
             .private_and_public_ips_in_own_network(viewer)
             .into_iter()
-            .filter(|(private, _)| *private != own);
-        let mut rules: Vec<String> = near
-            .map(|(private, public)| format!("ip daddr {private} ct original ip daddr {public} snat to {own}"))
+            .filter(|(private, _)| *private != viewer_ip);
+        let mut rules: Vec<String> = neighbors
+            .map(|(private, public)| format!("ip daddr {private} ct original ip daddr {public} snat to {viewer_ip}"))
             .collect();
         rules.extend(self.nat_targets_in_other_networks(viewer).into_iter().map(|target| {
             format!(
@@ -221,7 +233,7 @@ impl K3sAddressTranslation {
         else {
             return Vec::new();
         };
-        let is_far = |name: &ServerName| {
+        let is_in_other_network = |name: &ServerName| {
             self.servers.get(name).is_some_and(|peer| {
                 peer.network != server.network && !self.ssh_link_traffic().goes_through_ssh_link(server, peer)
             })
@@ -229,7 +241,7 @@ impl K3sAddressTranslation {
         self.real_member_addresses_seen_from(viewer)
             .into_iter()
             .filter(|(name, target)| {
-                is_far(name) && self.member_addresses.get(name).is_some_and(|member| member != target)
+                is_in_other_network(name) && self.member_addresses.get(name).is_some_and(|member| member != target)
             })
             .map(|(_, target)| target)
             .collect()
@@ -245,22 +257,22 @@ impl K3sAddressTranslation {
     /// since that is in its certificate. Before the translation, the kernel may have chosen the address of another
     /// interface.
     fn same_network_snat_rules(&self, viewer: &ServerName) -> Vec<String> {
-        let Some((own, network)) = self
+        let Some((viewer_ip, network)) = self
             .servers
             .get(viewer)
-            .and_then(|one| Some((ipv4_addresses(one)?.private, &one.network)))
+            .and_then(|config| Some((ipv4_addresses(config)?.private, &config.network)))
         else {
             return Vec::new();
         };
         let mut rules = Vec::new();
         for (name, server) in &self.servers {
-            let (Some(place), Some(member)) = (ipv4_addresses(server), self.member_addresses.get(name)) else {
+            let (Some(ips), Some(member)) = (ipv4_addresses(server), self.member_addresses.get(name)) else {
                 continue;
             };
-            if name != viewer && server.network == *network && *member != place.private {
+            if name != viewer && server.network == *network && *member != ips.private {
                 rules.push(format!(
-                    "ip daddr {} ct status dnat tcp dport {} snat to {own}",
-                    place.private,
+                    "ip daddr {} ct status dnat tcp dport {} snat to {viewer_ip}",
+                    ips.private,
                     nft_port_set(&K3S_ETCD_CLIENT_AND_PEER_PORTS)
                 ));
             }

@@ -31,13 +31,13 @@ impl ProbeOutput for ScriptOutput {
     }
 }
 
-pub(super) fn to_connect_attempt(dialed: &DialResult) -> ConnectAttemptResult {
-    match dialed {
-        DialResult::Open(_) => ConnectAttemptResult::Open(dialed.shortest_round_trip_ms()),
-        DialResult::Refused => ConnectAttemptResult::Refused(dialed.to_string()),
-        DialResult::NeitherBashNorNcInstalled => ConnectAttemptResult::NotTested(dialed.to_string()),
+pub(super) fn to_connect_attempt(result: &DialResult) -> ConnectAttemptResult {
+    match result {
+        DialResult::Open(_) => ConnectAttemptResult::Open(result.shortest_round_trip_ms()),
+        DialResult::Refused => ConnectAttemptResult::Refused(result.to_string()),
+        DialResult::NeitherBashNorNcInstalled => ConnectAttemptResult::NotTested(result.to_string()),
         DialResult::TimedOut(_) | DialResult::NoRoute | DialResult::Failed(_) => {
-            ConnectAttemptResult::Failed(dialed.to_string())
+            ConnectAttemptResult::Failed(result.to_string())
         }
     }
 }

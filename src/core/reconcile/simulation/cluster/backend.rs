@@ -21,7 +21,7 @@ use crate::reconcile::cluster::{
     Backend, BootstrapPermit, ClusterChange, ObservationsByServer, ObservedClusterServer, ObservedClusterServers,
 };
 use crate::reconcile::simulation::etcd::{MemberSurvey, Simulation};
-use crate::reconcile::simulation::machine::{PeerPorts, ServerId, ServerSet};
+use crate::reconcile::simulation::machine::{AddressesByServer, PeerPorts, ServerId, ServerSet};
 use crate::reconcile::simulation::member_removal::HeldClusterLock;
 use crate::reconcile::simulation::provider_process::server_name;
 
@@ -59,24 +59,18 @@ impl EtcdAdmin for SimulatedClusterBackend<'_> {
 
     async fn survey_members(&self, _: Option<&str>) -> Result<Option<MemberSurvey>, String> {
         self.cluster.simulation.simulate_latency().await;
-        let previous = self
+        if !self.has_borrowed_client_certificate.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let simulation = self.cluster.simulation.lock();
+        Ok(self
             .cluster
             .prior_state
-            .filter(|_| self.has_borrowed_client_certificate.load(Ordering::Relaxed));
-        Ok(previous.and_then(|previous| {
-            self.cluster
-                .simulation
-                .lock()
-                .survey_members(&previous.servers, ServerId::MAX)
-        }))
+            .and_then(|prior| simulation.survey_members(&prior.servers, ServerId::MAX)))
     }
 
     fn member_list(&self, survey: &MemberSurvey) -> MemberList {
-        survey.to_member_list(
-            self.cluster
-                .prior_state
-                .map_or(self.servers, |previous| &previous.servers),
-        )
+        survey.to_member_list(self.cluster.prior_state.map_or(self.servers, |prior| &prior.servers))
     }
 
     async fn acquire_cluster_lock(
@@ -89,15 +83,15 @@ impl EtcdAdmin for SimulatedClusterBackend<'_> {
             .simulation
             .acquire_cluster_lock(self.cluster.process, survey, limits)
             .await;
-        lock.map_err(|why| format!("{why:?}"))
+        lock.map_err(|error| format!("{error:?}"))
     }
 }
 
 impl SimulatedClusterBackend<'_> {
-    /// Observes the named servers. Those in `emptied` appear empty, because their addresses lead to new machines.
-    async fn observe_servers(&self, names: &BTreeSet<String>, emptied: &ServerSet) -> ObservationsByServer {
+    /// Observes the named servers. Those in `empty_servers` appear empty, because their addresses lead to new machines.
+    async fn observe_servers(&self, names: &BTreeSet<String>, empty_servers: &ServerSet) -> ObservationsByServer {
         let observe = |server: ServerId, simulation: &mut Simulation| {
-            if emptied.contains(&server) {
+            if empty_servers.contains(&server) {
                 return Ok(ObservedClusterServer::default());
             }
             let machine = &simulation.machines[server];
@@ -119,14 +113,111 @@ impl SimulatedClusterBackend<'_> {
                 moved_aside_data_dirs: Vec::new(),
             })
         };
-        let observation = self
+        let results = self
             .cluster
             .run_on_each_server(names, self.address_mistakes, observe)
             .await
             .into_iter();
-        observation
+        results
             .map(|(name, observation)| (name, observation.map_err(|failure| failure.message)))
             .collect()
+    }
+
+    fn check_write_invariants(
+        &self,
+        observations: Option<&ObservedClusterServers>,
+        permit: Option<BootstrapPermit<'_, ()>>,
+    ) {
+        let mut simulation = self.cluster.simulation.lock();
+        let prior = self.cluster.prior_state.map(|prior| &prior.servers);
+        if let Err(violation) =
+            simulation.check_peer_address_write_invariants(self.change, observations, permit.is_some(), prior)
+        {
+            simulation.record_violation(violation);
+        }
+        if !self.address_mistakes.servers_blocked_at_new_address.is_empty()
+            || !self.address_mistakes.servers_pointing_at_empty_machine.is_empty()
+        {
+            simulation.record_violation(format!("views are written with {:?}", self.address_mistakes));
+        }
+    }
+
+    /// The hosts entries that a server is to have, with those of unknown servers that may have members.
+    fn desired_view(
+        &self,
+        simulation: &Simulation,
+        server: ServerId,
+        permit: Option<BootstrapPermit<'_, ()>>,
+    ) -> AddressesByServer {
+        let mut view = simulation.current_addresses_of(self.servers);
+        if let Some(prior) = self
+            .cluster
+            .prior_state
+            .filter(|prior| permit.is_none() && !prior.is_recovering_from_quorum_loss)
+        {
+            let known_servers = &prior.servers | self.servers;
+            view.extend(
+                simulation.machines[server]
+                    .hosts_entries
+                    .iter()
+                    .filter(|(other, _)| simulation.keeps_unknown_servers_hosts_entry(**other, &known_servers)),
+            );
+        }
+        view
+    }
+
+    fn write_on_server(
+        &self,
+        simulation: &mut Simulation,
+        server: ServerId,
+        permit: Option<BootstrapPermit<'_, ()>>,
+    ) -> Result<(), ServerFailure> {
+        let token = self.cluster.token;
+        let view = self.desired_view(simulation, server, permit);
+        let machine = &mut simulation.machines[server];
+        if std::mem::take(&mut machine.is_disk_full) {
+            simulation.count_event("view not written");
+            return Err(ServerFailure {
+                cause: FailureCause::StepFailed,
+                message: "its disk is full".to_owned(),
+            });
+        }
+        machine.hosts_entries = view;
+        if simulation.is_k3s {
+            machine.token = Some(token);
+        }
+
+        let permit = permit.filter(|permit| {
+            permit
+                .initial_members
+                .contains(&server_name(self.address_mistakes.machine_reached_for(server)))
+        });
+        if permit.is_some() {
+            if machine.data.is_some() {
+                // `not_founded.sh`: another run has bootstrapped it meanwhile.
+                return Err(ServerFailure {
+                    cause: FailureCause::StepFailed,
+                    message: "started meanwhile".to_owned(),
+                });
+            }
+            machine.token = Some(token);
+        }
+        if std::mem::take(&mut machine.crashes_in_next_script) {
+            return Err(crash_during_script(server, simulation));
+        }
+
+        if let Some(permit) = permit {
+            if let Err(violation) = simulation.check_bootstrap_invariants(token, self.peer_ports) {
+                simulation.record_violation(violation);
+            }
+            let machine = &mut simulation.machines[server];
+            machine.bootstraps_from_snapshot = permit.snapshot.is_some();
+            machine.peers_in_bootstrap_config.clear();
+            machine.has_bootstrapped_marker = false;
+            machine.cluster_token_in_bootstrap_permit = Some(token);
+            machine.bootstrap_permit_peers.clone_from(self.peer_ports);
+        }
+        Ok(())
     }
 }
 
@@ -143,14 +234,14 @@ fn identify_k3s_servers_by_etcd_ca(
         .enumerate()
         .filter_map(|(server, machine)| Some((server_name(server), machine.data?.cluster_index.to_string())))
         .collect();
-    let reached = servers.iter().filter_map(|(name, observation)| match observation {
-        ObservedServer::Reachable(contents) => Some((name.as_str(), (contents, cas.get(name).map(String::as_str)))),
+    let reachable = servers.iter().filter_map(|(name, observation)| match observation {
+        ObservedServer::Reachable(state) => Some((name.as_str(), (state, cas.get(name).map(String::as_str)))),
         ObservedServer::Unreachable(_) => None,
     });
-    let own = servers_identified_by_etcd_ca(&token.to_string(), servers.len(), &reached.collect());
-    for name in own.into_iter().map(str::to_owned).collect::<Vec<_>>() {
-        if let Some(ObservedServer::Reachable(contents)) = servers.get_mut(&name) {
-            contents.cluster_id = Some(token.to_string());
+    let identified = servers_identified_by_etcd_ca(&token.to_string(), servers.len(), &reachable.collect());
+    for name in identified.into_iter().map(str::to_owned).collect::<Vec<_>>() {
+        if let Some(ObservedServer::Reachable(state)) = servers.get_mut(&name) {
+            state.cluster_id = Some(token.to_string());
         }
     }
 }
@@ -164,25 +255,26 @@ impl Backend for SimulatedClusterBackend<'_> {
         Ok(self.cluster.simulation.lock().bootstraps_from_snapshot.then_some(()))
     }
 
-    async fn observe_and_start_test_listeners(&self, leave: &BTreeSet<String>) -> ObservedClusterServers {
-        let each = |names| self.observe_servers(names, &self.address_mistakes.servers_pointing_at_empty_machine);
-        let staying = server_names(self.servers);
-        let (staying, removed_servers) = tokio::join!(each(&staying), each(leave));
+    async fn observe_and_start_test_listeners(&self, removed_names: &BTreeSet<String>) -> ObservedClusterServers {
+        let observe = |names| self.observe_servers(names, &self.address_mistakes.servers_pointing_at_empty_machine);
+        let desired_servers = server_names(self.servers);
+        let (desired_servers, removed_servers) = tokio::join!(observe(&desired_servers), observe(removed_names));
         let mut k3s_servers = self.cluster.simulation.lock().observe_k3s_servers(self.servers);
-        for (name, _) in staying.iter().filter(|(_, observation)| observation.is_err()) {
+        for (name, _) in desired_servers.iter().filter(|(_, observation)| observation.is_err()) {
             k3s_servers.insert(name.clone(), ObservedServer::Unreachable("down".to_owned()));
         }
         if self.cluster.prior_state.is_some() {
             identify_k3s_servers_by_etcd_ca(&self.cluster.simulation.lock(), self.cluster.token, &mut k3s_servers);
         }
-        let lends = staying
+        let has_certificate = desired_servers
             .values()
             .chain(removed_servers.values())
             .flatten()
             .any(|observation| observation.machine.installed_member_name.is_some());
-        self.has_borrowed_client_certificate.store(lends, Ordering::Relaxed);
+        self.has_borrowed_client_certificate
+            .store(has_certificate, Ordering::Relaxed);
         ObservedClusterServers {
-            desired_servers: staying,
+            desired_servers,
             removed_servers,
             k3s_servers,
         }
@@ -219,10 +311,10 @@ impl Backend for SimulatedClusterBackend<'_> {
                 .iter()
                 .map(move |to| (*from, *to))
         });
-        let working = pairs.filter(|(from, to)| {
+        let working_pairs = pairs.filter(|(from, to)| {
             from != to && simulation.machines[*to].is_running() && simulation.are_connected(*from, *to)
         });
-        let path = |(from, to)| NewPeerAddressTest {
+        let failed_test = |(from, to)| NewPeerAddressTest {
             dial_test: PeerPortDialTest {
                 from: server_name(from),
                 to: server_name(to),
@@ -235,23 +327,24 @@ impl Backend for SimulatedClusterBackend<'_> {
             },
             target_listens_only_after_restart: false,
         };
-        working.map(path).collect()
+        working_pairs.map(failed_test).collect()
     }
 
     async fn collect_preflight_measurements(
         &self,
         observations: &ObservedClusterServers,
-        fresh: &BTreeSet<String>,
+        empty_servers: &BTreeSet<String>,
     ) -> PreflightMeasurements {
         self.cluster.simulation.simulate_latency().await;
-        let tried = |name: &&String| fresh.contains(*name) || self.change.servers_with_new_peer_port.contains(*name);
-        let servers = observations.desired_servers.iter().filter(|(name, _)| tried(name));
+        let is_checked =
+            |name: &&String| empty_servers.contains(*name) || self.change.servers_with_new_peer_port.contains(*name);
+        let servers = observations.desired_servers.iter().filter(|(name, _)| is_checked(name));
         let servers = servers.filter_map(|(name, observation)| {
-            let found = preflight::ServerMeasurements {
+            let measurements = preflight::ServerMeasurements {
                 ports_in_use: observation.as_ref().ok()?.cluster_files.ports_in_use.clone(),
                 ..preflight::ServerMeasurements::default()
             };
-            Some((name.clone(), found))
+            Some((name.clone(), measurements))
         });
         PreflightMeasurements {
             servers: servers.collect(),
@@ -263,31 +356,31 @@ impl Backend for SimulatedClusterBackend<'_> {
         self.cluster.simulation.simulate_latency().await;
         let mut simulation = self.cluster.simulation.lock();
         let id = u32::try_from(id).unwrap_or(u32::MAX);
-        let locked = simulation.process_holds_cluster_lock(survey.cluster_index, self.cluster.process.id);
-        if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, locked) {
+        let holds_lock = simulation.process_holds_cluster_lock(survey.cluster_index, self.cluster.process.id);
+        if let Err(violation) = simulation.check_removal_invariants(survey.cluster_index, id, survey, holds_lock) {
             simulation.record_violation(violation);
         }
         simulation.count_event("previous member retired");
-        simulation
-            .remove_member(survey.cluster_index, id)
-            .then_some(())
-            .ok_or_else(String::new)
+        if !simulation.remove_member(survey.cluster_index, id) {
+            return Err(String::new());
+        }
+        Ok(())
     }
 
     async fn stop_preflight_listeners(&self, _: &ObservedClusterServers) {}
 
-    async fn upload_snapshot(&self, (): &()) -> BTreeMap<String, String> {
-        let bring = |server: ServerId, simulation: &mut Simulation| {
+    async fn upload_snapshot(&self, _: &()) -> BTreeMap<String, String> {
+        let upload = |server: ServerId, simulation: &mut Simulation| {
             simulation.machines[server].has_uploaded_snapshot = true;
             Ok(())
         };
-        let brought = self
+        let results = self
             .cluster
-            .run_on_each_server(&server_names(self.servers), self.address_mistakes, bring)
+            .run_on_each_server(&server_names(self.servers), self.address_mistakes, upload)
             .await
             .into_iter();
-        brought
-            .filter_map(|(name, brought)| Some((name, brought.err()?.message)))
+        results
+            .filter_map(|(name, result)| Some((name, result.err()?.message)))
             .collect()
     }
 
@@ -297,79 +390,8 @@ impl Backend for SimulatedClusterBackend<'_> {
         observations: Option<&ObservedClusterServers>,
         permit: Option<BootstrapPermit<'_, ()>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
-        let token = self.cluster.token;
-        {
-            let mut simulation = self.cluster.simulation.lock();
-            let previous = self.cluster.prior_state.map(|previous| &previous.servers);
-            if let Err(violation) =
-                simulation.check_peer_address_write_invariants(self.change, observations, permit.is_some(), previous)
-            {
-                simulation.record_violation(violation);
-            }
-            if !self.address_mistakes.servers_blocked_at_new_address.is_empty()
-                || !self.address_mistakes.servers_pointing_at_empty_machine.is_empty()
-            {
-                simulation.record_violation(format!("views are written with {:?}", self.address_mistakes));
-            }
-        }
-        let write = |server: ServerId, simulation: &mut Simulation| {
-            let mut view = simulation.current_addresses_of(self.servers);
-            if let Some(previous) = self
-                .cluster
-                .prior_state
-                .filter(|previous| permit.is_none() && !previous.is_recovering_from_quorum_loss)
-            {
-                let known = &previous.servers | self.servers;
-                view.extend(
-                    simulation.machines[server]
-                        .hosts_entries
-                        .iter()
-                        .filter(|(other, _)| simulation.keeps_unknown_servers_hosts_entry(**other, &known)),
-                );
-            }
-            let machine = &mut simulation.machines[server];
-            if std::mem::take(&mut machine.is_disk_full) {
-                simulation.count_event("view not written");
-                return Err(ServerFailure {
-                    cause: FailureCause::StepFailed,
-                    message: "its disk is full".to_owned(),
-                });
-            }
-            machine.hosts_entries = view;
-            if simulation.is_k3s {
-                machine.token = Some(token);
-            }
-            let permit = permit.filter(|permit| {
-                permit
-                    .initial_members
-                    .contains(&server_name(self.address_mistakes.machine_reached_for(server)))
-            });
-            if permit.is_some() {
-                if machine.data.is_some() {
-                    // `not_founded.sh`: another run has bootstrapped it meanwhile.
-                    return Err(ServerFailure {
-                        cause: FailureCause::StepFailed,
-                        message: "started meanwhile".to_owned(),
-                    });
-                }
-                machine.token = Some(token);
-            }
-            if std::mem::take(&mut machine.crashes_in_next_script) {
-                return Err(crash_during_script(server, simulation));
-            }
-            if let Some(permit) = permit {
-                if let Err(violation) = simulation.check_bootstrap_invariants(token, self.peer_ports) {
-                    simulation.record_violation(violation);
-                }
-                let machine = &mut simulation.machines[server];
-                machine.bootstraps_from_snapshot = permit.snapshot.is_some();
-                machine.peers_in_bootstrap_config.clear();
-                machine.has_bootstrapped_marker = false;
-                machine.cluster_token_in_bootstrap_permit = Some(token);
-                machine.bootstrap_permit_peers.clone_from(self.peer_ports);
-            }
-            Ok(())
-        };
+        self.check_write_invariants(observations, permit);
+        let write = |server, simulation: &mut Simulation| self.write_on_server(simulation, server, permit);
         self.cluster
             .run_on_each_server(&server_names(self.servers), self.address_mistakes, write)
             .await

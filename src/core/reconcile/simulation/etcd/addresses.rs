@@ -19,7 +19,7 @@ impl Simulation {
         self.servers_in_second_network.contains(&member) != self.servers_in_second_network.contains(&from)
             && self.machines[member]
                 .running_settings()
-                .is_some_and(|files| !files.listens_publicly)
+                .is_some_and(|settings| !settings.listens_publicly)
     }
 
     /// Gives a server a new address, which makes the other running members' connections to it stale.
@@ -37,7 +37,7 @@ impl Simulation {
     /// Makes the etcd on a server reconnect to its peers. Only the connections to peers with an outdated address in its
     /// hosts file stay stale.
     pub(crate) fn reconnect_to_peers(&mut self, server: ServerId) {
-        let now: AddressesByServer = (0..)
+        let current_addresses: AddressesByServer = (0..)
             .zip(&self.machines)
             .map(|(other, machine)| (other, machine.address_generation))
             .collect();
@@ -46,8 +46,8 @@ impl Simulation {
             machine
                 .hosts_entries
                 .get(other)
-                .is_some_and(|address| *address != now[other])
+                .is_some_and(|address| *address != current_addresses[other])
         };
-        machine.peers_with_stale_connections = now.keys().copied().filter(is_old).collect();
+        machine.peers_with_stale_connections = current_addresses.keys().copied().filter(is_old).collect();
     }
 }

@@ -8,53 +8,53 @@ use crate::reconcile::simulation::provider_process::server_name;
 impl Simulation {
     /// Simulates `backend/k3s/guard.sh`, and the start of k3s up to the point where it has data. If the start fails,
     /// the error is the resulting state of the service.
-    pub(super) fn start_k3s(&mut self, server: ServerId, files: MemberSettings) -> Result<(), ProcessState> {
+    pub(super) fn start_k3s(&mut self, server: ServerId, settings: MemberSettings) -> Result<(), ProcessState> {
         let machine = &mut self.machines[server];
-        let (history, id, log_length) = if machine.k3s_marked_member_as_removed {
-            (
-                machine.cluster_token_in_bootstrap_permit,
-                machine.member_list_in_join_permit,
-            ) = (None, None);
+        let (cluster_index, id, log_length) = if machine.k3s_marked_member_as_removed {
+            machine.cluster_token_in_bootstrap_permit = None;
+            machine.member_list_in_join_permit = None;
             return Err(ProcessState::FailedWithoutRestart);
         } else if machine.data.is_some() {
             return Ok(());
         } else if let Some(token) = machine.cluster_token_in_bootstrap_permit.take() {
             self.count_event("k3s founded");
             self.cluster_histories
-                .push(ClusterHistory::new(token, &[(server, files.peer_port)].into()));
+                .push(ClusterHistory::new(token, &[(server, settings.peer_port)].into()));
             (self.cluster_histories.len() - 1, initial_member_id(server), 1)
         } else if machine.member_list_in_join_permit.is_some() {
             // If it can't join, systemd starts it again.
-            let (history, id) = self
-                .self_join_as_learner(server, files)
+            let (cluster_index, id) = self
+                .self_join_as_learner(server, settings)
                 .ok_or(ProcessState::CrashedAwaitingRestart)?;
             self.count_event("k3s joined");
-            (history, id, 0)
+            (cluster_index, id, 0)
         } else {
             return Err(ProcessState::FailedWithoutRestart);
         };
         self.machines[server].data = Some(MemberData {
-            has_corrupt_value: self.is_leader_data_corrupt(history),
-            cluster_index: history,
+            has_corrupt_value: self.is_leader_data_corrupt(cluster_index),
+            cluster_index,
             member_id: id,
             log_length,
-            storage_minor_version: files.minor_version,
+            storage_minor_version: settings.minor_version,
             file_state: DataFileState::Readable,
             has_etcd_3_5_log_entries: false,
         });
         Ok(())
     }
 
-    fn self_join_as_learner(&mut self, server: ServerId, files: MemberSettings) -> Option<(usize, MemberId)> {
-        let history = (0..self.cluster_histories.len()).find(|history| self.reaches_leader(*history, server))?;
+    fn self_join_as_learner(&mut self, server: ServerId, settings: MemberSettings) -> Option<(usize, MemberId)> {
+        let cluster_index =
+            (0..self.cluster_histories.len()).find(|cluster_index| self.reaches_leader(*cluster_index, server))?;
         // Without its address in the translation, the leader never reaches it.
-        self.machines[self.leader_with_quorum(history)?]
-            .hosts_entries
-            .get(&server)?;
-        self.add_learner(history, server, files.peer_port);
-        let mut list = self.cluster_histories[history].member_list().iter();
-        list.find(|(_, one)| one.server == server && !one.has_started)
-            .map(|(id, _)| (history, *id))
+        let leader = &self.machines[self.leader_with_quorum(cluster_index)?];
+        if !leader.hosts_entries.contains_key(&server) {
+            return None;
+        }
+        self.add_learner(cluster_index, server, settings.peer_port);
+        let mut list = self.cluster_histories[cluster_index].member_list().iter();
+        list.find(|(_, entry)| entry.server == server && !entry.has_started)
+            .map(|(id, _)| (cluster_index, *id))
     }
 
     /// Simulates `k3s_server/stop_joining.sh`: removes the server's join permit, and stops k3s if it has no data yet.
@@ -67,16 +67,16 @@ impl Simulation {
     }
 
     /// Simulates the leader's k3s, which occasionally promotes a learner that has caught up.
-    pub(super) fn maybe_promote_k3s_learner(&mut self, history: usize) {
-        let learner = self.cluster_histories[history]
+    pub(super) fn maybe_promote_k3s_learner(&mut self, cluster_index: usize) {
+        let learner = self.cluster_histories[cluster_index]
             .member_list()
             .iter()
-            .find(|(_, one)| !one.is_voter && one.has_started);
+            .find(|(_, entry)| !entry.is_voter && entry.has_started);
         if let Some((&id, _)) = learner
             && self.is_k3s
             && self.rng.one_in(8)
-            && self.is_healthy(history, id)
-            && self.promote(history, id)
+            && self.is_healthy(cluster_index, id)
+            && self.promote(cluster_index, id)
         {
             self.count_event("k3s promoted");
             // It takes no turn for that.

@@ -12,29 +12,26 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     /// Whether the log has entries from etcd 3.5. This is checked only for a member that has run 3.6 and is upgraded to
     /// 3.7.
     async fn log_is_unreadable_by_desired_version(&self, observation: &Machine) -> Result<bool, CallError> {
-        let runs = match observation.process_state {
-            ProcessState::Running(desired) => Some(desired.minor_version),
-            _ => observation.last_run_minor_version(),
-        };
-        let looks = self.plan.settings.minor_version >= 7 && runs == Some(6);
-        let old = |simulation: &mut Simulation| {
+        let current_minor = self.current_minor_version(observation).await?;
+        let must_check = self.plan.settings.minor_version >= 7 && current_minor == Some(6);
+        let has_old_entries = |simulation: &mut Simulation| {
             Ok(simulation.machines[self.plan.server]
                 .data
-                .is_some_and(|log| log.has_etcd_3_5_log_entries))
+                .is_some_and(|data| data.has_etcd_3_5_log_entries))
         };
-        Ok(looks && self.run_script(old).await?)
+        Ok(must_check && self.run_script(has_old_entries).await?)
     }
 
     async fn current_minor_version(&self, observation: &Machine) -> Result<Option<u64>, CallError> {
         Ok(match observation.process_state {
-            ProcessState::Running(desired) => Some(desired.minor_version),
+            ProcessState::Running(settings) => Some(settings.minor_version),
             _ => observation.last_run_minor_version(),
         })
     }
 
-    async fn query_member_versions(&self, from: Option<u64>) -> Result<ClusterVersions, CallError> {
+    async fn query_member_versions(&self, downgrade_from: Option<u64>) -> Result<ClusterVersions, CallError> {
         self.run_script(|simulation| {
-            Ok(simulation.query_member_versions(self.plan.server, &self.plan.cluster_servers, from))
+            Ok(simulation.query_member_versions(self.plan.server, &self.plan.cluster_servers, downgrade_from))
         })
         .await
     }
@@ -63,14 +60,14 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
             simulation.crash_if_scheduled(server)?;
             if simulation.machines[server]
                 .data
-                .is_some_and(|log| simulation.cluster_histories[log.cluster_index].token != self.cluster_token)
+                .is_some_and(|data| simulation.cluster_histories[data.cluster_index].token != self.cluster_token)
             {
                 simulation.record_violation(format!("s{server} gets the token, and has the data of another cluster"));
             }
             simulation.count_event("token written again");
             let machine = &mut simulation.machines[server];
-            (machine.token, machine.has_bootstrapped_marker) =
-                (Some(self.cluster_token), machine.has_bootstrapped_marker || has_quorum);
+            machine.token = Some(self.cluster_token);
+            machine.has_bootstrapped_marker |= has_quorum;
             Ok(())
         })
         .await
@@ -107,8 +104,9 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         let healthy = parse_server_names(&self.member_list(survey).healthy_servers());
         let simulation = self.simulation.lock();
         let mut others = self.plan.cluster_servers.difference(&healthy);
-        others
-            .any(|from| simulation.machines[*from].is_up && simulation.refuses_connection_from(self.plan.server, *from))
+        others.any(|server| {
+            simulation.machines[*server].is_up && simulation.refuses_connection_from(self.plan.server, *server)
+        })
     }
 
     async fn add_learner(&self, survey: &MemberSurvey) -> Result<(), CallError> {
@@ -123,24 +121,24 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
             return Err(CallError::JoinRefused(refusal));
         }
         self.retry_until_member_list_confirms(|simulation| {
-            let locked = self.holds_cluster_lock(simulation, survey);
-            simulation.check_join_invariants(survey.cluster_index, survey, locked)?;
+            let holds_lock = self.holds_cluster_lock(simulation, survey);
+            simulation.check_join_invariants(survey.cluster_index, survey, holds_lock)?;
             Ok(simulation.add_learner(survey.cluster_index, self.plan.server, self.plan.settings.peer_port))
         })
         .await
     }
 
     async fn add_peer_url(&self, survey: &MemberSurvey) -> Result<(), CallError> {
-        self.update_own_peer_urls(survey, |own| {
-            own.peer_port_bit_mask |= peer_port_bit(self.plan.settings.peer_port)
+        self.update_own_peer_urls(survey, |entry| {
+            entry.peer_port_bit_mask |= peer_port_bit(self.plan.settings.peer_port)
         })
         .await
     }
 
     async fn remove_old_peer_urls(&self, survey: &MemberSurvey) -> Result<(), CallError> {
         self.simulation.lock().count_event("another port");
-        self.update_own_peer_urls(survey, |own| {
-            own.peer_port_bit_mask = peer_port_bit(self.plan.settings.peer_port)
+        self.update_own_peer_urls(survey, |entry| {
+            entry.peer_port_bit_mask = peer_port_bit(self.plan.settings.peer_port)
         })
         .await
     }
@@ -154,14 +152,15 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         let server = self.plan.server;
         self.run_script(|simulation| {
             simulation.log_event(|| format!("s{server} is adopted"));
-            let locked = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
+            let holds_lock = survey.is_some_and(|survey| self.holds_cluster_lock(simulation, survey));
             if observation.is_running()
-                && let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, locked)
+                && let Err(violation) = simulation.check_restart_invariants(server, survey, self.process.id, holds_lock)
             {
                 simulation.record_violation(violation);
             }
             let machine = &mut simulation.machines[server];
-            (machine.has_adoption_marker, machine.token) = (true, Some(self.cluster_token));
+            machine.has_adoption_marker = true;
+            machine.token = Some(self.cluster_token);
             if machine.has_foreign_service {
                 machine.pre_adoption_settings = machine.installed_settings;
             }
@@ -169,10 +168,8 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
             if simulation.rng.one_in(2) {
                 simulation.crash_if_scheduled(server)?;
             }
-            (
-                simulation.machines[server].has_foreign_service,
-                simulation.machines[server].is_service_enabled,
-            ) = (false, false);
+            simulation.machines[server].has_foreign_service = false;
+            simulation.machines[server].is_service_enabled = false;
             simulation.crash_if_scheduled(server)?;
             simulation.machines[server].installed_settings = Some(self.plan.settings);
             simulation.machines[server].is_service_enabled = true;
@@ -189,31 +186,30 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     async fn revert_adoption(&self, _: &Machine) -> Result<CallError, CallError> {
         let server = self.plan.server;
         self.run_script(|simulation| {
-            let files = simulation.machines[server]
+            let settings = simulation.machines[server]
                 .pre_adoption_settings
                 .ok_or(CallError::ExitedWhileStarting)?;
-            let listed = simulation.machines[server].data.and_then(|log| {
-                simulation.cluster_histories[log.cluster_index]
+            let listed = simulation.machines[server].data.and_then(|data| {
+                simulation.cluster_histories[data.cluster_index]
                     .member_list()
-                    .get(&log.member_id)
+                    .get(&data.member_id)
             });
-            if listed.is_some_and(|own| !own.has_pre_adoption_peer_url) {
+            if listed.is_some_and(|entry| !entry.has_pre_adoption_peer_url) {
                 simulation.record_violation(format!("s{server} goes back, and is listed by its name"));
             }
             let machine = &mut simulation.machines[server];
             if !machine.has_foreign_service {
                 machine.set_process_state(ProcessState::Stopped);
-                (machine.is_service_enabled, machine.is_reverting_adoption) = (false, true);
+                machine.is_service_enabled = false;
+                machine.is_reverting_adoption = true;
             }
             if simulation.rng.one_in(2) {
                 simulation.crash_if_scheduled(server)?;
             }
             let machine = &mut simulation.machines[server];
-            (
-                machine.has_foreign_service,
-                machine.is_service_enabled,
-                machine.installed_settings,
-            ) = (true, true, Some(files));
+            machine.has_foreign_service = true;
+            machine.is_service_enabled = true;
+            machine.installed_settings = Some(settings);
             if !machine.is_running()
                 && let Err(violation) = simulation.start_service(server)
             {
@@ -222,32 +218,30 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
             simulation.crash_if_scheduled(server)?;
             simulation.count_event("gone back");
             let machine = &mut simulation.machines[server];
-            (
-                machine.has_adoption_marker,
-                machine.is_reverting_adoption,
-                machine.token,
-            ) = (false, false, None);
+            machine.has_adoption_marker = false;
+            machine.is_reverting_adoption = false;
+            machine.token = None;
             Ok(CallError::ExitedWhileStarting)
         })
         .await
     }
 
     async fn set_stable_name_peer_url_if_reachable(&self, survey: &MemberSurvey) -> Result<bool, CallError> {
-        let by_address = survey
+        let has_old_url = survey
             .own_id
-            .is_some_and(|own| survey.member_list[&own].has_pre_adoption_peer_url);
-        if by_address {
+            .is_some_and(|id| survey.member_list[&id].has_pre_adoption_peer_url);
+        if has_old_url {
             self.simulation.lock().machines[self.plan.server].pre_adoption_settings = None;
-            self.update_own_peer_urls(survey, |own| own.has_pre_adoption_peer_url = false)
+            self.update_own_peer_urls(survey, |entry| entry.has_pre_adoption_peer_url = false)
                 .await?;
         }
-        Ok(by_address)
+        Ok(has_old_url)
     }
 
     async fn restore_peer_urls(&self, survey: &MemberSurvey) {
         // Without a quorum it keeps its name.
         let _ = self
-            .update_own_peer_urls(survey, |own| own.has_pre_adoption_peer_url = true)
+            .update_own_peer_urls(survey, |entry| entry.has_pre_adoption_peer_url = true)
             .await;
     }
 

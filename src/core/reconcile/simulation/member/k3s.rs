@@ -13,25 +13,22 @@ use crate::reconcile::simulation::provider_process::parse_server_name;
 impl SimulatedMemberBackend<'_> {
     /// Simulates the start of a k3s server by the real backend: writes the files and the permit, and restarts the
     /// service.
-    pub(super) fn start_k3s(&self, simulation: &mut Simulation, start: StartMode) -> Result<(), CallError> {
+    pub(super) fn start_k3s(&self, simulation: &mut Simulation, mode: StartMode) -> Result<(), CallError> {
         let server = self.plan.server;
         let machine = &mut simulation.machines[server];
-        (machine.restart_pending, machine.was_stopped_by_delete_with_data) = (true, false);
+        machine.restart_pending = true;
+        machine.was_stopped_by_delete_with_data = false;
         machine.installed_settings = Some(self.plan.settings);
         machine.peers_in_regular_config.clone_from(&self.plan.peer_ports);
         machine.set_owning_terraform_object(Some(self.plan.terraform_object_id.clone()));
-        match start {
+        match mode {
             StartMode::Bootstrap => {
-                (
-                    machine.cluster_token_in_bootstrap_permit,
-                    machine.member_list_in_join_permit,
-                ) = (Some(self.cluster_token), None)
+                machine.cluster_token_in_bootstrap_permit = Some(self.cluster_token);
+                machine.member_list_in_join_permit = None;
             }
             StartMode::Join => {
-                (
-                    machine.cluster_token_in_bootstrap_permit,
-                    machine.member_list_in_join_permit,
-                ) = (None, Some(MemberEntries::new()))
+                machine.cluster_token_in_bootstrap_permit = None;
+                machine.member_list_in_join_permit = Some(MemberEntries::new());
             }
             _ => {}
         }
@@ -40,7 +37,7 @@ impl SimulatedMemberBackend<'_> {
         if let Err(violation) = simulation.restart_service(server) {
             simulation.record_violation(violation);
         }
-        if start == StartMode::Restart && !simulation.machines[server].is_running() {
+        if mode == StartMode::Restart && !simulation.machines[server].is_running() {
             simulation.machines[server].process_whose_restart_failed = Some(self.process.id);
             simulation.count_event("not back from its restart");
             return Err(CallError::StartFailed);
@@ -53,12 +50,12 @@ impl SimulatedMemberBackend<'_> {
 impl member::k3s::K3sClusterServers for SimulatedMemberBackend<'_> {
     /// Observes all simulated servers, each after its own random delay.
     async fn observe_all_servers(&self) -> ObservedK3sServers {
-        let observation = self.plan.cluster_servers.iter().map(|server| async {
+        let observations = self.plan.cluster_servers.iter().map(|server| async {
             self.simulation.simulate_latency().await;
             (server_name(*server), self.simulation.lock().observe_k3s_server(*server))
         });
         ObservedK3sServers {
-            servers: join_all(observation).await.into_iter().collect(),
+            servers: join_all(observations).await.into_iter().collect(),
             cluster_wide_options_by_server: BTreeMap::new(),
         }
     }
@@ -88,9 +85,10 @@ impl member::k3s::K3sClusterServers for SimulatedMemberBackend<'_> {
     async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, CallError> {
         self.simulation.simulate_latency().await;
         let machine = &mut self.simulation.lock().machines[parse_server_name(holder).expect("a server")];
-        match machine.is_up {
-            true => Ok(machine.cluster_token_in_bootstrap_permit.take().is_some()),
-            false => Err(CallError::Unreachable),
+        if machine.is_up {
+            Ok(machine.cluster_token_in_bootstrap_permit.take().is_some())
+        } else {
+            Err(CallError::Unreachable)
         }
     }
 }
@@ -122,23 +120,23 @@ impl member::k3s::Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn wait_until_ready_and_mark_bootstrapped(&self) -> Result<(), CallError> {
-        let ready = |simulation: &mut Simulation| {
-            let votes = self
+        let check_ready = |simulation: &mut Simulation| {
+            let is_voter = self
                 .status_if_member_has_leader(simulation)
                 .is_some_and(|report| report.reported_role == ReportedRole::Voter);
-            simulation
-                .tokens_with_observed_quorum
-                .extend(votes.then_some(self.cluster_token));
             let machine = &mut simulation.machines[self.plan.server];
-            machine.has_bootstrapped_marker |= votes;
-            machine.member_list_in_join_permit.take_if(|_| votes);
-            machine.restart_pending &= !votes;
+            if is_voter {
+                simulation.tokens_with_observed_quorum.insert(self.cluster_token);
+                machine.has_bootstrapped_marker = true;
+                machine.member_list_in_join_permit = None;
+                machine.restart_pending = false;
+            }
             match machine.process_state {
                 ProcessState::FailedWithoutRestart | ProcessState::Stopped => Err(CallError::StartFailed),
-                ProcessState::CrashedAwaitingRestart | ProcessState::Running(_) => Ok(votes),
+                ProcessState::CrashedAwaitingRestart | ProcessState::Running(_) => Ok(is_voter),
             }
         };
-        while !self.run_script(ready).await? {
+        while !self.run_script(check_ready).await? {
             if self.limits.time_remaining().is_zero() {
                 return Err(CallError::TimedOut);
             }

@@ -49,8 +49,8 @@ pub(super) fn actions_for_plan_refusal(refused: PlanRefusal) -> Vec<UserAction> 
     }
 }
 
-pub(super) fn actions_for_apply_error(why: &CallError) -> Vec<UserAction> {
-    match why {
+pub(super) fn actions_for_apply_error(error: &CallError) -> Vec<UserAction> {
+    match error {
         CallError::JoinRefused(refusal) => vec![UserAction::FollowRemedy(refusal.remedy())],
         CallError::MemberRefused(refusal) => {
             actions_whose_excerpt_is_in_message(refusal, member_refusal_actions_by_excerpt(refusal))
@@ -58,9 +58,11 @@ pub(super) fn actions_for_apply_error(why: &CallError) -> Vec<UserAction> {
         CallError::MemberRemovalRefused(refusal) => {
             actions_whose_excerpt_is_in_message(refusal, removal_refusal_actions_by_excerpt(refusal))
         }
-        CallError::BootstrapRefused(all) => all
+        CallError::BootstrapRefused(refusals) => refusals
             .iter()
-            .flat_map(|one| actions_whose_excerpt_is_in_message(one, bootstrap_refusal_actions_by_excerpt(one)))
+            .flat_map(|reason| {
+                actions_whose_excerpt_is_in_message(reason, bootstrap_refusal_actions_by_excerpt(reason))
+            })
             .collect(),
         CallError::ServerRemovalRefused(_)
         | CallError::UnmanagedMemberBlocksCleanup
@@ -80,16 +82,16 @@ pub(super) fn actions_for_apply_error(why: &CallError) -> Vec<UserAction> {
 
 type ActionsByMessageExcerpt = Vec<(&'static str, UserAction)>;
 
-fn actions_whose_excerpt_is_in_message(refusal: &impl ToString, quotes: ActionsByMessageExcerpt) -> Vec<UserAction> {
+fn actions_whose_excerpt_is_in_message(refusal: &impl ToString, actions: ActionsByMessageExcerpt) -> Vec<UserAction> {
     let text = refusal.to_string();
-    let found = quotes.into_iter().filter(|(words, _)| text.contains(words));
+    let matches = actions.into_iter().filter(|(excerpt, _)| text.contains(excerpt));
     let remedies = [
         Remedy::RepairOthersBeforeRemoval,
         Remedy::AddResourcesForUnmanagedVoters,
     ]
     .into_iter();
     let remedies = remedies.filter(|remedy| text.contains(&remedy.to_string()));
-    found
+    matches
         .map(|(_, action)| action)
         .chain(remedies.map(UserAction::FollowRemedy))
         .collect()
@@ -150,9 +152,9 @@ fn member_refusal_actions_by_excerpt(refusal: &MemberRefusal) -> ActionsByMessag
             ),
         ],
         ForeignServiceStopped => vec![("Start that service", UserAction::StartStoppedMembers)],
-        PeersMustRestartFirst(closed) => vec![(
+        PeersMustRestartFirst(peers) => vec![(
             "If that restart is refused too, remove the new servers",
-            UserAction::RemoveNewServersIfRestartFails(closed.clone()),
+            UserAction::RemoveNewServersIfRestartFails(peers.clone()),
         )],
         // No simulated server has such a disk.
         MountPointInsideData(_) => vec![],

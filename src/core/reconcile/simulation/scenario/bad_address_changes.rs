@@ -18,14 +18,14 @@ impl ScenarioRunner {
         kind: BadAddressChange,
         servers: ServerSet,
     ) -> Result<(), InvariantViolation> {
-        let all = self.config.servers.len();
+        let server_count = self.config.servers.len();
         match kind {
-            BadAddressChange::NewPathBlocked if all > 1 => self
+            BadAddressChange::NewPathBlocked if server_count > 1 => self
                 .config
                 .address_mistakes
                 .servers_blocked_at_new_address
                 .clone_from(&servers),
-            BadAddressChange::PointsAtEmptyMachines if all - servers.len() < quorum(all) => {
+            BadAddressChange::PointsAtEmptyMachines if server_count - servers.len() < quorum(server_count) => {
                 self.config
                     .address_mistakes
                     .servers_pointing_at_empty_machine
@@ -33,15 +33,17 @@ impl ScenarioRunner {
             }
             _ => {}
         }
-        self.run_scenario_step(&ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        })
-        .await?;
+        self.run_scenario_step(&ScenarioStep::with_parallelism(DEFAULT_PARALLELISM))
+            .await?;
         if !self.has_running_quorum() {
             return Err(format!("{kind:?} of {servers:?} has cost the quorum"));
         }
-        for server in servers.into_iter().filter(|_| all >= 3) {
+
+        // A smaller cluster has no quorum while one server moves.
+        if server_count < 3 {
+            return Ok(());
+        }
+        for server in servers {
             self.simulation().give_server_new_address(server);
             if let BadAddressChange::PointsAtEmptyMachines = kind {
                 replace_with_empty_machine(&mut self.simulation(), server);
@@ -49,7 +51,7 @@ impl ScenarioRunner {
             self.let_cluster_settle()?;
             match self.converge_repairing_copied_data().await? {
                 ApplyOutcome::Converged => self.simulation().count_event("moved by itself"),
-                end => return Err(format!("the move of s{server} ends as {end:?}")),
+                outcome => return Err(format!("the move of s{server} ends as {outcome:?}")),
             }
         }
         Ok(())

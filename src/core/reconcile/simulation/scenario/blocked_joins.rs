@@ -42,20 +42,22 @@ impl ScenarioRunner {
                 .option_values_with_half_quota
                 .insert(self.config.member_settings.options_generation);
         }
-        let before = self.simulation().machines[member].data.map(|log| log.member_id);
+
+        let old_id = self.simulation().machines[member].data.map(|data| data.member_id);
         self.replace_member(member, "replaced in spite of a hindrance").await?;
         self.let_cluster_settle()?;
         if self.simulation().servers_in_active_member_list() != self.config.member_servers {
             return Err(format!("s{member} has left, and can't join with {blocker:?}"));
         }
-        let is_new = self.simulation().machines[member].data.map(|log| log.member_id) != before;
+        let is_new = self.simulation().machines[member].data.map(|data| data.member_id) != old_id;
         if matches!(blocker, JoinBlocker::DatabaseOverQuota) && self.config.member_servers.len() > 1 && !is_new {
             return Err(format!("s{member} is not replaced in a full cluster"));
         }
+
         // The ending has to follow the remedy for a server that comes.
-        let incoming_servers = (0..MAX_SERVERS).find(|server| !self.config.servers.contains(server));
-        self.config.servers.extend(incoming_servers);
-        self.config.member_servers.extend(incoming_servers);
+        let new_server = (0..MAX_SERVERS).find(|server| !self.config.servers.contains(server));
+        self.config.servers.extend(new_server);
+        self.config.member_servers.extend(new_server);
         Ok(())
     }
 }

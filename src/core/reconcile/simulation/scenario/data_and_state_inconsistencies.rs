@@ -21,84 +21,91 @@ impl ScenarioStep {
 impl ScenarioRunner {
     pub(super) async fn run_corrupt_member_event(
         &mut self,
-        member: usize,
+        member_index: usize,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
         let members = &self.config.member_servers;
         let Some(&server) = members
             .iter()
-            .nth(member % members.len())
+            .nth(member_index % members.len())
             .filter(|_| members.len() >= 3)
         else {
             return Ok(());
         };
-        if let Some(log) = &mut self.simulation().machines[server].data {
-            log.has_corrupt_value = true;
+        if let Some(data) = &mut self.simulation().machines[server].data {
+            data.has_corrupt_value = true;
         }
-        let before = self.config.clone();
+
+        let prior_config = self.config.clone();
         let scenario_step = scenario_step.with_only_config_changes();
-        self.apply_step_changes_to_config(&scenario_step, false);
+        self.apply_step_changes_to_config(&scenario_step);
         self.run_scenario_step(&scenario_step).await?;
         let (damaged, voters) = self.simulation().corrupt_voters_and_total();
-        if damaged.len() > 1 || (damaged.len() == 1 && voters < before.member_servers.len()) {
+        if damaged.len() > 1 || (damaged.len() == 1 && voters < prior_config.member_servers.len()) {
             return Err(format!("the damage of s{server} is on {damaged:?} of {voters} voters"));
         }
+
         if !damaged.is_empty() {
             // The advice of the refusal.
-            self.config = before;
+            self.config = prior_config;
             self.let_cluster_settle()?;
             self.replace_member(server, "damaged member replaced").await?;
         }
-        match self.simulation().corrupt_voters_and_total().0 {
-            left if left.is_empty() => Ok(()),
-            left => Err(format!("the data of {left:?} still differs after its replacement")),
+        let (still_damaged, _) = self.simulation().corrupt_voters_and_total();
+        if !still_damaged.is_empty() {
+            return Err(format!(
+                "the data of {still_damaged:?} still differs after its replacement"
+            ));
         }
+        Ok(())
     }
 
     pub(super) async fn run_outdated_state_event(
         &mut self,
-        rotates: bool,
+        rotates_ca: bool,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let older = (self.state.clone(), self.config.clone());
-        if rotates {
+        let old_state = self.state.clone();
+        let old_config = self.config.clone();
+        if rotates_ca {
             self.state.ca_generation += 1;
             for server in &self.config.member_servers {
                 self.simulation().machines[*server].ca_generation = self.state.ca_generation;
             }
         } else {
-            let added = (0..MAX_SERVERS).filter(|server| !older.1.servers.contains(server));
-            self.config.servers.extend(added.take(2));
+            let unused_servers = (0..MAX_SERVERS).filter(|server| !old_config.servers.contains(server));
+            self.config.servers.extend(unused_servers.take(2));
             self.config.member_servers.clone_from(&self.config.servers);
             if self.converge_repairing_copied_data().await? != ApplyOutcome::Converged {
                 return Ok(());
             }
         }
-        let newer = (
-            std::mem::replace(&mut self.state, older.0),
-            std::mem::replace(&mut self.config, older.1),
-        );
+        let new_state = std::mem::replace(&mut self.state, old_state);
+        let new_config = std::mem::replace(&mut self.config, old_config);
+
         // A new port makes the cluster write its views, and new options make the members write their CA.
         let scenario_step = ScenarioStep {
-            changes_options: rotates || scenario_step.changes_options,
+            changes_options: rotates_ca || scenario_step.changes_options,
             new_peer_port_server_mask: scenario_step.new_peer_port_server_mask,
             parallelism: scenario_step.parallelism,
             ..ScenarioStep::default()
         };
-        self.apply_step_changes_to_config(&scenario_step, false);
+        self.apply_step_changes_to_config(&scenario_step);
         self.run_scenario_step(&scenario_step).await?;
         self.simulation().count_event("older state applied");
-        let listed = self.simulation().servers_in_active_member_list();
+
+        let listed_servers = self.simulation().servers_in_active_member_list();
         let ports = self.config.peer_ports.clone();
-        let forgets = |server: &&ServerId| {
-            listed
+        let lacks_a_voter = |server: &&ServerId| {
+            listed_servers
                 .iter()
                 .any(|voter| !self.simulation().machines[**server].hosts_entries.contains_key(voter))
         };
-        if let Some(server) = self.config.servers.iter().find(forgets) {
+        if let Some(server) = self.config.servers.iter().find(lacks_a_voter) {
             return Err(format!("an older state takes the name of a voter from s{server}"));
         }
-        (self.state, self.config) = newer;
+        self.state = new_state;
+        self.config = new_config;
         self.config.peer_ports = ports;
         Ok(())
     }

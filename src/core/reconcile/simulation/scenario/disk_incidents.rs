@@ -24,17 +24,18 @@ pub(crate) enum DiskIncidentWithIntactData {
 impl ScenarioRunner {
     pub(super) async fn run_disk_incident_event(
         &mut self,
-        history: usize,
-        (incident, mut servers): (DiskIncidentWithIntactData, ServerSet),
+        cluster_index: usize,
+        incident: DiskIncidentWithIntactData,
+        mut servers: ServerSet,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let before = self.simulation().cluster_histories[history].member_list().clone();
+        let prior_list = self.simulation().cluster_histories[cluster_index].member_list().clone();
         let incident = match incident {
             // The provider checks for these only in etcd clusters. Only a quorum of other members can tell that data is
             // stale.
             DiskIncidentWithIntactData::VolumeClonedWhileOldMachineRuns
             | DiskIncidentWithIntactData::OutdatedVolumeCopyOnNewMachine
-                if self.simulation().is_k3s || before.len() < 3 =>
+                if self.simulation().is_k3s || prior_list.len() < 3 =>
             {
                 DiskIncidentWithIntactData::VolumeMovedToNewMachine
             }
@@ -47,12 +48,11 @@ impl ScenarioRunner {
             inject_disk_incident(&mut self.simulation(), *server, incident);
         }
         self.let_cluster_settle()?;
+
         self.run_scenario_step(scenario_step).await?;
-        let undisturbed = scenario_step.faults_with_ticks.is_empty()
-            && scenario_step.interrupt_terraform_at_tick.is_none()
-            && scenario_step.kill_terraform_at_tick.is_none();
+        let undisturbed = scenario_step.is_undisturbed();
         // With one call at a time, a member that is not an initial member waits in vain for the others.
-        let is_enough = scenario_step.parallelism >= servers.len()
+        let one_apply_suffices = scenario_step.parallelism >= servers.len()
             && !matches!(
                 incident,
                 DiskIncidentWithIntactData::VolumeClonedWhileOldMachineRuns
@@ -62,42 +62,44 @@ impl ScenarioRunner {
         let all_run = servers
             .iter()
             .all(|server| self.simulation().machines[*server].is_running());
-        if undisturbed && is_enough && !all_run {
+        if undisturbed && one_apply_suffices && !all_run {
             return Err(format!("one apply does not end {incident:?} on {servers:?}"));
         }
+
         for server in &servers {
             resolve_disk_incident(&mut self.simulation(), *server);
         }
-        let end = self.remove_faults_and_converge().await?;
-        let stays = |list: &MemberEntries| {
-            let kept = list.iter().filter(|(_, one)| {
-                incident != DiskIncidentWithIntactData::OutdatedVolumeCopyOnNewMachine || !servers.contains(&one.server)
+        let outcome = self.remove_faults_and_converge().await?;
+        let lasting_ids = |list: &MemberEntries| {
+            let entries = list.iter().filter(|(_, entry)| {
+                incident != DiskIncidentWithIntactData::OutdatedVolumeCopyOnNewMachine
+                    || !servers.contains(&entry.server)
             });
-            kept.map(|(id, _)| *id).collect::<Vec<_>>()
+            entries.map(|(id, _)| *id).collect::<Vec<_>>()
         };
-        match self.simulation().cluster_histories[history].member_list() {
-            now if stays(now) == stays(&before) && end == ApplyOutcome::Converged => Ok(()),
-            now => Err(format!(
-                "{incident:?} on {servers:?} ends as {end:?}, with {now:?} in place of {before:?}"
+        match self.simulation().cluster_histories[cluster_index].member_list() {
+            final_list if lasting_ids(final_list) == lasting_ids(&prior_list) && outcome == ApplyOutcome::Converged => {
+                Ok(())
+            }
+            final_list => Err(format!(
+                "{incident:?} on {servers:?} ends as {outcome:?}, with {final_list:?} in place of {prior_list:?}"
             )),
         }
     }
 }
 
 fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident: DiskIncidentWithIntactData) {
-    (
-        simulation.injected_fault_count,
-        simulation.members_have_events_to_process,
-    ) = (simulation.injected_fault_count + 1, true);
+    simulation.injected_fault_count += 1;
+    simulation.members_have_events_to_process = true;
     let Machine {
         address_generation,
         network_partition,
-        data: log,
+        data,
         ..
     } = simulation.machines[server];
     simulation
         .state_ids_of_members_without_token
-        .extend(log.map(|log| (server, log.cluster_and_member_id())));
+        .extend(data.map(|data| (server, data.cluster_and_member_id())));
     let machine = &mut simulation.machines[server];
     match incident {
         DiskIncidentWithIntactData::VolumeMovedToNewMachine
@@ -106,11 +108,11 @@ fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident:
             *machine = Machine {
                 address_generation,
                 network_partition,
-                data: log,
+                data,
                 replaced_machine_still_runs_member: incident
                     == DiskIncidentWithIntactData::VolumeClonedWhileOldMachineRuns,
-                member_id_lacking_acked_entries: log
-                    .map(|log| log.member_id)
+                member_id_lacking_acked_entries: data
+                    .map(|data| data.member_id)
                     .filter(|_| incident == DiskIncidentWithIntactData::OutdatedVolumeCopyOnNewMachine),
                 ..Machine::new()
             };
@@ -118,9 +120,11 @@ fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident:
         }
         DiskIncidentWithIntactData::PowerFailureEmptiesTokenFile => {
             machine.power_off();
-            (machine.token, machine.token_file_is_damaged) = (None, true);
+            machine.token = None;
+            machine.token_file_is_damaged = true;
             if simulation.rng.one_in(2) {
-                (machine.installed_settings, machine.is_service_enabled) = (None, false);
+                machine.installed_settings = None;
+                machine.is_service_enabled = false;
             }
             power_on(simulation, server);
             simulation.count_event("files lost in a power cut");
@@ -136,10 +140,8 @@ fn inject_disk_incident(simulation: &mut Simulation, server: ServerId, incident:
 /// Ends a disk incident on a server as the error messages advise: stops the old machine, mounts the disk, and wipes
 /// stale data.
 fn resolve_disk_incident(simulation: &mut Simulation, server: ServerId) {
-    (
-        simulation.injected_fault_count,
-        simulation.members_have_events_to_process,
-    ) = (simulation.injected_fault_count + 1, true);
+    simulation.injected_fault_count += 1;
+    simulation.members_have_events_to_process = true;
     let machine = &mut simulation.machines[server];
     machine.replaced_machine_still_runs_member = false;
     machine.data = machine.data_on_unmounted_disk.take().or(machine.data);

@@ -49,8 +49,8 @@ impl ScenarioRunner {
             Fault::WipeData(server) => wipe_data(simulation, server),
             Fault::CorruptDataFiles(server) => {
                 let machine = &mut simulation.machines[server];
-                if let Some(log) = &mut machine.data {
-                    log.file_state = DataFileState::DamagedUndetected;
+                if let Some(data) = &mut machine.data {
+                    data.file_state = DataFileState::DamagedUndetected;
                     if machine.is_running() {
                         machine.set_process_state(ProcessState::CrashedAwaitingRestart);
                     }
@@ -72,20 +72,19 @@ impl ScenarioRunner {
                     machine.network_partition = u8::from(mask & (1 << server) != 0);
                 }
             }
-            Fault::CutPair(one, other) => simulation.cut_pair = Some((one, other)),
+            Fault::CutPair(first, second) => simulation.cut_pair = Some((first, second)),
             Fault::HealPartition => {
                 simulation.cut_pair = None;
-                simulation
-                    .machines
-                    .iter_mut()
-                    .for_each(|machine| machine.network_partition = 0);
+                for machine in &mut simulation.machines {
+                    machine.network_partition = 0;
+                }
             }
             Fault::DiskFull(server) => simulation.machines[server].is_disk_full = true,
             Fault::PeerPortTaken(server) => simulation.machines[server].is_peer_port_taken = true,
             Fault::LeaderChange => {
-                for history in 0..simulation.cluster_histories.len() {
-                    if let Some(leader) = simulation.cluster_histories[history].leader {
-                        simulation.move_leader(history, leader, |_| true);
+                for cluster_index in 0..simulation.cluster_histories.len() {
+                    if let Some(leader) = simulation.cluster_histories[cluster_index].leader {
+                        simulation.move_leader(cluster_index, leader, |_| true);
                     }
                 }
             }

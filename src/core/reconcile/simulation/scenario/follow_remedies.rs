@@ -22,68 +22,89 @@ use crate::reconcile::simulation::terraform::TerraformState;
 
 const MAX_APPLIES_FOLLOWING_REMEDIES: usize = 10;
 
-/// Whether the previous apply (`last`) advised applying again so that the `closed` members restart, and one of those
-/// members failed in the current apply (`now`).
-fn advised_restart_failed_too(closed: &[String], last: &ApplyOutcome, now: &ApplyOutcome) -> bool {
-    let (ApplyOutcome::AppliedWithErrorList(last), ApplyOutcome::AppliedWithErrorList(now)) = (last, now) else {
+/// Whether the `previous` apply advised applying again so that the `peers` restart, and one of those
+/// members failed in the `current` apply.
+fn advised_restart_failed_too(peers: &[String], previous: &ApplyOutcome, current: &ApplyOutcome) -> bool {
+    let (ApplyOutcome::AppliedWithErrorList(previous), ApplyOutcome::AppliedWithErrorList(current)) =
+        (previous, current)
+    else {
         return false;
     };
-    let closed = parse_server_names(closed);
-    last.iter()
-        .any(|(_, why)| matches!(why, CallError::MemberRefused(MemberRefusal::PeersMustRestartFirst(_))))
-        && now.iter().any(|(at, _)| at.is_some_and(|at| closed.contains(&at)))
+    let peers = parse_server_names(peers);
+    previous
+        .iter()
+        .any(|(_, error)| matches!(error, CallError::MemberRefused(MemberRefusal::PeersMustRestartFirst(_))))
+        && current
+            .iter()
+            .any(|(server_id, _)| server_id.is_some_and(|server_id| peers.contains(&server_id)))
 }
 
 impl ScenarioRunner {
     /// Applies and follows the advice of the messages until the cluster is healthy. Returns the first refusal that the
     /// user had to act on, or `None` if there was none.
     pub(super) async fn follow_remedies(&mut self) -> Result<Option<ApplyOutcome>, InvariantViolation> {
-        let until = self.completed_applies.get() + MAX_APPLIES_FOLLOWING_REMEDIES;
-        let mut first = None;
-        let mut last = ApplyOutcome::Converged;
+        let max_applies = self.completed_applies.get() + MAX_APPLIES_FOLLOWING_REMEDIES;
+        let mut first_refusal = None;
+        let mut previous = ApplyOutcome::Converged;
         for _ in 0..3 * MAX_APPLIES_FOLLOWING_REMEDIES {
             self.let_cluster_settle()?;
             let config = self.config.clone();
             let token = self.state.token();
             self.follow_plan_warnings().await?;
-            let end = self.apply_once().await?;
-            if self.completed_applies.get() > until {
+            let outcome = self.apply_once().await?;
+            if self.completed_applies.get() > max_applies {
                 break;
             }
-            self.log_event(|| format!("the user reads {end:?}"));
-            let actions = match &end {
+
+            self.log_event(|| format!("the user reads {outcome:?}"));
+            let actions = match &outcome {
                 ApplyOutcome::Converged | ApplyOutcome::ConvergedAfterRemedies(_) => {
-                    return Ok(first
-                        .or((token != self.state.token()).then_some(ApplyOutcome::AppliedWithErrorList(Vec::new()))));
+                    if first_refusal.is_none() && token != self.state.token() {
+                        return Ok(Some(ApplyOutcome::AppliedWithErrorList(Vec::new())));
+                    }
+                    return Ok(first_refusal);
                 }
-                ApplyOutcome::PlanRefused(refused) => {
-                    vec![(None, advised_user_actions::actions_for_plan_refusal(*refused))]
+                ApplyOutcome::PlanRefused(refusal) => {
+                    vec![(None, advised_user_actions::actions_for_plan_refusal(*refusal))]
                 }
-                ApplyOutcome::AppliedWithErrorList(all) => all
+                ApplyOutcome::AppliedWithErrorList(errors) => errors
                     .iter()
-                    .map(|(at, why)| (*at, advised_user_actions::actions_for_apply_error(why)))
+                    .map(|(server_id, error)| (*server_id, advised_user_actions::actions_for_apply_error(error)))
                     .collect(),
             };
-            let mut followed = Vec::new();
-            for (server, actions) in actions {
-                for action in actions {
-                    if matches!(&action, UserAction::RemoveNewServersIfRestartFails(closed) if !advised_restart_failed_too(closed, &last, &end))
-                    {
-                        continue;
-                    }
-                    // Several errors may name the same remedy.
-                    if !(matches!(action, UserAction::FollowRemedy(_)) && followed.contains(&action)) {
-                        followed.push(action.clone());
-                        self.perform_user_action(action, server).await?;
-                    }
+            self.perform_user_actions(actions, &previous, &outcome).await?;
+            if !config.has_same_desired_state(&self.config) || token != self.state.token() {
+                first_refusal.get_or_insert(outcome.clone());
+            }
+            previous = outcome;
+        }
+        Err(self.describe_unrecoverable_situation(&previous))
+    }
+
+    /// Performs the actions that the errors of `outcome` advise, each for its server. `previous` is the outcome of the
+    /// apply before.
+    async fn perform_user_actions(
+        &mut self,
+        actions: Vec<(Option<ServerId>, Vec<UserAction>)>,
+        previous: &ApplyOutcome,
+        outcome: &ApplyOutcome,
+    ) -> Result<(), InvariantViolation> {
+        let mut followed = Vec::new();
+        for (server, actions) in actions {
+            for action in actions {
+                if let UserAction::RemoveNewServersIfRestartFails(peers) = &action
+                    && !advised_restart_failed_too(peers, previous, outcome)
+                {
+                    continue;
+                }
+                // Several errors may name the same remedy.
+                if !(matches!(action, UserAction::FollowRemedy(_)) && followed.contains(&action)) {
+                    followed.push(action.clone());
+                    self.perform_user_action(action, server).await?;
                 }
             }
-            if !config.has_same_desired_state(&self.config) || token != self.state.token() {
-                first.get_or_insert(end.clone());
-            }
-            last = end;
         }
-        Err(self.describe_unrecoverable_situation(&last))
+        Ok(())
     }
 
     /// Returns a refreshed copy of Terraform's state, as a plan would show it to the user.
@@ -117,13 +138,13 @@ impl ScenarioRunner {
     /// is gone for good, remove it with `etcdctl member remove`".
     fn remove_unknown_voters(&self) {
         let mut simulation = self.simulation();
-        for (history, id, server) in self
+        for (cluster_index, id, server) in self
             .state
             .voters_not_in_state_or_config(&simulation, &self.config.servers)
         {
             // The user logs in there, and sees whether a member is left.
             if simulation.machines[server].intact_data().is_none() {
-                simulation.remove_member(history, id);
+                simulation.remove_member(cluster_index, id);
             }
         }
     }
@@ -136,13 +157,14 @@ impl ScenarioRunner {
         self.follow_remedy(&remedy).await
     }
 
-    /// Performs one action that an error message advises. `refused` is the server that the message is about, if any.
+    /// Performs one action that an error message advises. `refused_server` is the server that the message is about, if
+    /// any.
     async fn perform_user_action(
         &mut self,
         action: UserAction,
-        refused: Option<ServerId>,
+        refused_server: Option<ServerId>,
     ) -> Result<(), InvariantViolation> {
-        let server = refused.ok_or_else(|| format!("{action:?} names no server"));
+        let server = refused_server.ok_or_else(|| format!("{action:?} names no server"));
         match action {
             UserAction::FollowRemedy(remedy) => self.follow_remedy(&remedy).await?,
             UserAction::RepairRefusedMembersData => self.repair_member_data(server?).await?,
@@ -163,16 +185,16 @@ impl ScenarioRunner {
             UserAction::RevertVersion => {
                 self.config.member_settings.minor_version = self
                     .refreshed_state()
-                    .running_minor_version(refused)
+                    .running_minor_version(refused_server)
                     .unwrap_or(self.config.member_settings.minor_version)
             }
             UserAction::RevertMemberPortAndVersion => {
                 let server = server?;
                 // The user wrote these settings, and the error shows whether the member fails with them.
                 let machine = self.simulation().machines[server].clone();
-                if let Some(files) = machine.installed_settings.filter(|_| !machine.is_running()) {
-                    self.config.peer_ports.insert(server, files.peer_port);
-                    self.config.member_settings.minor_version = files.minor_version;
+                if let Some(settings) = machine.installed_settings.filter(|_| !machine.is_running()) {
+                    self.config.peer_ports.insert(server, settings.peer_port);
+                    self.config.member_settings.minor_version = settings.minor_version;
                 }
             }
             UserAction::PutRemovedServersBackInConfig => {
@@ -182,16 +204,18 @@ impl ScenarioRunner {
             }
             UserAction::PutServerBackInConfigIfDown => {
                 // The plan warns of a member that is down.
-                let down = Some(server?).filter(|at| !self.simulation().machines[*at].is_running());
+                let down = Some(server?).filter(|server_id| !self.simulation().machines[*server_id].is_running());
                 self.config.servers.extend(down);
                 self.config.member_servers.extend(down);
             }
             UserAction::RevertServersToState => self.revert_configured_servers_to_state(),
             UserAction::RemoveServersWithoutMember => self.config.servers.clone_from(&self.config.member_servers),
             UserAction::RemoveNewServersIfRestartFails(_) => {
-                let new = &self.config.member_servers - &self.state.member_servers();
-                self.config.servers.retain(|server| !new.contains(server));
-                self.config.member_servers.retain(|server| !new.contains(server));
+                let new_servers = &self.config.member_servers - &self.state.member_servers();
+                self.config.servers.retain(|server| !new_servers.contains(server));
+                self.config
+                    .member_servers
+                    .retain(|server| !new_servers.contains(server));
             }
             UserAction::StateRmMembersWithDeposedObject => self.state.remove_members_with_deposed_object(),
         }
@@ -201,29 +225,30 @@ impl ScenarioRunner {
     /// Reverts the configured peer port of a server to the installed one, which the user knows from an earlier
     /// configuration.
     fn revert_to_installed_peer_port(&mut self, server: ServerId) {
-        let files = self.simulation().machines[server].installed_settings;
+        let settings = self.simulation().machines[server].installed_settings;
         self.config
             .peer_ports
-            .extend(files.map(|files| (server, files.peer_port)));
+            .extend(settings.map(|settings| (server, settings.peer_port)));
     }
 
     fn revert_configured_servers_to_state(&mut self) {
-        let all = &self.state.servers() | &self.state.member_servers();
-        (self.config.servers, self.config.member_servers) = (all.clone(), all);
+        let servers = &self.state.servers() | &self.state.member_servers();
+        self.config.servers = servers.clone();
+        self.config.member_servers = servers;
         self.config.peer_ports = self.state.peer_ports();
     }
 
-    /// Follows the advice to bring back the `named` voters. The servers in Terraform's state are already back, so these
-    /// are voters that the state lacks. If all of them have lost their data, the user runs the guide's recovery for
-    /// permanently lost servers.
-    async fn recover_if_named_voters_lost_data(&mut self, named: ServerSet) -> Result<(), InvariantViolation> {
+    /// Follows the advice to bring back the voters on these servers. The servers in Terraform's state are already back,
+    /// so these are voters that the state lacks. If all of them have lost their data, the user runs the guide's
+    /// recovery for permanently lost servers.
+    async fn recover_if_named_voters_lost_data(&mut self, servers: ServerSet) -> Result<(), InvariantViolation> {
         // The user logs in there, and sees whether a member is left.
         let is_lost = |server: &ServerId| self.simulation().machines[*server].intact_data().is_none();
-        if self.simulation().is_k3s || !named.iter().all(is_lost) {
+        if self.simulation().is_k3s || !servers.iter().all(is_lost) {
             return Ok(());
         }
         self.check_recovery_is_needed()?;
-        self.recover_from_best_survivor(self.state.servers(), named).await
+        self.recover_from_best_survivor(self.state.servers(), servers).await
     }
 
     async fn recover_from_best_survivor(
@@ -232,17 +257,20 @@ impl ScenarioRunner {
         lost: ServerSet,
     ) -> Result<(), InvariantViolation> {
         // The guide's command prints the commit index of a member that can read its log.
-        let index = |server: &ServerId| {
+        let commit_index = |server: &ServerId| {
             self.simulation().machines[*server]
                 .intact_data()
-                .map(|log| log.log_length)
+                .map(|data| data.log_length)
         };
-        let survivor = survivors.into_iter().max_by_key(index).ok_or("no survivor is named")?;
-        let cannot_start = |one: &_| matches!(one, RecoveryRefusal::SurvivorCannotStart(_));
+        let survivor = survivors
+            .into_iter()
+            .max_by_key(commit_index)
+            .ok_or("no survivor is named")?;
+        let cannot_start = |refusal: &_| matches!(refusal, RecoveryRefusal::SurvivorCannotStart(_));
         match self.apply_recovery(survivor, lost).await? {
             // An apply corrects what keeps the survivor from starting.
             Ok(()) | Err(RecoveryError::SurvivorStepFailed(_)) => {}
-            Err(RecoveryError::Refused(all)) if all.values().flatten().all(cannot_start) => {}
+            Err(RecoveryError::Refused(refusals)) if refusals.values().flatten().all(cannot_start) => {}
             Err(error) => return Err(format!("the advised recovery fails: {error:?}")),
         }
         Ok(())
@@ -254,13 +282,15 @@ impl ScenarioRunner {
             Remedy::FixMemberStartFailure {
                 server,
                 cause: StartFailure::ExitsForUnknownReason,
-            } => parse_server_names([server])
-                .into_iter()
-                .for_each(|at| self.revert_to_installed_peer_port(at)),
+            } => {
+                for server_id in parse_server_names([server]) {
+                    self.revert_to_installed_peer_port(server_id);
+                }
+            }
             // All servers are back and connected, and the configuration has no option that stops a member.
             Remedy::ApplyToStartMembers | Remedy::RepairPeerConnections | Remedy::FixMemberStartFailure { .. } => {}
-            Remedy::BringServersBack { servers: named } => {
-                self.recover_if_named_voters_lost_data(parse_server_names(named))
+            Remedy::BringServersBack { servers } => {
+                self.recover_if_named_voters_lost_data(parse_server_names(servers))
                     .await?
             }
             Remedy::AddResourcesForUnmanagedVoters => self.config.member_servers.clone_from(&self.config.servers),
@@ -273,9 +303,11 @@ impl ScenarioRunner {
                     self.replace_member(server, "member that can't start replaced").await?;
                 }
             }
-            Remedy::MoveDataAsideByHand { server, .. } => parse_server_names([server])
-                .into_iter()
-                .for_each(|at| wipe_data(&mut self.simulation(), at)),
+            Remedy::MoveDataAsideByHand { server, .. } => {
+                for server_id in parse_server_names([server]) {
+                    wipe_data(&mut self.simulation(), server_id);
+                }
+            }
             Remedy::RecoverFromSurvivor {
                 survivors,
                 lost_servers,
@@ -288,30 +320,36 @@ impl ScenarioRunner {
                 self.simulation().count_event("quota raised");
                 self.config.member_settings.options_generation += 1;
             }
-            Remedy::RotateCas => {
-                // "Change nothing else." The first and the last step restart the members.
-                let desired = self.config.clone();
-                self.revert_configured_servers_to_state();
-                self.config.member_servers = self.refreshed_state().member_servers();
-                self.config.servers.clone_from(&self.config.member_servers);
-                for restarts in [1, 0, 1] {
-                    self.config.member_settings.options_generation += restarts;
-                    self.completed_applies
-                        .set(self.completed_applies.get() + usize::from(restarts == 0));
-                    match self.apply_once().await? {
-                        ApplyOutcome::AppliedWithErrorList(failed) if !failed.is_empty() => return Ok(()),
-                        ApplyOutcome::PlanRefused(_) => return Ok(()),
-                        _ => self.let_cluster_settle()?,
-                    }
-                }
-                self.simulation().count_event("CAs rotated");
-                self.state.lacks_ca_keys = false;
-                (self.config.servers, self.config.member_servers) = (desired.servers, desired.member_servers);
-            }
+            Remedy::RotateCas => self.rotate_cas().await?,
             // The user has no snapshot, and no scenario raises the alarm.
             Remedy::RestoreFromSnapshot | Remedy::RestoreFromDatabaseFile { .. } | Remedy::StopCorruptMember { .. } => {
             }
         }
+        Ok(())
+    }
+
+    async fn rotate_cas(&mut self) -> Result<(), InvariantViolation> {
+        // "Change nothing else." The first and the last step restart the members.
+        let desired_config = self.config.clone();
+        self.revert_configured_servers_to_state();
+        self.config.member_servers = self.refreshed_state().member_servers();
+        self.config.servers.clone_from(&self.config.member_servers);
+        for restarts in [true, false, true] {
+            if restarts {
+                self.config.member_settings.options_generation += 1;
+            } else {
+                self.completed_applies.set(self.completed_applies.get() + 1);
+            }
+            match self.apply_once().await? {
+                ApplyOutcome::AppliedWithErrorList(failures) if !failures.is_empty() => return Ok(()),
+                ApplyOutcome::PlanRefused(_) => return Ok(()),
+                _ => self.let_cluster_settle()?,
+            }
+        }
+        self.simulation().count_event("CAs rotated");
+        self.state.lacks_ca_keys = false;
+        self.config.servers = desired_config.servers;
+        self.config.member_servers = desired_config.member_servers;
         Ok(())
     }
 }

@@ -9,11 +9,11 @@ pub(super) fn wipe_data(simulation: &mut Simulation, server: ServerId) {
         machine.set_process_state(ProcessState::CrashedAwaitingRestart);
     }
     machine.k3s_marked_member_as_removed = false;
-    if let Some(log) = machine.data.take() {
-        let mut logs = simulation.machines.iter().filter_map(|machine| machine.data.as_ref());
+    if let Some(data) = machine.data.take() {
+        let mut data_dirs = simulation.machines.iter().filter_map(|machine| machine.data.as_ref());
         // Nothing is left of it that could be lost.
-        simulation.cluster_histories[log.cluster_index].is_lost_or_destroyed |=
-            !logs.any(|other| other.cluster_index == log.cluster_index);
+        simulation.cluster_histories[data.cluster_index].is_lost_or_destroyed |=
+            !data_dirs.any(|other| other.cluster_index == data.cluster_index);
     }
 }
 

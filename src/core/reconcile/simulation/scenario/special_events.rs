@@ -54,81 +54,60 @@ impl ScenarioRunner {
     ) -> Result<(), InvariantViolation> {
         if let SpecialEvent::ReinstallServers(mask) = event {
             self.log_event(|| format!("{event:?}"));
-            servers_from_mask(mask)
-                .into_iter()
-                .for_each(|server| replace_with_empty_machine(&mut self.simulation(), server));
+            for server in servers_from_mask(mask) {
+                replace_with_empty_machine(&mut self.simulation(), server);
+            }
             return self.run_scenario_step(scenario_step).await;
         }
-        let end = self.remove_faults_and_converge().await?;
+
+        let outcome = self.remove_faults_and_converge().await?;
         self.applies_spent_converging = 0;
-        let lives = self
+        let active_cluster = self
             .simulation()
             .cluster_histories
             .iter()
-            .position(|of| of.ever_had_leader && !of.is_lost_or_destroyed);
+            .position(|history| history.is_active());
         let all_vote = self.simulation().servers_in_active_member_list() == self.config.servers
             && self.config.member_servers == self.config.servers;
-        let Some(history) = lives.filter(|_| end == ApplyOutcome::Converged && all_vote) else {
+        let Some(cluster_index) = active_cluster.filter(|_| outcome == ApplyOutcome::Converged && all_vote) else {
             return Ok(());
         };
         self.log_event(|| format!("{event:?}"));
+        self.run_event_in_healthy_cluster(event, cluster_index, scenario_step)
+            .await
+    }
+
+    async fn run_event_in_healthy_cluster(
+        &mut self,
+        event: SpecialEvent,
+        cluster_index: usize,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
+        let faults = &with_only_transient_faults(scenario_step, event);
+        let servers = |mask| &servers_from_mask(mask) & &self.config.servers;
         match event {
-            SpecialEvent::CorruptOneMembersValue(member) => {
-                return self.run_corrupt_member_event(member, scenario_step).await;
-            }
+            SpecialEvent::CorruptOneMembersValue(member) => self.run_corrupt_member_event(member, scenario_step).await,
             SpecialEvent::ApplyWithOutdatedState { rotates_ca } => {
-                return self.run_outdated_state_event(rotates_ca, scenario_step).await;
+                self.run_outdated_state_event(rotates_ca, scenario_step).await
             }
-            SpecialEvent::BlockedJoin(blocker) => return self.run_blocked_join_event(blocker, scenario_step).await,
-            _ => {}
-        }
-        // These need the user.
-        let passes = |(_, fault): &(usize, Fault)| {
-            !matches!(
-                fault,
-                Fault::WipeData(_) | Fault::CorruptDataFiles(_) | Fault::CopyDataFromTo(..) | Fault::StopService(_)
-            )
-        };
-        let cannot_start = matches!(event, SpecialEvent::Adoption) && scenario_step.changes_options;
-        let scenario_step = ScenarioStep {
-            changes_options: cannot_start,
-            new_options_are_invalid: cannot_start,
-            parallelism: scenario_step.parallelism,
-            kill_terraform_at_tick: scenario_step.kill_terraform_at_tick,
-            interrupt_terraform_at_tick: scenario_step.interrupt_terraform_at_tick,
-            faults_with_ticks: scenario_step.faults_with_ticks.iter().copied().filter(passes).collect(),
-            ..ScenarioStep::default()
-        };
-        match event {
-            SpecialEvent::Adoption => self.run_adoption_event(history, &scenario_step).await,
-            SpecialEvent::RecoveryAfterLosingServers(lost) => {
-                self.run_recovery_event(history, &servers_from_mask(lost) & &self.config.servers, &scenario_step)
-                    .await
+            SpecialEvent::BlockedJoin(blocker) => self.run_blocked_join_event(blocker, scenario_step).await,
+            SpecialEvent::Adoption => self.run_adoption_event(cluster_index, faults).await,
+            SpecialEvent::RecoveryAfterLosingServers(mask) => {
+                self.run_recovery_event(cluster_index, servers(mask), faults).await
             }
-            SpecialEvent::RollbackToSnapshot(lost) => {
-                self.run_rollback_event(history, &servers_from_mask(lost) & &self.config.servers, &scenario_step)
-                    .await
+            SpecialEvent::RollbackToSnapshot(mask) => {
+                self.run_rollback_event(cluster_index, servers(mask), faults).await
             }
             SpecialEvent::DiskIncident(incident, mask) => {
-                self.run_disk_incident_event(
-                    history,
-                    (incident, &servers_from_mask(mask) & &self.config.servers),
-                    &scenario_step,
-                )
-                .await
-            }
-            SpecialEvent::BadAddressChange(kind, mask) => {
-                self.run_bad_address_change(kind, &servers_from_mask(mask) & &self.config.servers)
+                self.run_disk_incident_event(cluster_index, incident, servers(mask), faults)
                     .await
             }
+            SpecialEvent::BadAddressChange(kind, mask) => self.run_bad_address_change(kind, servers(mask)).await,
             SpecialEvent::WalDeleted => self.run_wal_deleted_event(scenario_step.parallelism).await,
             SpecialEvent::ConcurrentRestarts | SpecialEvent::DefragmentDuringRestart => {
-                self.run_concurrent_maintenance_actions(event, &scenario_step).await
+                self.run_concurrent_maintenance_actions(event, faults).await
             }
-            SpecialEvent::ReinstallServers(_)
-            | SpecialEvent::CorruptOneMembersValue(_)
-            | SpecialEvent::ApplyWithOutdatedState { .. }
-            | SpecialEvent::BlockedJoin(_) => Ok(()),
+            SpecialEvent::ReinstallServers(_) => Ok(()),
         }
     }
 
@@ -140,88 +119,95 @@ impl ScenarioRunner {
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
         self.last_cluster_token += 1;
-        let processes = (0..self.provider_process_count as u32)
-            .map(|number| ProviderProcess::new(self.last_cluster_token * 8 + number));
-        let processes: Vec<ProviderProcess> = processes.collect();
+        let processes = ProviderProcess::for_run(self.last_cluster_token, self.provider_process_count);
         let calls = [0, processes.len() - 1].map(|number| MaintenanceActionBackend {
             simulation: &self.simulation,
             process: &processes[number],
             servers: &self.config.servers,
             restarted_or_defragmented_servers: std::sync::Mutex::default(),
         });
-        let all = server_names(&self.config.servers);
-        let [one, other] = &calls;
-        let limits = one.process.deadline_and_cancellation_after(Duration::from_secs(120));
-        let first = async {
+        let servers = server_names(&self.config.servers);
+        let [first_call, second_call] = &calls;
+        let limits = first_call
+            .process
+            .deadline_and_cancellation_after(Duration::from_secs(120));
+
+        let first_action = async {
             match event {
                 SpecialEvent::ConcurrentRestarts => {
-                    rolling_restart(one, &one.process.session, all.clone(), &limits).await
+                    rolling_restart(first_call, &first_call.process.session, servers.clone(), &limits).await
                 }
-                _ => defragment(one, &one.process.session, &all, &limits).await.map(drop),
+                _ => defragment(first_call, &first_call.process.session, &servers, &limits)
+                    .await
+                    .map(drop),
             }
         };
-        let both = async {
+        let actions = async {
             tokio::join!(
-                first,
-                rolling_restart(other, &other.process.session, all.clone(), &limits)
+                first_action,
+                rolling_restart(second_call, &second_call.process.session, servers.clone(), &limits)
             )
         };
-        let stopped = async {
-            if let Some(step) = scenario_step.interrupt_terraform_at_tick {
-                tokio::time::sleep(duration_of_ticks(step)).await;
+        let interruption = async {
+            if let Some(tick) = scenario_step.interrupt_terraform_at_tick {
+                tokio::time::sleep(duration_of_ticks(tick)).await;
                 limits.stop_token.cancel();
             }
         };
-        let both = tokio::time::timeout(
-            scenario_step
-                .kill_terraform_at_tick
-                .map_or(HANGING_RUN_TIMEOUT, duration_of_ticks),
-            both,
-        );
-        let (ended, ..) = self
+        let actions = tokio::time::timeout(scenario_step.time_until_kill(), actions);
+        let (outcomes, ..) = self
             .run_with_background_events(async {
-                tokio::join!(both, self.inject_scheduled_faults(scenario_step), stopped)
+                tokio::join!(actions, self.inject_scheduled_faults(scenario_step), interruption)
             })
             .await?;
         self.simulation()
             .killed_provider_process_ids
             .extend(processes.iter().map(|process| process.id));
-        let undisturbed = scenario_step.faults_with_ticks.is_empty()
-            && scenario_step.interrupt_terraform_at_tick.is_none()
-            && scenario_step.kill_terraform_at_tick.is_none();
-        let outcomes = ended.map_or_else(|_| Vec::new(), |(first, second)| vec![first, second]);
-        for (call, outcome) in calls.iter().zip(outcomes) {
-            let mut paused = call.restarted_or_defragmented_servers.lock().unwrap().clone();
-            paused.sort_unstable();
-            match outcome {
-                Ok(()) if paused.iter().eq(call.servers) => self.simulation().count_event("all paused by an action"),
-                // A call fails at once if its survey finds no quorum. A small cluster has none while the other call
-                // pauses a member.
-                Err(MaintenanceError::NoQuorum)
-                    if call.servers.len() < 3 || self.simulation().event_counts.contains_key("leader restarted") => {}
-                Err(_) if !undisturbed => self.simulation().count_event("an action ended early"),
-                outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
-            }
+
+        if let Ok((first_outcome, second_outcome)) = outcomes {
+            self.check_action_outcome(first_call, first_outcome, scenario_step)?;
+            self.check_action_outcome(second_call, second_outcome, scenario_step)?;
         }
         match self.remove_faults_and_converge().await? {
             ApplyOutcome::Converged => Ok(()),
-            end => Err(format!("after an action the cluster ends as {end:?}")),
+            outcome => Err(format!("after an action the cluster ends as {outcome:?}")),
         }
+    }
+
+    /// Checks that an action has paused each member once, or had a reason to end early.
+    fn check_action_outcome(
+        &self,
+        call: &MaintenanceActionBackend<'_>,
+        outcome: Result<(), MaintenanceError<CallError>>,
+        scenario_step: &ScenarioStep,
+    ) -> Result<(), InvariantViolation> {
+        let mut paused = call.restarted_or_defragmented_servers.lock().unwrap().clone();
+        paused.sort_unstable();
+        match outcome {
+            Ok(()) if paused.iter().eq(call.servers) => self.simulation().count_event("all paused by an action"),
+            // A call fails at once if its survey finds no quorum. A small cluster has none while the other call
+            // pauses a member.
+            Err(MaintenanceError::NoQuorum)
+                if call.servers.len() < 3 || self.simulation().event_counts.contains_key("leader restarted") => {}
+            Err(_) if !scenario_step.is_undisturbed() => self.simulation().count_event("an action ended early"),
+            outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
+        }
+        Ok(())
     }
 
     async fn run_wal_deleted_event(&mut self, parallelism: usize) -> Result<(), InvariantViolation> {
         let members = self.config.member_servers.clone();
-        let desired = self.config.member_settings;
-        members
-            .iter()
-            .for_each(|at| self.simulation().machines[*at].wal_deleted = true);
+        let settings = self.config.member_settings;
+        for server in &members {
+            self.simulation().machines[*server].wal_deleted = true;
+        }
         self.run_scenario_step(&ScenarioStep {
             changes_options: true,
             parallelism,
             ..ScenarioStep::default()
         })
         .await?;
-        self.config.member_settings = desired;
+        self.config.member_settings = settings;
         // "Restart the service of one such member and apply."
         for server in members {
             if !self.simulation().machines[server].wal_deleted {
@@ -236,47 +222,45 @@ impl ScenarioRunner {
 
     async fn run_adoption_event(
         &mut self,
-        history: usize,
+        cluster_index: usize,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let before = self.simulation().cluster_histories[history].member_list().clone();
-        if !self.simulation().commit_member_list_change(history, |list| {
-            list.values_mut().for_each(|one| one.has_pre_adoption_peer_url = true)
+        let prior_list = self.simulation().cluster_histories[cluster_index].member_list().clone();
+        if !self.simulation().commit_member_list_change(cluster_index, |list| {
+            for entry in list.values_mut() {
+                entry.has_pre_adoption_peer_url = true;
+            }
         }) {
             return Ok(());
         }
         for server in &self.config.member_servers {
             let machine = &mut self.simulation().machines[*server];
-            (
-                machine.has_foreign_service,
-                machine.token,
-                machine.owning_terraform_object,
-            ) = (true, None, None);
+            machine.has_foreign_service = true;
+            machine.token = None;
+            machine.owning_terraform_object = None;
         }
         self.run_scenario_step(scenario_step).await?;
-        let undisturbed = scenario_step.faults_with_ticks.is_empty()
-            && scenario_step.interrupt_terraform_at_tick.is_none()
-            && scenario_step.kill_terraform_at_tick.is_none();
+        let undisturbed = scenario_step.is_undisturbed();
         if undisturbed
             && self
                 .config
                 .member_servers
                 .iter()
-                .any(|at| !self.simulation().machines[*at].is_running())
+                .any(|server| !self.simulation().machines[*server].is_running())
         {
             return Err("an adoption has left a member down".to_owned());
         }
-        let end = self.remove_faults_and_converge().await?;
-        match self.simulation().cluster_histories[history].member_list() {
-            now if *now == before && end == ApplyOutcome::Converged => Ok(()),
-            now => Err(format!(
-                "an adoption ends as {end:?}, with {now:?} in place of {before:?}"
+        let outcome = self.remove_faults_and_converge().await?;
+        match self.simulation().cluster_histories[cluster_index].member_list() {
+            final_list if *final_list == prior_list && outcome == ApplyOutcome::Converged => Ok(()),
+            final_list => Err(format!(
+                "an adoption ends as {outcome:?}, with {final_list:?} in place of {prior_list:?}"
             )),
         }
     }
 
-    /// Simulates an apply with a `recovery` from `survivor`. `lost` names the voters that Terraform's state lacks. The
-    /// inner result is that of the recovery.
+    /// Simulates an apply with a `recovery` from `survivor`. `lost_servers` has the voters that Terraform's state
+    /// lacks. The inner result is that of the recovery.
     pub(super) async fn apply_recovery(
         &mut self,
         survivor: ServerId,
@@ -288,8 +272,8 @@ impl ScenarioRunner {
         let servers = self.state.servers();
         let old_cluster_index = self.simulation().machines[survivor]
             .data
-            .map_or(0, |log| log.cluster_index);
-        let desired = recovery::RecoveryRequest {
+            .map_or(0, |data| data.cluster_index);
+        let request = recovery::RecoveryRequest {
             old_token: self.state.token().unwrap_or_default().to_string(),
             new_token: self.last_cluster_token.to_string(),
             survivor: server_name(survivor),
@@ -304,11 +288,12 @@ impl ScenarioRunner {
             old_cluster_index,
             new_token: self.last_cluster_token,
         };
-        let mut outcome = self.run_with_background_events(recover(&backend, &desired)).await?;
+
+        let mut outcome = self.run_with_background_events(recover(&backend, &request)).await?;
         if matches!(outcome, Err(quorum_loss_recovery::RecoveryError::SurvivorStepFailed(_))) {
             // "Apply again: the recovery continues from this step."
             self.completed_applies.set(self.completed_applies.get() + 1);
-            outcome = self.run_with_background_events(recover(&backend, &desired)).await?;
+            outcome = self.run_with_background_events(recover(&backend, &request)).await?;
         }
         self.log_event(|| format!("recovery from s{survivor}: {outcome:?}"));
         if outcome.is_ok() {
@@ -319,7 +304,8 @@ impl ScenarioRunner {
                 .update_as_recovery_plan_does(backend.new_token, survivor, &backend.lost_servers);
             self.config.peer_ports = self.state.peer_ports();
             self.reinstall_other_machines(&servers);
-            (self.config.servers, self.config.member_servers) = (servers.clone(), servers);
+            self.config.servers = servers.clone();
+            self.config.member_servers = servers;
         }
         Ok(outcome)
     }
@@ -336,13 +322,13 @@ impl ScenarioRunner {
     /// recovered cluster.
     pub(super) async fn check_pre_recovery_destroy_is_harmless(
         &mut self,
-        older: TerraformState,
+        old_state: TerraformState,
     ) -> Result<(), InvariantViolation> {
-        let newer = std::mem::replace(&mut self.state, older);
-        if let Ok(run) = self.plan(&RequestedMemberReplacements::default(), 10, true) {
+        let new_state = std::mem::replace(&mut self.state, old_state);
+        if let Ok(run) = self.plan_destroy(DEFAULT_PARALLELISM) {
             self.run_to_completion(run).await?;
         }
-        self.state = newer;
+        self.state = new_state;
         let simulation = self.simulation();
         match self
             .config
@@ -361,14 +347,14 @@ impl ScenarioRunner {
         lost_servers: ServerSet,
         scenario_step: &ScenarioStep,
     ) -> Result<(), InvariantViolation> {
-        let left = &self.config.servers - &lost_servers;
+        let remaining_servers = &self.config.servers - &lost_servers;
         let simulation = self.simulation.clone();
-        let (Some(&survivor), Some(before)) = (left.last(), self.state.token()) else {
+        let (Some(&survivor), Some(old_token)) = (remaining_servers.last(), self.state.token()) else {
             return Ok(());
         };
         self.last_cluster_token += 1;
-        let desired = recovery::RecoveryRequest {
-            old_token: before.to_string(),
+        let request = recovery::RecoveryRequest {
+            old_token: old_token.to_string(),
             new_token: self.last_cluster_token.to_string(),
             survivor: server_name(survivor),
             servers_declared_lost: server_names(&lost_servers),
@@ -382,26 +368,22 @@ impl ScenarioRunner {
             old_cluster_index,
             new_token: self.last_cluster_token,
         };
-        let lose = || {
-            backend
-                .lost_servers
-                .iter()
-                .for_each(|server| self.inject_fault(Fault::PowerOff(*server)));
+        let lose_servers = || {
+            for server in &backend.lost_servers {
+                self.inject_fault(Fault::PowerOff(*server));
+            }
             self.let_cluster_settle()
         };
-        lose()?;
-        let first_try = tokio::time::timeout(
-            scenario_step
-                .kill_terraform_at_tick
-                .map_or(HANGING_RUN_TIMEOUT, duration_of_ticks),
-            recover(&backend, &desired),
-        );
+
+        lose_servers()?;
+        let first_try = tokio::time::timeout(scenario_step.time_until_kill(), recover(&backend, &request));
         let _ = self
             .run_with_background_events(async { tokio::join!(first_try, self.inject_scheduled_faults(scenario_step)) })
             .await?;
+
         self.remove_all_faults();
-        lose()?;
-        match self.run_with_background_events(recover(&backend, &desired)).await? {
+        lose_servers()?;
+        match self.run_with_background_events(recover(&backend, &request)).await? {
             Ok(()) => self.simulation().count_event("recovered"),
             Err(_)
                 if self.quorum_has_intact_data()
@@ -416,15 +398,43 @@ impl ScenarioRunner {
                 ));
             }
         }
-        let older = self.state.clone();
+
+        let old_state = self.state.clone();
         self.state
             .update_as_recovery_plan_does(backend.new_token, survivor, &backend.lost_servers);
-        (self.config.servers, self.config.member_servers) = (left.clone(), left);
-        let end = self.converge_repairing_copied_data().await?;
+        self.config.servers = remaining_servers.clone();
+        self.config.member_servers = remaining_servers;
+        let outcome = self.converge_repairing_copied_data().await?;
         self.reinstall_other_machines(&self.config.servers);
-        match end {
-            ApplyOutcome::Converged => self.check_pre_recovery_destroy_is_harmless(older).await,
-            end => Err(format!("a recovered cluster ends as {end:?}")),
+        match outcome {
+            ApplyOutcome::Converged => self.check_pre_recovery_destroy_is_harmless(old_state).await,
+            outcome => Err(format!("a recovered cluster ends as {outcome:?}")),
         }
+    }
+}
+
+/// Returns the step with the faults that end by themselves, and without changes other than an adoption's options.
+fn with_only_transient_faults(scenario_step: &ScenarioStep, event: SpecialEvent) -> ScenarioStep {
+    // These need the user.
+    let is_transient = |(_, fault): &(usize, Fault)| {
+        !matches!(
+            fault,
+            Fault::WipeData(_) | Fault::CorruptDataFiles(_) | Fault::CopyDataFromTo(..) | Fault::StopService(_)
+        )
+    };
+    let cannot_start = matches!(event, SpecialEvent::Adoption) && scenario_step.changes_options;
+    ScenarioStep {
+        changes_options: cannot_start,
+        new_options_are_invalid: cannot_start,
+        parallelism: scenario_step.parallelism,
+        kill_terraform_at_tick: scenario_step.kill_terraform_at_tick,
+        interrupt_terraform_at_tick: scenario_step.interrupt_terraform_at_tick,
+        faults_with_ticks: scenario_step
+            .faults_with_ticks
+            .iter()
+            .copied()
+            .filter(is_transient)
+            .collect(),
+        ..ScenarioStep::default()
     }
 }

@@ -4,7 +4,9 @@ use proptest::prelude::*;
 
 use super::bad_address_changes::BadAddressChange;
 use super::blocked_joins::JoinBlocker;
-use super::{DiskIncidentWithIntactData, Fault, MAX_SERVERS, Scenario, ScenarioStep, SpecialEvent};
+use super::{
+    DEFAULT_PARALLELISM, DiskIncidentWithIntactData, Fault, MAX_SERVERS, Scenario, ScenarioStep, SpecialEvent,
+};
 
 fn any_fault() -> impl Strategy<Value = Fault> {
     let server = 0..MAX_SERVERS;
@@ -17,7 +19,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         1 => server.clone().prop_map(Fault::StopService),
         2 => server.clone().prop_map(Fault::WipeData),
         2 => server.clone().prop_map(Fault::CorruptDataFiles),
-        2 => pair.clone().prop_map(|(one, other)| Fault::CutPair(one, other)),
+        2 => pair.clone().prop_map(|(first, second)| Fault::CutPair(first, second)),
         1 => pair.prop_map(|(from, to)| Fault::CopyDataFromTo(from, to)),
         1 => server.clone().prop_map(Fault::DiskFull),
         1 => server.prop_map(Fault::PeerPortTaken),
@@ -32,31 +34,32 @@ fn any_server_mask() -> impl Strategy<Value = u16> {
     prop_oneof![
         2 => Just(0),
         3 => (0..MAX_SERVERS).prop_map(|server| 1 << server),
-        2 => (any::<u16>(), any::<u16>()).prop_map(|(one, other)| one & other),
+        2 => (any::<u16>(), any::<u16>()).prop_map(|(first, second)| first & second),
         1 => any::<u16>(),
     ]
 }
 
 fn any_step() -> impl Strategy<Value = ScenarioStep> {
-    let when = || prop_oneof![0usize..60, 0usize..600];
-    let without = prop_oneof![4 => Just(0), 1 => any_server_mask()];
+    let tick = || prop_oneof![0usize..60, 0usize..600];
+    let without_member = prop_oneof![4 => Just(0), 1 => any_server_mask()];
     let replace = prop_oneof![4 => Just(0), 1 => any_server_mask()];
-    let interrupted = || prop::option::weighted(0.2, when());
-    let places = (
+    let optional_tick = || prop::option::weighted(0.2, tick());
+    let addresses_and_lifecycle = (
         prop::option::weighted(0.1, (0..MAX_SERVERS, 0..MAX_SERVERS)),
         prop_oneof![4 => Just(0), 1 => any_server_mask()],
         prop_oneof![4 => Just(0), 1 => any_server_mask()],
         (any::<bool>(), prop::bool::weighted(0.1)),
     );
     // Whether options change, and whether etcd starts with the new ones.
-    let roll = (any::<bool>(), prop::bool::weighted(0.2));
+    let option_change = (any::<bool>(), prop::bool::weighted(0.2));
     // Now and then the only member is to be on another server.
-    let servers = prop_oneof![8 => (any_server_mask(), without), 2 => (0..2).prop_map(|other| (0, 1u16 << other))];
+    let servers =
+        prop_oneof![8 => (any_server_mask(), without_member), 2 => (0..2).prop_map(|other| (0, 1u16 << other))];
     (
-        (servers, roll, prop::bool::weighted(0.3), replace),
-        (1usize..=10, prop::bool::weighted(0.2), interrupted(), interrupted()),
-        places,
-        prop::collection::vec((when(), any_fault()), 0..5),
+        (servers, option_change, prop::bool::weighted(0.3), replace),
+        (1usize..=10, prop::bool::weighted(0.2), optional_tick(), optional_tick()),
+        addresses_and_lifecycle,
+        prop::collection::vec((tick(), any_fault()), 0..5),
         prop::option::weighted(
             0.17,
             prop_oneof![
@@ -69,7 +72,7 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
     )
         .prop_map(
             |(
-                ((servers, without), (roll, new_options_are_invalid), changes_version, replace),
+                ((servers, without_member), (option_change, new_options_are_invalid), changes_version, replace),
                 (parallelism, has_concurrent_run, kill_terraform_at_tick, interrupt_terraform_at_tick),
                 (
                     servers_with_swapped_addresses,
@@ -81,8 +84,8 @@ fn any_step() -> impl Strategy<Value = ScenarioStep> {
                 special_event,
             )| ScenarioStep {
                 add_or_remove_server_mask: servers,
-                servers_without_member_mask: without,
-                changes_options: roll,
+                servers_without_member_mask: without_member,
+                changes_options: option_change,
                 new_options_are_invalid,
                 changes_version,
                 members_to_replace_mask: replace,
@@ -115,15 +118,12 @@ pub(crate) fn any_maintenance_scenario() -> impl Strategy<Value = Scenario> {
         Just(SpecialEvent::DefragmentDuringRestart)
     ];
     (any_etcd_scenario(), event).prop_map(|(mut scenario, event)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
-        let invokes = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
+        let event_step = ScenarioStep {
             special_event: Some(event),
             ..scenario.steps.swap_remove(0)
         };
-        scenario.steps = vec![founds, invokes];
+        scenario.steps = vec![bootstrap, event_step];
         scenario
     })
 }
@@ -146,13 +146,10 @@ pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
     );
     let servers = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
     (any_scenario(), incident, servers, any_step()).prop_map(|(mut scenario, incident, servers, scenario_step)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
+        let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
         let event = Some(SpecialEvent::DiskIncident(incident, servers));
         scenario.steps = vec![
-            founds,
+            bootstrap,
             scenario.steps.swap_remove(0),
             ScenarioStep {
                 special_event: event,
@@ -166,18 +163,18 @@ pub(crate) fn any_disk_incident_scenario() -> impl Strategy<Value = Scenario> {
 /// Generates a scenario that bootstraps a cluster, and then applies random changes while one member's data differs or
 /// Terraform's state is outdated.
 pub(crate) fn any_inconsistency_scenario() -> impl Strategy<Value = Scenario> {
-    let event = prop_oneof![2 => (0..MAX_SERVERS).prop_map(SpecialEvent::CorruptOneMembersValue), 1 => any::<bool>().prop_map(|rotates_ca| SpecialEvent::ApplyWithOutdatedState { rotates_ca })];
+    let event = prop_oneof![
+        2 => (0..MAX_SERVERS).prop_map(SpecialEvent::CorruptOneMembersValue),
+        1 => any::<bool>().prop_map(|rotates_ca| SpecialEvent::ApplyWithOutdatedState { rotates_ca }),
+    ];
     (any_scenario(), event).prop_map(|(mut scenario, event)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
-        let meets = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
+        let event_step = ScenarioStep {
             special_event: Some(event),
             ..scenario.steps.swap_remove(0)
         };
         scenario.is_k3s &= matches!(event, SpecialEvent::CorruptOneMembersValue(_));
-        scenario.steps = vec![founds, meets];
+        scenario.steps = vec![bootstrap, event_step];
         scenario
     })
 }
@@ -193,15 +190,12 @@ pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Scenario> {
         ][..],
     );
     (any_etcd_scenario(), blocker).prop_map(|(mut scenario, blocker)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
-        let meets = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
+        let event_step = ScenarioStep {
             special_event: Some(SpecialEvent::BlockedJoin(blocker)),
             ..scenario.steps.swap_remove(0)
         };
-        scenario.steps = vec![founds, meets];
+        scenario.steps = vec![bootstrap, event_step];
         scenario
     })
 }
@@ -216,15 +210,12 @@ pub(crate) fn any_bad_address_scenario() -> impl Strategy<Value = Scenario> {
         ][..],
     );
     (any_scenario(), kind, any::<u16>()).prop_map(|(mut scenario, kind, servers)| {
-        let founds = ScenarioStep {
-            parallelism: 10,
-            ..ScenarioStep::default()
-        };
-        let meets = ScenarioStep {
+        let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
+        let event_step = ScenarioStep {
             special_event: Some(SpecialEvent::BadAddressChange(kind, servers)),
             ..ScenarioStep::default()
         };
-        scenario.steps = vec![founds, meets];
+        scenario.steps = vec![bootstrap, event_step];
         scenario
     })
 }
@@ -235,16 +226,13 @@ pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
     let lost = prop_oneof![3 => any_server_mask(), 1 => Just(u16::MAX)];
     (any_etcd_scenario(), lost, prop::option::of(0usize..40)).prop_map(
         |(mut scenario, lost, kill_terraform_at_tick)| {
-            let founds = ScenarioStep {
-                parallelism: 10,
-                ..ScenarioStep::default()
-            };
-            let meets = ScenarioStep {
+            let bootstrap = ScenarioStep::with_parallelism(DEFAULT_PARALLELISM);
+            let event_step = ScenarioStep {
                 special_event: Some(SpecialEvent::RollbackToSnapshot(lost)),
                 kill_terraform_at_tick,
                 ..scenario.steps.swap_remove(0)
             };
-            scenario.steps = vec![founds, meets];
+            scenario.steps = vec![bootstrap, event_step];
             scenario
         },
     )
@@ -253,12 +241,14 @@ pub(crate) fn any_rollback_scenario() -> impl Strategy<Value = Scenario> {
 /// Converts an etcd scenario into one for k3s, by dropping what does not apply: k3s has fixed ports and its own
 /// versions, and the provider does not adopt, restore or recover it.
 fn into_k3s_scenario(mut scenario: Scenario) -> Scenario {
-    (scenario.is_k3s, scenario.bootstraps_from_snapshot) = (true, false);
+    scenario.is_k3s = true;
+    scenario.bootstraps_from_snapshot = false;
     for scenario_step in &mut scenario.steps {
         scenario_step.special_event = scenario_step
             .special_event
             .filter(|event| matches!(event, SpecialEvent::ReinstallServers(_)));
-        (scenario_step.new_peer_port_server_mask, scenario_step.changes_version) = (0, false);
+        scenario_step.new_peer_port_server_mask = 0;
+        scenario_step.changes_version = false;
     }
     scenario
 }

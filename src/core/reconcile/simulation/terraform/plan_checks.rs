@@ -16,10 +16,13 @@ impl TerraformState {
         config: Option<&Config>,
         replace: &ServerSet,
     ) -> Result<(), PlanRefusal> {
-        (simulation.ca_generation, simulation.lacks_ca_keys) = (self.ca_generation, self.lacks_ca_keys);
+        simulation.ca_generation = self.ca_generation;
+        simulation.lacks_ca_keys = self.lacks_ca_keys;
+        let (_, voter_count) = simulation.corrupt_voters_and_total();
         simulation.must_keep_three_voters = config.is_some_and(|config| config.member_servers.len() >= 3)
-            && simulation.corrupt_voters_and_total().1 >= 3
+            && voter_count >= 3
             && self.members.values().all(|member| member.cluster_servers.len() >= 3);
+
         let Some((config, cluster)) = config.zip(self.cluster.as_ref()).filter(|_| self.is_bootstrapped()) else {
             return Ok(());
         };
@@ -29,6 +32,7 @@ impl TerraformState {
         {
             return Err(PlanRefusal::OutdatedState);
         }
+
         let is_created = |server: &&usize| replace.contains(server) || !self.members.contains_key(server);
         for server in config.member_servers.iter().filter(is_created) {
             let keeps_files = !replace.contains(server) && simulation.machines[*server].installed_settings.is_some();
@@ -36,19 +40,25 @@ impl TerraformState {
                 return Err(PlanRefusal::JoinRefused(refusal));
             }
         }
-        let planned = server_names(&config.servers);
-        let mut upgraded = self.members.iter().filter(|(server, member)| {
+        self.check_version_change(simulation, config)
+    }
+
+    /// Refuses a change of the version whose restarts and joins would wait for each other.
+    fn check_version_change(&self, simulation: &Simulation, config: &Config) -> Result<(), PlanRefusal> {
+        let planned_servers = server_names(&config.servers);
+        let mut changing_members = self.members.iter().filter(|(server, member)| {
             config.member_servers.contains(server)
                 && member.running_minor_version != config.member_settings.minor_version
         });
-        match upgraded.find(|(server, member)| {
-            let staying =
+        let blocked_member = changing_members.find(|(server, member)| {
+            let versions =
                 simulation.query_member_versions(**server, &(&member.cluster_servers & &config.servers), None);
             too_few_servers_stay_for_safe_restart(
                 &server_names(&member.cluster_servers).iter().collect(),
-                &planned.iter().collect(),
-            ) && !can_join_before_others_restart(config.member_settings.minor_version, &staying.reports)
-        }) {
+                &planned_servers.iter().collect(),
+            ) && !can_join_before_others_restart(config.member_settings.minor_version, &versions.reports)
+        });
+        match blocked_member {
             Some((_, member)) => Err(PlanRefusal::UpgradeAndJoinNeedTwoApplies {
                 running_minor: member.running_minor_version,
             }),

@@ -22,29 +22,32 @@ impl TerraformRun {
     /// Returns `None` if no call is ready, or if the limit of `-parallelism` is reached.
     fn start_next_call(&mut self, simulation: &SharedSimulation) -> Option<(usize, ProviderProcess, PlannedCall)> {
         let ready: Vec<usize> = (0..self.pending_calls.len())
-            .filter(|at| self.dependencies_are_done(&self.pending_calls[*at]))
+            .filter(|index| self.dependencies_are_done(&self.pending_calls[*index]))
             .collect();
         if ready.is_empty() || self.active_calls.len() >= self.parallelism {
             return None;
         }
-        let at = simulation.lock().rng.random_below(ready.len());
-        let mut planned = self.pending_calls.remove(ready[at]);
+        let index = simulation.lock().rng.random_below(ready.len());
+        let mut planned = self.pending_calls.remove(ready[index]);
         let (active_call, server) = match &mut planned {
             PlannedCall::DeleteMember(delete) => (
-                ActiveCall::DeleteMember(delete.server, delete.block_was_removed_from_config),
+                ActiveCall::DeleteMember {
+                    server: delete.server,
+                    is_orphan: delete.block_was_removed_from_config,
+                },
                 Some(delete.server),
             ),
             PlannedCall::Cluster(_) => (ActiveCall::Cluster, None),
-            PlannedCall::ApplyMember(server, up, planned) => {
+            PlannedCall::ApplyMember(server, plan, planned) => {
                 // Fill in the initial members, which the plan did not know yet.
                 if let Some(cluster) = &self.state.cluster {
-                    up.initial_members.clone_from(&cluster.initial_members);
+                    plan.initial_members.clone_from(&cluster.initial_members);
                     planned.initial_members.clone_from(&cluster.initial_members);
                 }
                 if self.create_before_destroy_members.contains(server)
-                    && let Some(before) = self.state.members.remove(server)
+                    && let Some(predecessor) = self.state.members.remove(server)
                 {
-                    self.state.deposed_members.push((*server, before));
+                    self.state.deposed_members.push((*server, predecessor));
                 }
                 (ActiveCall::ApplyMember, Some(*server))
             }
@@ -63,18 +66,25 @@ impl TerraformRun {
         let mut calls = FuturesUnordered::new();
         loop {
             loop {
-                let begun = run.borrow_mut().start_next_call(simulation);
-                let Some((number, process, planned)) = begun else { break };
-                let plan = run.borrow().planned_cluster_outcome_known_to(&process, simulation);
+                let next_call = run.borrow_mut().start_next_call(simulation);
+                let Some((call_id, process, planned)) = next_call else {
+                    break;
+                };
+                let cluster_outcome = run.borrow().planned_cluster_outcome_known_to(&process, simulation);
                 let token = run.borrow().token;
-                calls.push(async move { (number, execute_call(planned, &process, simulation, plan, token).await) });
+                calls.push(async move {
+                    (
+                        call_id,
+                        execute_call(planned, &process, simulation, cluster_outcome, token).await,
+                    )
+                });
             }
-            let Some((number, (made, outcome))) = calls.next().await else {
+            let Some((call_id, (completed, outcome))) = calls.next().await else {
                 return;
             };
             let mut run = run.borrow_mut();
-            run.active_calls.remove(&number);
-            run.record_call_result(made, outcome, &mut simulation.lock());
+            run.active_calls.remove(&call_id);
+            run.record_call_result(completed, outcome, &mut simulation.lock());
         }
     }
 
@@ -85,18 +95,56 @@ impl TerraformRun {
         process: &ProviderProcess,
         simulation: &SharedSimulation,
     ) -> PlannedClusterOutcome {
-        let late = self.parallelism < MIN_PARALLELISM_TO_AWAIT_CLUSTER_PLAN
+        let learns_too_late = self.parallelism < MIN_PARALLELISM_TO_AWAIT_CLUSTER_PLAN
             && !self.is_destroy_command
             && simulation.lock().rng.one_in(2);
         match self.planned_cluster {
-            Some(_) if process.id == self.processes[0].id && !late => PlannedClusterOutcome::Stays,
-            None if !late => PlannedClusterOutcome::MayBeDestroyed,
+            Some(_) if process.id == self.processes[0].id && !learns_too_late => PlannedClusterOutcome::Stays,
+            None if !learns_too_late => PlannedClusterOutcome::MayBeDestroyed,
             _ => PlannedClusterOutcome::Unknown,
         }
     }
 }
 
 impl MemberDelete {
+    /// Removes the member, unless it belongs to a newer Terraform object or to another cluster.
+    async fn run(
+        &self,
+        simulation: &SharedSimulation,
+        process: &ProviderProcess,
+        cluster_outcome: PlannedClusterOutcome,
+        token: u32,
+    ) -> CallOutcome {
+        if self.delete_reason == DeleteReason::PermanentRemoval
+            && (self.has_newer_terraform_object
+                || self
+                    .is_owned_by_newer_terraform_object(simulation, process, token)
+                    .await)
+        {
+            simulation.lock().count_event("left to its new object");
+            if !self.has_newer_terraform_object {
+                simulation.lock().servers_spared_for_newer_owner.insert(self.server);
+            }
+            return CallOutcome::Done;
+        }
+        if self
+            .servers_with_other_cluster_token(simulation, token)
+            .no_member_of_this_cluster_is_left
+        {
+            simulation.lock().count_event("left to another cluster");
+            return CallOutcome::Done;
+        }
+        let backend = RemovalBackend {
+            simulation,
+            process,
+            server: self.server,
+            cluster_servers: &self.cluster_servers,
+            terraform_object_id: &self.terraform_object_id,
+            limits: process.deadline_and_cancellation_after(member_removal::CALL_TIMEOUT),
+        };
+        backend.run(self.delete_reason, cluster_outcome).await
+    }
+
     fn servers_with_other_cluster_token(
         &self,
         simulation: &SharedSimulation,
@@ -134,49 +182,22 @@ async fn execute_call(
     planned: PlannedCall,
     process: &ProviderProcess,
     simulation: &SharedSimulation,
-    plan: PlannedClusterOutcome,
+    cluster_outcome: PlannedClusterOutcome,
     token: u32,
 ) -> (CompletedCall, CallOutcome) {
     simulation.simulate_latency().await;
     match planned {
         PlannedCall::DeleteMember(delete) => {
-            let made = CompletedCall::DeleteMember(delete.clone());
-            if delete.delete_reason == DeleteReason::PermanentRemoval
-                && (delete.has_newer_terraform_object
-                    || delete
-                        .is_owned_by_newer_terraform_object(simulation, process, token)
-                        .await)
-            {
-                simulation.lock().count_event("left to its new object");
-                if !delete.has_newer_terraform_object {
-                    simulation.lock().servers_spared_for_newer_owner.insert(delete.server);
-                }
-                return (made, CallOutcome::Done);
-            }
-            if delete
-                .servers_with_other_cluster_token(simulation, token)
-                .no_member_of_this_cluster_is_left
-            {
-                simulation.lock().count_event("left to another cluster");
-                return (made, CallOutcome::Done);
-            }
-            let leave = RemovalBackend {
-                simulation,
-                process,
-                server: delete.server,
-                cluster_servers: &delete.cluster_servers,
-                terraform_object_id: &delete.terraform_object_id,
-                limits: process.deadline_and_cancellation_after(member_removal::CALL_TIMEOUT),
-            };
-            (made, leave.run(delete.delete_reason, plan).await)
+            let outcome = delete.run(simulation, process, cluster_outcome, token).await;
+            (CompletedCall::DeleteMember(delete), outcome)
         }
-        PlannedCall::Cluster(establish) => {
-            let (made, outcome) = establish.apply(simulation, process, token).await;
-            (CompletedCall::Cluster(made), outcome)
+        PlannedCall::Cluster(call) => {
+            let (result, outcome) = call.apply(simulation, process, token).await;
+            (CompletedCall::Cluster(result), outcome)
         }
-        PlannedCall::ApplyMember(server, up, planned) => {
-            let outcome = up.apply(simulation, process, token).await;
-            (CompletedCall::ApplyMember(server, up, planned), outcome)
+        PlannedCall::ApplyMember(server, plan, planned) => {
+            let outcome = plan.apply(simulation, process, token).await;
+            (CompletedCall::ApplyMember(server, plan, planned), outcome)
         }
     }
 }

@@ -1,27 +1,27 @@
 //! The simulated refresh.
 
-use super::state::TerraformState;
+use super::state::{MemberResourceState, TerraformState};
 use crate::membership::terraform_object_id::is_superseded_by_newer_object;
 use crate::reconcile::simulation::cluster::bootstrap_phase_after_refresh;
 use crate::reconcile::simulation::cluster_history::{initial_member_id, peer_port_bit};
 use crate::reconcile::simulation::etcd::Simulation;
-use crate::reconcile::simulation::machine::ProcessState;
+use crate::reconcile::simulation::machine::{Machine, ServerId};
 
 impl TerraformState {
     /// Refreshes the state from the simulated servers. It uses the addresses in the state, so a server whose address
     /// has changed counts as unreachable.
     pub(crate) fn refresh(&mut self, simulation: &mut Simulation) {
-        let known = self.cluster.as_ref().map(|cluster| cluster.addresses.clone());
-        let mut missed = Vec::new();
-        for (server, address) in known.into_iter().flatten() {
+        let addresses = self.cluster.as_ref().map(|cluster| cluster.addresses.clone());
+        let mut moved_servers = Vec::new();
+        for (server, address) in addresses.into_iter().flatten() {
             let machine = &mut simulation.machines[server];
             if machine.is_up && machine.address_generation != address {
                 machine.is_up = false;
-                missed.push(server);
+                moved_servers.push(server);
             }
         }
         self.refresh_from_machines(simulation);
-        for server in missed {
+        for server in moved_servers {
             simulation.machines[server].is_up = true;
         }
     }
@@ -38,76 +38,22 @@ impl TerraformState {
             if machine.has_no_member() {
                 return false;
             }
-            state.has_unwritten_peer_addresses = false;
-            state.must_rejoin_without_data = machine.data.is_none();
-            state.has_drift = machine.data.is_none()
-                || !machine.is_service_enabled
-                || machine.installed_settings != Some(state.settings);
-            state.has_drift |= machine.peers_in_regular_config != state.peer_ports
-                || machine.has_foreign_service
-                || machine.has_adoption_marker;
-            state.has_drift |= simulation.is_k3s && machine.restart_pending;
-            state.has_drift |= !simulation.is_k3s && machine.token.is_none();
-            state.has_drift |= is_superseded_by_newer_object(
-                Some(&state.terraform_object_id),
-                machine.owning_terraform_object.as_ref(),
-            );
-            state.listed_peer_url_differs = false;
-            state.is_running = machine.is_running();
-            let log = machine.data.as_ref();
-            if let (ProcessState::Running(desired), true, Some(log)) =
-                (machine.process_state, machine.knows_leader, log)
-            {
-                state.running_minor_version = desired.minor_version;
-                let list = simulation.cluster_histories[log.cluster_index].member_list_at_log_length(log.log_length);
-                state.is_running &= list.get(&log.member_id).is_some_and(|own| own.is_voter);
-                state.listed_peer_url_differs = list
-                    .get(&log.member_id)
-                    .is_some_and(|own| own.peer_port_bit_mask != peer_port_bit(state.settings.peer_port));
-                state.has_drift |= state.listed_peer_url_differs;
-            }
-            // Its own response shows it, or its log. If it runs without responding, its log is compared with the
-            // initial members' IDs.
-            let of_a_founder = log.is_some_and(|log| {
-                state
-                    .cluster_servers
-                    .iter()
-                    .any(|one| initial_member_id(*one) == log.member_id)
-            });
-            let tells = machine.knows_leader || !machine.is_running() || (of_a_founder && !simulation.is_k3s);
-            let copied = tells && simulation.has_copied_data(*server);
-            state.has_copied_data = copied && !simulation.is_k3s;
-            if copied {
-                (state.is_running, state.has_drift, state.listed_peer_url_differs) = (false, true, false);
-            }
-            if let Some(last) = machine.last_run_minor_version() {
-                state.running_minor_version = last;
-            }
-            let stopped = !machine.is_running() && log.is_some();
-            let survey = Some(())
-                .filter(|()| stopped)
-                .and_then(|()| simulation.survey_members(&state.cluster_servers, *server));
-            let id = log.map(|log| log.member_id);
-            if survey.is_some_and(|survey| {
-                survey.own_id.is_none() || !id.is_some_and(|id| survey.member_list.contains_key(&id))
-            }) {
-                state.has_drift = true;
-                state.must_rejoin_without_data = true;
-            }
+            state.refresh(simulation, *server);
             true
         });
+
         let Some(cluster) = &mut self.cluster else { return };
-        let mut reached = cluster
+        let mut reachable = cluster
             .servers
             .iter()
             .map(|server| &simulation.machines[*server])
             .filter(|machine| machine.is_up);
-        cluster.has_outdated_peer_addresses |= reached.any(|machine| {
-            let own = machine
+        cluster.has_outdated_peer_addresses |= reachable.any(|machine| {
+            let entries = machine
                 .hosts_entries
                 .iter()
                 .filter(|(other, _)| !simulation.keeps_unknown_servers_hosts_entry(**other, &cluster.servers));
-            own.ne(&cluster.addresses) || (simulation.is_k3s && machine.token.is_none())
+            entries.ne(&cluster.addresses) || (simulation.is_k3s && machine.token.is_none())
         });
         cluster.bootstrap_phase = bootstrap_phase_after_refresh(
             simulation,
@@ -116,5 +62,79 @@ impl TerraformState {
             &cluster.initial_members,
             &cluster.peer_ports,
         );
+    }
+}
+
+impl MemberResourceState {
+    /// Refreshes a member whose server is up.
+    fn refresh(&mut self, simulation: &Simulation, server: ServerId) {
+        let machine = &simulation.machines[server];
+        self.refresh_from_files(simulation, machine);
+        self.refresh_from_status(simulation, machine);
+        self.detect_copied_data(simulation, server);
+        if let Some(minor) = machine.last_run_minor_version() {
+            self.running_minor_version = minor;
+        }
+
+        // A stopped member may have been removed from its cluster.
+        if let Some(data) = machine.data
+            && !machine.is_running()
+            && let Some(survey) = simulation.survey_members(&self.cluster_servers, server)
+            && (survey.own_id.is_none() || !survey.member_list.contains_key(&data.member_id))
+        {
+            self.has_drift = true;
+            self.must_rejoin_without_data = true;
+        }
+    }
+
+    fn refresh_from_files(&mut self, simulation: &Simulation, machine: &Machine) {
+        self.has_unwritten_peer_addresses = false;
+        self.must_rejoin_without_data = machine.data.is_none();
+        self.has_drift =
+            machine.data.is_none() || !machine.is_service_enabled || machine.installed_settings != Some(self.settings);
+        self.has_drift |= machine.peers_in_regular_config != self.peer_ports
+            || machine.has_foreign_service
+            || machine.has_adoption_marker;
+        self.has_drift |= simulation.is_k3s && machine.restart_pending;
+        self.has_drift |= !simulation.is_k3s && machine.token.is_none();
+        self.has_drift |= is_superseded_by_newer_object(
+            Some(&self.terraform_object_id),
+            machine.owning_terraform_object.as_ref(),
+        );
+    }
+
+    fn refresh_from_status(&mut self, simulation: &Simulation, machine: &Machine) {
+        self.listed_peer_url_differs = false;
+        self.is_running = machine.is_running();
+        if machine.knows_leader
+            && let (Some(settings), Some(data)) = (machine.running_settings(), machine.data)
+        {
+            self.running_minor_version = settings.minor_version;
+            let list = simulation.cluster_histories[data.cluster_index].member_list_at_log_length(data.log_length);
+            self.is_running &= list.get(&data.member_id).is_some_and(|entry| entry.is_voter);
+            self.listed_peer_url_differs = list
+                .get(&data.member_id)
+                .is_some_and(|entry| entry.peer_port_bit_mask != peer_port_bit(self.settings.peer_port));
+            self.has_drift |= self.listed_peer_url_differs;
+        }
+    }
+
+    fn detect_copied_data(&mut self, simulation: &Simulation, server: ServerId) {
+        let machine = &simulation.machines[server];
+        // Its own response shows it, or its log. If it runs without responding, its log is compared with the
+        // initial members' IDs.
+        let has_initial_id = machine.data.is_some_and(|data| {
+            self.cluster_servers
+                .iter()
+                .any(|peer| initial_member_id(*peer) == data.member_id)
+        });
+        let is_detectable = machine.knows_leader || !machine.is_running() || (has_initial_id && !simulation.is_k3s);
+        let is_copy = is_detectable && simulation.has_copied_data(server);
+        self.has_copied_data = is_copy && !simulation.is_k3s;
+        if is_copy {
+            self.is_running = false;
+            self.has_drift = true;
+            self.listed_peer_url_differs = false;
+        }
     }
 }

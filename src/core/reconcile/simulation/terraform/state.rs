@@ -6,6 +6,7 @@ use super::{MemberDelete, PlannedCall};
 use crate::membership::bootstrap_phase::BootstrapPhase;
 use crate::membership::leaving::DeleteReason;
 use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::reconcile::simulation::cluster::ClusterCallResult;
 use crate::reconcile::simulation::cluster::PriorCluster;
 use crate::reconcile::simulation::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 
@@ -59,6 +60,31 @@ impl ClusterState {
             is_recovering_from_quorum_loss: self.is_recovering_from_quorum_loss,
         }
     }
+
+    /// Completes the planned state with the result of the cluster's create or update.
+    pub(super) fn complete_with(&mut self, result: ClusterCallResult, prior: Option<&Self>) {
+        // The plan left open what only the servers know.
+        if prior.is_none_or(|prior| prior.peer_ports != self.peer_ports) {
+            if let Some(initial_members) = result.initial_members {
+                self.initial_members = initial_members;
+            }
+            if result.is_bootstrapped {
+                self.bootstrap_phase = BootstrapPhase::Bootstrapped;
+            }
+        }
+        if result.needs_new_bootstrap_permits {
+            self.bootstrap_phase = BootstrapPhase::NeedsNewBootstrapPermits;
+        }
+        self.has_outdated_peer_addresses = !result.servers_with_unwritten_peer_addresses.is_empty();
+
+        for server in &result.removed_servers_not_cleaned_up {
+            self.servers.insert(*server);
+            if let Some(prior) = prior {
+                self.peer_ports.extend(prior.peer_ports.get_key_value(server));
+                self.addresses.extend(prior.addresses.get_key_value(server));
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -103,17 +129,19 @@ impl TerraformState {
         let deposed = self
             .deposed_members
             .iter()
-            .filter(|(of, _)| *of == server)
-            .map(|(_, one)| one);
+            .filter(|(deposed_server, _)| *deposed_server == server)
+            .map(|(_, member)| member);
         deposed
             .chain(self.members.get(&server))
-            .any(|one| one.cluster_servers.contains(&other))
+            .any(|member| member.cluster_servers.contains(&other))
     }
 
     /// Returns a planned delete for each deposed object.
     pub(super) fn planned_deletes_of_deposed_members(&self) -> impl Iterator<Item = PlannedCall> {
         let deposed = self.deposed_members.iter();
-        deposed.map(|(server, one)| PlannedCall::DeleteMember(one.plan_delete(*server, DeleteReason::PermanentRemoval)))
+        deposed.map(|(server, member)| {
+            PlannedCall::DeleteMember(member.plan_delete(*server, DeleteReason::PermanentRemoval))
+        })
     }
 
     /// Returns the index in `deposed_members` of the server's newest deposed object, if it has any.
@@ -123,9 +151,9 @@ impl TerraformState {
 
     pub(super) fn remove_terraform_object(&mut self, server: ServerId, object: &TerraformObjectId) {
         self.members
-            .retain(|other, one| *other != server || one.terraform_object_id != *object);
+            .retain(|other, member| *other != server || member.terraform_object_id != *object);
         self.deposed_members
-            .retain(|(other, one)| *other != server || one.terraform_object_id != *object);
+            .retain(|(other, member)| *other != server || member.terraform_object_id != *object);
     }
 
     pub(crate) fn is_bootstrapped(&self) -> bool {
@@ -149,12 +177,11 @@ impl TerraformState {
     pub(crate) fn update_as_recovery_plan_does(&mut self, token: u32, survivor: ServerId, lost: &ServerSet) {
         self.members.retain(|server, _| !lost.contains(server));
         if let Some(cluster) = &mut self.cluster {
-            (cluster.token, cluster.initial_members, cluster.bootstrap_phase) =
-                (token, [survivor].into(), BootstrapPhase::Bootstrapped);
-            (
-                cluster.is_recovering_from_quorum_loss,
-                cluster.has_outdated_peer_addresses,
-            ) = (true, true);
+            cluster.token = token;
+            cluster.initial_members = [survivor].into();
+            cluster.bootstrap_phase = BootstrapPhase::Bootstrapped;
+            cluster.is_recovering_from_quorum_loss = true;
+            cluster.has_outdated_peer_addresses = true;
         }
     }
 
@@ -170,15 +197,14 @@ impl TerraformState {
         ports.unwrap_or_default()
     }
 
-    /// Returns the minor version that the member on the server `on` runs. Without such a member, returns the newest
+    /// Returns the minor version that the member on `server` runs. Without such a member, returns the newest
     /// version among the members that have data.
-    pub(crate) fn running_minor_version(&self, on: Option<ServerId>) -> Option<u64> {
-        let all = self.members.values().filter(|one| !one.must_rejoin_without_data);
-        let own = on.and_then(|server| self.members.get(&server));
-        Some(
-            own.or(all.max_by_key(|one| one.running_minor_version))?
-                .running_minor_version,
-        )
+    pub(crate) fn running_minor_version(&self, server: Option<ServerId>) -> Option<u64> {
+        if let Some(member) = server.and_then(|server| self.members.get(&server)) {
+            return Some(member.running_minor_version);
+        }
+        let with_data = self.members.values().filter(|member| !member.must_rejoin_without_data);
+        with_data.map(|member| member.running_minor_version).max()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -187,11 +213,12 @@ impl TerraformState {
 }
 
 impl MemberResourceState {
-    /// Whether any server's address in `now` differs from the one in the member's state.
-    pub(super) fn has_outdated_addresses(&self, now: &AddressesByServer) -> bool {
-        let before = |server| self.addresses.get(server);
-        now.iter()
-            .any(|(server, address)| before(server).is_some_and(|before| before != address))
+    /// Whether any server's address in `addresses` differs from the one in the member's state.
+    pub(super) fn has_outdated_addresses(&self, addresses: &AddressesByServer) -> bool {
+        let prior_address = |server| self.addresses.get(server);
+        addresses
+            .iter()
+            .any(|(server, address)| prior_address(server).is_some_and(|prior_address| prior_address != address))
     }
 
     pub(super) fn plan_delete(&self, server: ServerId, delete_reason: DeleteReason) -> MemberDelete {

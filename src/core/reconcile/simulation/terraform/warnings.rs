@@ -23,13 +23,14 @@ impl TerraformState {
         {
             return None;
         }
+
         let report = |server: ServerId| Some((server_name(server), simulation.query_own_voter_report(server)?));
-        let said = self.servers().into_iter().filter_map(report).collect();
-        let all = || member_states.keys().cloned();
-        let with_data = all()
+        let reports = self.servers().into_iter().filter_map(report).collect();
+        let names = || member_states.keys().cloned();
+        let with_data = names()
             .filter(|name| member_states[name].has_data_to_vote_with())
             .collect();
-        let voters = voters_without_leader::voter_set_most_favorable_to_quorum(all().collect(), &with_data, &said)
+        let voters = voters_without_leader::voter_set_most_favorable_to_quorum(names().collect(), &with_data, &reports)
             .into_iter()
             .map(|name| {
                 let member_state = member_states.get(&name).cloned();
@@ -45,40 +46,40 @@ impl TerraformState {
         simulation: &Simulation,
         configured: &ServerSet,
     ) -> Vec<(usize, MemberId, ServerId)> {
-        let refreshed = self.members.keys().map(|server| &simulation.machines[*server]);
-        let Some(log) = refreshed
-            .filter(|one| one.knows_leader)
-            .find_map(|one| one.data_if_running())
+        let machines = self.members.keys().map(|server| &simulation.machines[*server]);
+        let Some(data) = machines
+            .filter(|machine| machine.knows_leader)
+            .find_map(|machine| machine.data_if_running())
         else {
             return Vec::new();
         };
-        let known = &self.servers() | configured;
-        let list = simulation.cluster_histories[log.cluster_index].member_list().iter();
-        list.filter(|(_, one)| one.is_voter && one.has_started && !known.contains(&one.server))
-            .map(|(id, one)| (log.cluster_index, *id, one.server))
+        let known_servers = &self.servers() | configured;
+        let list = simulation.cluster_histories[data.cluster_index].member_list().iter();
+        list.filter(|(_, entry)| entry.is_voter && entry.has_started && !known_servers.contains(&entry.server))
+            .map(|(id, entry)| (data.cluster_index, *id, entry.server))
             .collect()
     }
 
-    /// Returns the remedy that a plan advises for damaged data files on the server `at`. Returns `None` if the files
-    /// are intact, or if the advice is to restore the quorum first.
-    pub(crate) fn damaged_data_remedy(&self, simulation: &Simulation, at: ServerId) -> Option<Remedy> {
-        let is_damaged = simulation.machines[at]
+    /// Returns the remedy that a plan advises for damaged data files on the server `server_id`. Returns `None` if the
+    /// files are intact, or if the advice is to restore the quorum first.
+    pub(crate) fn damaged_data_remedy(&self, simulation: &Simulation, server_id: ServerId) -> Option<Remedy> {
+        let is_damaged = simulation.machines[server_id]
             .member_state(self.token()?)
             .start_failed_on_corrupt_files();
-        let server = server_name(at);
-        let service_unit = String::new();
-        let data_dir = String::new();
-        (is_damaged && self.remedy_if_quorum_is_lost(simulation).is_none()).then(|| {
-            match self.members.contains_key(&at) {
-                true => Remedy::ReplaceMember {
-                    resource_type: "",
-                    server,
-                },
-                false => Remedy::MoveDataAsideByHand {
-                    server,
-                    service_unit,
-                    data_dir,
-                },
+        if !is_damaged || self.remedy_if_quorum_is_lost(simulation).is_some() {
+            return None;
+        }
+        let server = server_name(server_id);
+        Some(if self.members.contains_key(&server_id) {
+            Remedy::ReplaceMember {
+                resource_type: "",
+                server,
+            }
+        } else {
+            Remedy::MoveDataAsideByHand {
+                server,
+                service_unit: String::new(),
+                data_dir: String::new(),
             }
         })
     }
