@@ -357,8 +357,8 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "blocks/resource/member/drift/v0_state_upgrade.rs",
         "core/topology/dial_result.rs",
         "etcd/api/rejection_reason.rs",
-        "host/root_shell_protocol.rs",
-        "host/shell_tunnel.rs",
+        "host/connection/shell_tunnel.rs",
+        "host/root_shell/protocol.rs",
         "host/ssh/libssh2/key_login_failure.rs",
     ];
     assert_eq!(files_with(reads), readers);

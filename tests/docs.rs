@@ -69,7 +69,8 @@ fn every_environment_variable_is_on_the_providers_page() {
         found.dedup();
         found
     };
-    let read_by_the_code = variables(&read("src/config/ssh_settings.rs"));
+    let read_by_the_code =
+        variables(&(read("src/config/ssh_settings.rs") + &read("src/config/ssh_settings/environment.rs")));
     assert!(read_by_the_code.len() > 5, "{read_by_the_code:?}");
     assert_eq!(variables(&read("docs/index.md")), read_by_the_code);
 }
@@ -361,9 +362,10 @@ fn check_brackets_balanced(text: &str) -> Result<(), String> {
 fn the_guide_has_the_consent_sentence_of_a_recovery() {
     let guide = read("docs/guides/disaster-recovery.md");
     let lost = ["b1", "c1"].map(str::to_owned).into();
-    let words = terraform_provider_etcd::core::membership::data_loss_acknowledgement::required_recovery_acknowledgement(
-        "main", "a1", &lost,
-    );
+    let words =
+        terraform_provider_etcd::core::membership::data::loss_acknowledgement::required_recovery_acknowledgement(
+            "main", "a1", &lost,
+        );
     assert!(guide.contains(&format!("accept_data_loss = {words:?}")), "{words}");
     assert!(guide.contains("survivor         = \"a1\"") && guide.contains("lost             = [\"b1\", \"c1\"]"));
 }

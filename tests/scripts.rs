@@ -294,7 +294,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/privilege.sh",
         "etcd/manual_cleanup.rs",
         "core/membership/bootstrap/refusal.rs",
-        "core/membership/mount_inside_data_dir.rs",
+        "core/membership/data/inner_mount.rs",
     ];
     for (name, lines) in scripts_in_src() {
         let Some(last) = lines

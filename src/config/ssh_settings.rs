@@ -12,7 +12,7 @@ use crate::config::field::Field;
 use crate::config::schema::durations::{CONNECT_TIMEOUT_RANGE, DurationRange, KEEP_ALIVE_RANGE};
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
-use crate::host::known_hosts::DEFAULT_PORT;
+use crate::host::login::known_hosts::DEFAULT_PORT;
 use crate::host::platform::{system_known_hosts, with_home};
 use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, SshTarget, Sudo};
 use crate::input::KeyTextError;

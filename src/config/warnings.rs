@@ -10,7 +10,8 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use super::schema::snapshot::SNAPSHOT;
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::{data_loss_advice, quorum};
+use crate::core::membership::data::loss_advice;
+use crate::core::membership::quorum;
 use crate::core::topology::FailureDomainWarning;
 use crate::etcd::certificates::CertificateInfo;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
@@ -379,8 +380,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 cluster_name,
             } => {
                 let advice = match distribution {
-                    Distribution::Etcd => data_loss_advice::ETCD_DATA_LOST_ADVICE,
-                    Distribution::K3s => data_loss_advice::K3S_DATA_LOST_ADVICE,
+                    Distribution::Etcd => loss_advice::ETCD_DATA_LOST_ADVICE,
+                    Distribution::K3s => loss_advice::K3S_DATA_LOST_ADVICE,
                 };
                 // On a server without a configuration, only the default data directory is checked.
                 let caveat = match distribution {

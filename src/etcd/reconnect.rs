@@ -69,7 +69,8 @@ impl WatchedConnections {
     /// are excluded, since a NAT may choose a watched port as the source of an incoming connection.
     pub fn from_user_to_peer_ports(
         ports: &BTreeSet<u16>,
-        [own_peer_port, client_port]: [u16; 2],
+        own_peer_port: u16,
+        client_port: u16,
         owner: String,
         idle_timeout_ms: u32,
     ) -> Self {

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use super::algorithms::AlgorithmMismatch;
-use super::known_hosts::HostKey;
+use super::login::algorithms::AlgorithmMismatch;
+use super::login::known_hosts::HostKey;
 
 /// The `step` of [`ConnectError::TimedOut`] for opening the TCP connection, where a firewall is the likely cause.
 pub(super) const TCP_CONNECT_STEP_DESCRIPTION: &str = "opening a TCP connection";

@@ -7,12 +7,13 @@ use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use super::clock_offset::ClockOffset;
-use super::connection_pool::Host;
+use super::connection::pool::Host;
+use super::connection::shell_tunnel;
 use super::errors::RunError;
 use super::init::{self, InitSystem};
 use super::output::ScriptOutput;
 use super::script::Script;
-use super::{server_text_sanitizing, shell_tunnel};
+use super::server_text_sanitizing;
 use crate::ambient::clock;
 
 /// How many unsupported sandbox settings are taken from a server.

@@ -9,10 +9,10 @@ pub mod restore_watcher;
 
 use std::time::Duration;
 
-use super::atomic_file_writes::FileToWrite;
+use super::file_system::privilege_safety::PRIVILEGE_FUNCTIONS;
 use super::output::ScriptOutput;
-use super::privilege_safety::PRIVILEGE_FUNCTIONS;
 use super::script::Script;
+use super::script::atomic_file_writes::FileToWrite;
 use crate::core::topology::{ClusterName, PeerAddressesOfServer, Topology};
 use crate::host::ShellFragment;
 

@@ -42,8 +42,8 @@ use std::sync::LazyLock;
 
 use self::unit_file_builder::MANAGED_BY_TERRAFORM_HEADER;
 use super::ShellFragment;
+use super::file_system::privilege_safety::PRIVILEGE_FUNCTIONS;
 use super::output::ScriptOutput;
-use super::privilege_safety::PRIVILEGE_FUNCTIONS;
 use super::server_text_sanitizing;
 use super::shell_quoting::{quote, without_comments};
 

@@ -9,74 +9,52 @@
 //!
 //! From the inside out:
 //!
-//! * [`shell_quoting`], [`script`], `fragment`, `reported_values`, `output`, `files`, `framing`, `marked_output_parser`,
-//!   [`server_text_sanitizing`], [`known_hosts`], `identity`, [`algorithms`], [`facts`], `clock`: PURE. Quoting,
-//!   scripts and the values that they report, the protocol of the root shell, host keys, keys of an agent, the
-//!   handshake's algorithms, and facts about a server.
+//! * [`shell_quoting`], [`script`], `output`, [`file_system`]: PURE. Scripts, and the values that they report. The shell
+//!   functions that all layers use are next to this file.
+//! * [`login`]: addresses, host keys, keys of an agent, and the handshake's algorithms.
 //! * `ssh`: one thread for each connection, which owns libssh2's session and serves all its channels.
-//! * `root_shell`: the shell that runs scripts, one at a time.
-//! * `connecting`: from a target to an authenticated connection, through bastions, with retries.
-//! * [`connection_pool`]: the connection pool, and the operations on a host.
+//! * [`root_shell`]: the shell that runs scripts, one at a time.
+//! * [`connection`]: from a target to an authenticated connection, the pool, and the operations on a host.
 
-pub mod algorithms;
-mod atomic_file_writes;
-mod authentication;
 mod clock_offset;
-mod compression;
-mod connecting;
-pub mod connection_pool;
-mod dial_backoff;
+pub mod connection;
 mod errors;
 pub mod facts;
-mod fragment;
-mod host_certificate;
+pub mod file_system;
 pub mod hosts_file;
 mod init;
-pub mod known_hosts;
-mod login_identity;
-pub mod marked_output_parser;
-pub mod missing_mount;
-mod mounts;
+pub mod login;
 mod output;
 pub mod platform;
-mod privilege_safety;
-mod proxy_command;
 mod reported_values;
-mod root_shell;
-pub mod root_shell_protocol;
+pub mod root_shell;
 pub mod script;
-#[cfg(feature = "acceptance")]
-mod script_recorder;
 mod secret;
 pub mod server_text_sanitizing;
 pub mod shell_quoting;
-mod shell_tunnel;
 mod ssh;
-mod target;
-pub mod tmpfiles_lockout;
-mod upload;
 
-pub use atomic_file_writes::{FileContents, FileToWrite};
 pub use clock_offset::ClockOffset;
-pub use connection_pool::{ConnectOptions, Host, SshConnectionPool, Tunnel};
+pub use connection::pool::{ConnectOptions, Host, SshConnectionPool, Tunnel};
+pub use connection::upload::{Upload, UploadOutcome};
 pub use errors::{BecomeRootError, ConnectError, RunError, TunnelError, UploadError};
 pub use facts::{CloudInitStatus, HostFacts, interface_addresses};
-pub use fragment::ShellFragment;
+pub use file_system::mounts::MOUNT_FUNCTIONS;
+pub use file_system::privilege_safety::PRIVILEGE_FUNCTIONS;
 pub use init::unit_properties::UnitProperties;
 pub use init::{ETCD_PACKAGE_CHECK_FUNCTION, InitSystem, RUN_IN_SERVICE_SANDBOX_FUNCTION, SERVICE_STATE_FUNCTION};
 pub use init::{calendar_expression, manual_commands, sandbox, unit_file_builder};
-pub use known_hosts::HostKey;
-pub use login_identity::LoginIdentity;
-pub use mounts::MOUNT_FUNCTIONS;
+pub use login::identity::LoginIdentity;
+pub use login::known_hosts::HostKey;
+pub use login::target::{Credential, HostKeyPolicy, SshTarget, Sudo};
 pub use output::ScriptOutput;
-pub use privilege_safety::PRIVILEGE_FUNCTIONS;
 pub use reported_values::{ReportParseError, VALUE_REPORTING_SHELL_FUNCTIONS};
 pub use script::Script;
+pub use script::atomic_file_writes::{FileContents, FileToWrite};
+pub use script::fragment::ShellFragment;
 pub use secret::Secret;
 #[cfg(test)]
 pub use shell_quoting::installed_shells_for_tests;
-pub use target::{Credential, HostKeyPolicy, SshTarget, Sudo};
-pub use upload::{Upload, UploadOutcome};
 
 /// POSIX shell functions that make changes outlast a power cut: `sync_files`, `sync_names`, `replace_file` and
 /// `remove_files`. Every [`Script`] has them. A script that is stored on a server includes them itself.

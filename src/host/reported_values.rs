@@ -37,7 +37,7 @@ pub enum ReportParseError {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ReportedValues {
+pub(crate) struct ReportedValues {
     single_values_by_key: BTreeMap<String, ReportedValue>,
     value_lists_by_key: BTreeMap<String, Vec<ReportedValue>>,
 }
@@ -88,7 +88,7 @@ impl ReportedValues {
     /// # Errors
     ///
     /// The error of the first reported line that is invalid.
-    pub(super) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
+    pub(crate) fn parse(output: &str, mark: &str) -> (Result<Self, ReportParseError>, String) {
         let mut values = Self::default();
         let mut other_output = String::new();
         let mut first_error = None;
@@ -132,17 +132,17 @@ impl ReportedValues {
     }
 
     /// Returns the value of a single-valued key as one line: control characters are shown as `\n` or `\u{1b}`.
-    pub(super) fn single_line_value<'a>(&'a self, key: &str) -> Option<&'a str> {
+    pub(crate) fn single_line_value<'a>(&'a self, key: &str) -> Option<&'a str> {
         self.single_values_by_key.get(key).map(ReportedValue::as_single_line)
     }
 
     /// Returns the value of a single-valued key unchanged, with all its lines, such as the contents of a file.
-    pub(super) fn multiline_value<'a>(&'a self, key: &str) -> Option<&'a str> {
+    pub(crate) fn multiline_value<'a>(&'a self, key: &str) -> Option<&'a str> {
         self.single_values_by_key.get(key).map(|value| value.text.as_str())
     }
 
     /// Returns all values of a multi-valued key, each as one line.
-    pub(super) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    pub(crate) fn values<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.value_lists_by_key
             .get(key)
             .into_iter()

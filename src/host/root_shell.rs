@@ -1,5 +1,8 @@
 //! The one root shell of a connection: scripts queue up, run one after the other, and cost a round trip each.
 
+pub mod marked_output_parser;
+pub mod protocol;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,16 +15,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::errors::BecomeRootError;
 use super::init::ScriptInitSystem;
-use super::marked_output_parser::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedOutputParser, OutputLimitExceeded};
+use super::login::target::Sudo;
 use super::output::ScriptOutput;
-use super::root_shell_protocol::{
-    ScriptFrame, ScriptStdin, parse_become_root_error, root_shell_command, sudo_password_line,
-};
 use super::script::Script;
 use super::server_text_sanitizing::{decode_lossy, last_lines};
-use super::target::Sudo;
 use crate::ambient::random;
 use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
+use marked_output_parser::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedOutputParser, OutputLimitExceeded};
+use protocol::{ScriptFrame, ScriptStdin, parse_become_root_error, root_shell_command, sudo_password_line};
 
 const QUEUE_CAPACITY: usize = 64;
 /// How long to wait for the last output of a shell that accepts no more input.

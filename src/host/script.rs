@@ -1,15 +1,20 @@
 //! Scripts that run as root on a machine. PURE.
 
+pub(super) mod atomic_file_writes;
+pub(super) mod fragment;
+#[cfg(feature = "acceptance")]
+pub(super) mod recorder;
+
 use std::fmt;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::atomic_file_writes::{FileToWrite, WRITE_FILE_FUNCTIONS, shell_text_to_write_files};
 use super::clock_offset::REPORT_CLOCK_SCRIPT;
-use super::fragment::ShellFragment;
 use super::init::ScriptInitSystem;
 use super::reported_values;
 use super::shell_quoting::{is_variable_name, quote, without_comments};
+use atomic_file_writes::{FileToWrite, WRITE_FILE_FUNCTIONS, shell_text_to_write_files};
+use fragment::ShellFragment;
 
 /// The time limit of a script that sets none. It is extended to the deadline of the Terraform operation, if that is
 /// later.
@@ -94,6 +99,12 @@ impl Script {
         self
     }
 
+    /// Sets a shell variable to `yes`, or else to the empty string.
+    #[must_use]
+    pub fn set_flag(self, name: &str, is_set: bool) -> Self {
+        self.set(name, if is_set { "yes" } else { "" })
+    }
+
     /// Appends shell text as it is: one line, or several.
     #[must_use]
     pub fn line(mut self, text: impl AsRef<str>) -> Self {
@@ -134,7 +145,8 @@ impl Script {
         static COMMON_FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
             without_comments(&[reported_values::VALUE_REPORTING_SHELL_FUNCTIONS, WRITE_FILE_FUNCTIONS].concat())
         });
-        static TIMEOUT_FUNCTIONS: LazyLock<String> = LazyLock::new(|| without_comments(include_str!("time_is_up.sh")));
+        static TIMEOUT_FUNCTIONS: LazyLock<String> =
+            LazyLock::new(|| without_comments(include_str!("script/time_is_up.sh")));
         let seconds = self.timeout.as_secs();
         let clock = if self.reports_server_time {
             REPORT_CLOCK_SCRIPT

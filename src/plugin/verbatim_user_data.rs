@@ -40,27 +40,33 @@ pub fn as_safe_text(bytes: &[u8]) -> Result<&str, UnsafeTextError> {
 /// Whether the text has characters that control a terminal. Terraform prints a text of several lines unescaped, and
 /// decodes JSON first, even JSON within JSON.
 fn controls_terminal(text: &str) -> bool {
-    let is_control = |(index, character): (usize, char)| match character {
+    has_control_character(text) || json_escapes_control_terminal(text)
+}
+
+fn has_control_character(text: &str) -> bool {
+    text.char_indices().any(|(index, character)| match character {
         // Before a line feed it overwrites nothing.
         '\r' => !text[index..].starts_with("\r\n"),
+        // The controls that a terminal acts on: ENQ, BEL, BS, VT, FF, SO, SI, ESC and the C1 set.
         '\u{5}' | '\u{7}' | '\u{8}' | '\u{b}' | '\u{c}' | '\u{e}' | '\u{f}' | '\u{1b}' | '\u{80}'..='\u{9f}' => true,
         // They reverse the letters behind them.
         '\u{202d}' | '\u{202e}' => true,
         _ => false,
-    };
-    if text.char_indices().any(is_control) {
-        return true;
-    }
+    })
+}
+
+/// Whether the text begins with JSON values whose escapes decode to control characters.
+fn json_escapes_control_terminal(text: &str) -> bool {
     if !text.trim_start().starts_with(['[', '{', '"']) || !text.contains('\\') {
         return false;
     }
-    // Skipping a value checks only its syntax.
-    let count = serde_json::Deserializer::from_str(text)
+    // Skipping a value checks only its syntax, so decoding it may still fail.
+    let well_formed_count = serde_json::Deserializer::from_str(text)
         .into_iter::<IgnoredAny>()
         .map_while(Result::ok)
         .count();
     let values = serde_json::Deserializer::from_str(text).into_iter::<Json>();
-    values.take(count).any(|json| match json {
+    values.take(well_formed_count).any(|json| match json {
         Ok(json) => json_controls_terminal(&json),
         // Go reads more than this parser does, such as half a surrogate pair.
         Err(_) => ["\\u", "\\b", "\\f", "\\r"].iter().any(|escape| text.contains(escape)),

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use time::OffsetDateTime;
 
 use crate::ambient::clock;
-use crate::core::membership::snapshot::Retention;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::maintenance::snapshot::Retention;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::snapshot::name::SnapshotName;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
@@ -124,7 +124,8 @@ impl dyn Store {
     pub async fn prune(
         &self,
         destination: &SnapshotDestination,
-        (cluster, since): (&str, Option<OffsetDateTime>),
+        cluster: &str,
+        since: Option<OffsetDateTime>,
         retention: Retention,
         new_snapshot: &str,
     ) -> io::Result<PruneResult> {

@@ -50,8 +50,7 @@ fn server_model(at: &Sshd, bastion_host_key: Option<String>) -> ServerModel {
 }
 
 async fn connect(connections: &Connections, server: &ServerModel) -> Result<Host, ConnectionError> {
-    let mode = terraform_provider_etcd::fleet::servers::connections::ConnectMode::FailFast;
-    connections.connect(server, Duration::from_secs(15), mode).await
+    connections.connect(server, Duration::from_secs(15)).await
 }
 
 fn ssh_attributes(server: &Sshd, bastion: Attributes) -> Attributes {

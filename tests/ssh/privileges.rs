@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
 use terraform_provider_etcd::host::Sudo;
-use terraform_provider_etcd::host::root_shell_protocol::{ScriptFrame, ScriptStdin, root_shell_command};
+use terraform_provider_etcd::host::root_shell::protocol::{ScriptFrame, ScriptStdin, root_shell_command};
 
 /// The output of the root shell under these `rules` for doas, in a mount namespace that hides sudo.
 fn root_shell_output(rules: &str) -> Output {

@@ -1,6 +1,7 @@
 //! Observes one server and its member for the cluster status. A response that is too late is left out, and the reason
 //! is recorded.
 
+mod api_responses;
 pub(crate) mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,32 +14,28 @@ use self::snapshots::ScheduledSnapshotsStatus;
 use crate::ambient::clock;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::data_damage::detect_copied_data;
+use crate::core::membership::data::damage::detect_copied_data;
 use crate::core::membership::health::FsyncStats;
-use crate::core::membership::peer_source_address::{Socket, is_big_endian};
+use crate::core::membership::peers::source_address::{Socket, is_big_endian};
 use crate::core::topology::{DialResult, ServerName, Topology};
-use crate::etcd::api::{Alarm, ApiError, Member, Status};
+use crate::etcd::api::{Alarm, Member, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled_snapshots;
-use crate::fleet::members::certificates;
-use crate::fleet::members::data_comparison;
-use crate::fleet::members::etcd_client::{
-    BorrowedClientCertificate, EtcdClient, EtcdClientError, servers_by_member_id,
-};
+use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient, servers_by_member_id};
 use crate::fleet::members::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
-use crate::fleet::members::write_probe::{WriteProbeError, probe_write};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::members::{certificates, data_comparison};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::{ports_in_use, round_trips};
 use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
 use crate::host::{ClockOffset, Script, ScriptOutput, ShellFragment, UnitProperties, hosts_file};
+use api_responses::ApiResponses;
 
 /// The period before the observation in which rejected peer connections are counted.
 const REJECTED_CONNECTIONS_WINDOW: Duration = Duration::from_secs(600);
-/// The timeout for a query that needs a quorum.
-const QUORUM_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("status/look.sh"),
     &[
@@ -254,7 +251,7 @@ pub(crate) async fn observe_status(
         name,
         observation.server_status.peer_addresses_in_hosts_file.clone(),
     );
-    let querying = query_member_into_observation(&etcd_client, name.as_str(), deadline, &mut observation);
+    let querying = query_member(&etcd_client, name.as_str(), deadline, &mut observation);
     let (dialed, ()) = tokio::join!(tokio::time::timeout_at(deadline, dialing), querying);
     observation.peer_dial_results = dialed.unwrap_or_default();
     if let Some(before) = &observation.metrics {
@@ -295,49 +292,21 @@ async fn dial_peers(
     }
 }
 
-/// Queries the member's status, member list, alarms and metrics, and records the results. The queries run in parallel,
-/// so one that hangs does not block the others.
-async fn query_member_into_observation(
+/// Queries the member's API and its metrics in parallel, so that neither blocks the other, and records the results.
+async fn query_member(
     etcd_client: &EtcdClient<'_>,
     name: &str,
     deadline: Instant,
     observation: &mut MemberStatusObservation,
 ) {
-    let time_left = || deadline.saturating_duration_since(Instant::now());
-    let queries = async {
-        let (api, status) = etcd_client.query_status_until(name, deadline).await?;
-        // Without a quorum, the last two queries get no response.
-        let time_limit = time_left().min(QUORUM_QUERY_TIMEOUT);
-        // etcd fails the reads that wait while the leader changes.
-        let confirm = async {
-            match api.confirm_quorum(time_limit).await {
-                outcome @ (Ok(()) | Err(ApiError::Timeout { .. })) => outcome,
-                Err(_) => api.confirm_quorum(time_left().min(QUORUM_QUERY_TIMEOUT)).await,
-            }
-        };
-        let responses = tokio::join!(api.members(time_limit), probe_write(&api, time_limit), confirm);
-        Ok::<_, EtcdClientError>((api, status, responses))
-    };
-    let (result, metrics) = tokio::join!(queries, etcd_client.metrics(name, time_left()));
+    let time_left = deadline.saturating_duration_since(Instant::now());
+    let (responses, metrics) = tokio::join!(
+        ApiResponses::query(etcd_client, name, deadline),
+        etcd_client.metrics(name, time_left)
+    );
     observation.metrics = metrics.ok();
-    match result {
-        Ok((api, status, (members, write_probe, quorum_read))) => {
-            observation.responsive_member_api = Some(ResponsiveMemberApi(api));
-            observation.member_list = members.ok();
-            observation.quorum_confirmed_read = quorum_read.is_ok();
-            let mut failed_read = quorum_read.err();
-            match write_probe {
-                Ok(alarms) => observation.alarms_with_member_ids = alarms,
-                Err(WriteProbeError::WritesStalled) => observation.writes_hang_while_reads_work = true,
-                Err(WriteProbeError::WriteAndReadFailed(error)) => failed_read = failed_read.or(Some(error)),
-                Err(WriteProbeError::RequestRejected) => {}
-            }
-            // A learner serves no linearizable read.
-            observation.quorum_read_error = failed_read
-                .filter(|_| !status.is_learner)
-                .map(|error| error.to_string());
-            observation.etcd_status = Some(status);
-        }
+    match responses {
+        Ok(responses) => responses.record(observation),
         Err(error) => observation.etcd_status_error = Some(error.to_string()),
     }
 }
@@ -353,7 +322,7 @@ async fn observe_server(
         .servers
         .get(name.as_str())
         .ok_or_else(|| anyhow::anyhow!("there is no server {name}"))?;
-    let host = connections.connect(model, time_limit, ConnectMode::FailFast).await?;
+    let host = connections.connect(model, time_limit).await?;
     let server = topology.servers().get(name);
     let own_ports = server.map(|server| format!("{} {}", server.peer_port, server.client_port));
     let script = status_script_for_all_servers(topology).set("own_ports", own_ports.unwrap_or_default());

@@ -1,7 +1,6 @@
 //! Connects to k3s' embedded etcd through the tunnel to a server's loopback address, with k3s' own client certificate
 //! from a server.
 
-use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use futures::future::join_all;
 use crate::ambient::clock;
 use crate::config::model::k3s::{DEFAULT_DATA_DIR, K3sClusterModel};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::peer_connectivity::{self, ConnectedPeers};
+use crate::core::membership::peers::connectivity::{self, ConnectedPeers};
 use crate::core::topology::k3s_address_translation::{K3S_ETCD_CLIENT_AND_PEER_PORTS, K3sAddressTranslation};
 use crate::core::topology::raft_timing::{K3S_ELECTION_TIMEOUT_MS, peer_connection_idle_timeout_ms};
 use crate::etcd::api::{ApiTarget, ClientTlsCredentials, HttpPageClient};
@@ -59,10 +58,7 @@ pub async fn borrow_client_certificate(
     let mut servers: Vec<(&String, &ServerModel)> = cluster.servers.iter().collect();
     servers.sort_by_key(|(name, _)| *name != preferred_server);
     let queries = servers.into_iter().map(|(_, server)| async move {
-        let host = connections
-            .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
-            .await
-            .ok()?;
+        let host = connections.connect(server, QUERY_TIMEOUT * 3).await.ok()?;
         let now = clock::now();
         read_certificate_and_is_k3s_running(&host)
             .await
@@ -80,7 +76,7 @@ pub async fn query_etcd_metrics(
 ) -> BTreeMap<String, Metrics> {
     let queries = servers.iter().map(|name| async move {
         let host = connections
-            .connect(cluster.servers.get(name)?, QUERY_TIMEOUT, ConnectMode::FailFast)
+            .connect(cluster.servers.get(name)?, QUERY_TIMEOUT)
             .await
             .ok()?;
         let target = ApiTarget {
@@ -122,7 +118,7 @@ pub async fn close_stale_connections(
     };
     let lost = async {
         let servers: Vec<String> = names.values().cloned().collect();
-        let lost = peer_connectivity::connected_peers_by_name(
+        let lost = connectivity::peer_names(
             &disconnected_peers_by_member(&query_etcd_metrics(connections, cluster, &servers).await),
             names,
         );

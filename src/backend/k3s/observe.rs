@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{REPORT_K3S_FACTS_FUNCTIONS, service_units};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, K3sStateOnServer, ObservedServer};
-use crate::core::membership::server_location::MachineIdentity;
+use crate::core::membership::servers::location::MachineIdentity;
 use crate::core::topology::{ClusterName, k3s_address_translation};
 use crate::etcd::reconnect::{self, ObservedReconnectService};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
@@ -14,9 +14,8 @@ use crate::fleet::members::removal_outcome::claim_says_left_running;
 use crate::fleet::servers::machine_identity;
 use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::shell_fragments::{AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS};
-use crate::host::{
-    Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, missing_mount, server_text_sanitizing,
-};
+use crate::host::file_system::missing_mount;
+use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, server_text_sanitizing};
 
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("observe.sh"),

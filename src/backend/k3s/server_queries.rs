@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::backend::k3s::BINARY_INFO_FUNCTIONS;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::tokens::{TokenFingerprint, TokensOnServer};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ServerStepError, run_on_each_server};
 use crate::host::{PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment, server_text_sanitizing};
 
@@ -26,13 +26,9 @@ pub async fn query_versions_and_tokens(
         .set("cluster", &cluster.name)
         .set("id", cluster.id())
         .include(VERSION_AND_TOKENS_SCRIPT);
-    let outputs = run_on_each_server(
-        connections,
-        &cluster.servers,
-        QUERY_TIMEOUT,
-        ConnectMode::FailFast,
-        |_, host| async move { host.run_checked(script).await },
-    );
+    let outputs = run_on_each_server(connections, &cluster.servers, QUERY_TIMEOUT, |_, host| async move {
+        host.run_checked(script).await
+    });
     let parse = |output: ScriptOutput| TokensOnServer {
         running_k3s_version: output.value("version").map(server_text_sanitizing::to_single_line),
         configured_token: output.multiline_value("given").map(TokenFingerprint::from_token),
@@ -85,10 +81,7 @@ pub async fn delete_node_object(
         .include(DELETE_NODE_OBJECT_SCRIPT);
     let mut outcome = Ok(());
     for server in api_servers.iter().filter_map(|name| cluster.servers.get(*name)) {
-        outcome = match connections
-            .connect(server, QUERY_TIMEOUT / 3, ConnectMode::FailFast)
-            .await
-        {
+        outcome = match connections.connect(server, QUERY_TIMEOUT / 3).await {
             Ok(host) => host.run_checked(&script).await.map(drop).map_err(ServerStepError::from),
             Err(error) => Err(error.into()),
         };

@@ -98,20 +98,28 @@ pub fn address_translation_files(
 pub fn manual_cleanup_command(cluster: &str) -> String {
     let etc = cluster_config_dir(cluster);
     let unit = address_translation_unit_name(cluster);
-    let units = UNIT_DIR;
+    let instance = k3s_prefixed_cluster_name(cluster);
     let table = ClusterName::parse(cluster)
         .map(|name| nft_table_name(&name))
         .unwrap_or_default();
-    let stop = manual_commands::stop_and_disable(&format!("k3s {unit}-check.timer {unit}"));
-    let instance = k3s_prefixed_cluster_name(cluster);
-    format!(
-        "{stop}; rm -rf --one-file-system {etc} {units}/k3s.service {units}/{unit}.service {units}/{unit}-check.service \
-         {units}/{unit}-check.timer /etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*; {}; {}; {}; {} && nft delete table ip {table}",
+    let units = [
+        "k3s.service",
+        &format!("{unit}.service"),
+        &format!("{unit}-check.service"),
+        &format!("{unit}-check.timer"),
+    ]
+    .map(|name| format!("{UNIT_DIR}/{name}"))
+    .join(" ");
+    let k3s_files = "/etc/rancher/k3s/config.yaml.d/5?-etcd-k3s*.yaml /etc/rancher/k3s/etcd-k3s.*token*";
+    let commands = [
+        manual_commands::stop_and_disable(&format!("k3s {unit}-check.timer {unit}")),
+        format!("rm -rf --one-file-system {etc} {units} {k3s_files}"),
         manual_commands::stop_and_delete_units(&[reconnect::unit_name(&instance)]),
         reconnect::manual_removal_command(&instance),
         crate::etcd::manual_cleanup::ssh_link_removal_command(&instance),
-        manual_commands::DAEMON_RELOAD
-    )
+        format!("{} && nft delete table ip {table}", manual_commands::DAEMON_RELOAD),
+    ];
+    commands.join("; ")
 }
 
 /// Renders the service unit of k3s itself. With `translated`, it starts after the address translation.

@@ -14,10 +14,10 @@ use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend};
 use crate::backend::etcd::member::service::restart;
 use crate::config::declare::attributes;
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_consistency::DataDivergence;
+use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::peer_connectivity;
+use crate::core::membership::peers::connectivity;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::maintenance::MaintenanceError;
@@ -27,10 +27,9 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
-use crate::fleet::members::observe_service;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::{data_comparison, stale_connections};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::members::{data_comparison, observe_service, stale_connections};
+use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -186,7 +185,7 @@ impl Backend for RestartBackend<'_> {
             .map_err(|error| restart_failed_error(invocation, name, &error))?;
         let host = invocation
             .connections
-            .connect(server, invocation::CONNECT_TIMEOUT, ConnectMode::FailFast)
+            .connect(server, invocation::CONNECT_TIMEOUT)
             .await
             .map_err(|error| restart_failed_error(invocation, name, &error))?;
 
@@ -249,11 +248,11 @@ impl Backend for RestartBackend<'_> {
             .into_iter()
             .filter(|other| other != name);
         let servers: Vec<String> = others.chain([name.to_owned()]).collect();
-        let connected_peers = peer_connectivity::connected_peers_by_name(
+        let connected_peers = connectivity::peer_names(
             &active_peers_by_member(&etcd_client.metrics_by_server(&servers, QUERY_TIMEOUT).await),
             &names_by_id,
         );
-        if let Some((from, to)) = peer_connectivity::disconnected_pairs(&servers, &connected_peers).first() {
+        if let Some((from, to)) = connectivity::disconnected_pairs(&servers, &connected_peers).first() {
             bail!("{from} is not connected to {to}");
         }
         if let Some(closed_port) = self.closed_peer_ports(name, survey_before).await.first() {

@@ -75,7 +75,8 @@ impl SnapshotAction {
         let prune_result = store
             .prune(
                 &destination,
-                invocation.cluster.name_and_empty_bootstrap_time(),
+                &invocation.cluster.name,
+                invocation.cluster.empty_bootstrap_time(),
                 model.retention(),
                 &snapshot.file,
             )

@@ -76,7 +76,7 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
     let leaf = keys
         .issue_from_client_ca(&issuer, &request)
         .map_err(|error| match error {
-            CaKeyError::MissingKey(..) => issue_error(format!("{error}.\n\n{}", Remedy::RotateCas)),
+            CaKeyError::MissingKey { .. } => issue_error(format!("{error}.\n\n{}", Remedy::RotateCas)),
             CaKeyError::InvalidCa(_) => issue_error(format!("{error}.")),
         })?;
 

@@ -12,7 +12,7 @@ use crate::config::declare::attributes;
 use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -62,7 +62,7 @@ impl EphemeralK3sKubeconfig {
 
         let host = self
             .connections
-            .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
+            .connect(server, CONNECT_TIMEOUT)
             .await
             .map_err(|error| {
                 read_error(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))

@@ -14,7 +14,7 @@ use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
 use crate::config::ssh_settings::PresentedHostKeys;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::VirtualAddressPool;
 use crate::etcd::yaml;
 use crate::fleet::members::removal_outcome::object_id_for_import;

@@ -20,11 +20,11 @@ use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
 use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Host, RunError, Script, ShellFragment};
 use crate::plugin::block::ImportResponse;
@@ -138,14 +138,7 @@ where
     F: Future<Output = Result<T, RunError>>,
 {
     let models = decode_servers(cluster_name, servers)?;
-    let results = run_on_each_server(
-        connections,
-        &models,
-        CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
-        |_, host| query(host),
-    )
-    .await;
+    let results = run_on_each_server(connections, &models, CONNECT_TIMEOUT, |_, host| query(host)).await;
     let mut answers = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();
     for (server, outcome) in results {

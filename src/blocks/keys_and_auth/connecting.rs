@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 
@@ -12,6 +13,7 @@ use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
 use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
 use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::servers::cluster_shared_state::{ClusterOutage, SharedEtcdConnection};
+use crate::fleet::servers::connections::ConnectionError;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a refresh keeps retrying to connect, so that it outlasts a leader election.
@@ -47,7 +49,7 @@ impl TargetCluster<'_> {
         loop {
             let reason = match self.try_connect_until(deadline).await {
                 Ok(api) => return Ok(api),
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             if self.connections.is_stop_requested() {
                 return Err(AccessError::Interrupted);
@@ -79,7 +81,7 @@ impl TargetCluster<'_> {
         if other_servers.no_member_of_this_cluster_is_left {
             return Err(AccessError::ServersOfOtherCluster(other_servers.servers));
         }
-        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
         let result = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
         if let Err(AccessError::NoQuorum(reason)) = &result {
@@ -106,12 +108,12 @@ impl TargetCluster<'_> {
             ));
         }
 
-        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         let started_at = Instant::now();
         fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
         let reason = match self.try_connect_until(started_at + REFRESH_TIMEOUT).await {
             Ok(api) => return Ok(api),
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         };
         let mut outage = connection.last_outage.lock().await;
         fail_if_recent_outage(outage.as_ref())?;
@@ -131,7 +133,7 @@ impl TargetCluster<'_> {
         started_at: Instant,
         mut reason: String,
     ) -> Result<Result<MemberApi, ClusterOutage>, AccessError> {
-        let connection = self.shared_etcd_connection().map_err(AccessError::NoQuorum)?;
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         // The block that waited before this one may have connected.
         if let Some((attempted_at, Ok(api))) = connection.last_connection_attempt.lock().await.clone()
             && attempted_at >= started_at
@@ -148,7 +150,7 @@ impl TargetCluster<'_> {
                 .map_err(|_| AccessError::Interrupted)?;
             match self.try_connect_until(started_at + REFRESH_TIMEOUT).await {
                 Ok(api) => return Ok(Ok(api)),
-                Err(last_reason) => reason = last_reason,
+                Err(error) => reason = error.to_string(),
             }
         }
         Ok(Err(ClusterOutage::NoQuorum(reason)))
@@ -176,21 +178,20 @@ impl TargetCluster<'_> {
         !responses.is_empty() && responses.into_iter().all(|expired| expired)
     }
 
-    fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, String> {
+    fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
         let cas = self.model.certificate_authorities.as_ref();
         let trusted_pem = cas.map(|cas| cas.client.trusted_certificates_pem().to_owned());
-        let connection = self.connections.shared_etcd_connection(self.model.token(), trusted_pem);
-        connection.map_err(|error| error.to_string())
+        self.connections.shared_etcd_connection(self.model.token(), trusted_pem)
     }
 
-    async fn try_connect_until(&self, deadline: Instant) -> Result<MemberApi, String> {
+    async fn try_connect_until(&self, deadline: Instant) -> anyhow::Result<MemberApi> {
         let result = timeout_at(deadline, self.reuse_shared_connection_or_connect()).await;
-        result.unwrap_or_else(|_| Err("no response in time".to_owned()))
+        result.unwrap_or_else(|_| Err(anyhow!("no response in time")))
     }
 
     /// Returns the connection that another block has made if its member still responds, or else connects once. An
     /// attempt of another block that ends in the meantime counts for this block too.
-    async fn reuse_shared_connection_or_connect(&self) -> Result<MemberApi, String> {
+    async fn reuse_shared_connection_or_connect(&self) -> anyhow::Result<MemberApi> {
         let connection = self.shared_etcd_connection()?;
         let requested_at = Instant::now();
         // Without the lock, so that the blocks don't wait for each other's round trips.
@@ -205,34 +206,38 @@ impl TargetCluster<'_> {
             .as_ref()
             .filter(|(attempted_at, _)| *attempted_at >= requested_at)
         {
-            return outcome.clone();
+            return outcome.clone().map_err(anyhow::Error::msg);
         }
         let result = self.connect_to_any_voter().await;
-        *attempt = Some((Instant::now(), result.clone()));
+        *attempt = Some((Instant::now(), result.as_ref().cloned().map_err(ToString::to_string)));
         result
     }
 
-    async fn connect_to_any_voter(&self) -> Result<MemberApi, String> {
-        let mut reason = "the cluster has no server".to_owned();
+    async fn connect_to_any_voter(&self) -> anyhow::Result<MemberApi> {
         let etcd_client =
-            client_with_borrowed_certificate(self.connections, &self.model, &self.topology, CONNECT_TIMEOUT).await?;
-        let etcd_client = &etcd_client;
-        let queries = self.model.servers.keys().map(|name| async move {
-            let api = etcd_client
-                .member_api(name, QUERY_TIMEOUT)
-                .await
-                .map_err(|error| error.to_string())?;
-            // A learner refuses this.
-            let quorum = api.confirm_quorum(QUERY_TIMEOUT).await;
-            quorum.map(|()| api).map_err(|error| error.to_string())
-        });
-        let mut queries: FuturesUnordered<_> = queries.collect();
-        while let Some(outcome) = queries.next().await {
+            &client_with_borrowed_certificate(self.connections, &self.model, &self.topology, CONNECT_TIMEOUT).await?;
+        let mut attempts: FuturesUnordered<_> = self
+            .model
+            .servers
+            .keys()
+            .map(|name| async move {
+                let api = etcd_client.member_api(name, QUERY_TIMEOUT).await?;
+                // A learner refuses this.
+                api.confirm_quorum(QUERY_TIMEOUT).await?;
+                anyhow::Ok(api)
+            })
+            .collect();
+        let mut last_error = anyhow!("the cluster has no server");
+        while let Some(outcome) = attempts.next().await {
             match outcome {
                 Ok(api) => return Ok(api),
-                Err(error) => reason = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(reason)
+        Err(last_error)
     }
+}
+
+fn no_quorum(cause: impl ToString) -> AccessError {
+    AccessError::NoQuorum(cause.to_string())
 }

@@ -146,7 +146,7 @@ impl<'a> TargetCluster<'a> {
             client_with_borrowed_certificate(self.connections, &self.model, &self.topology, CONNECT_TIMEOUT).await;
         let servers: Vec<String> = self.model.servers.keys().cloned().collect();
         let responses = etcd_client
-            .map_err(AccessError::NoQuorum)?
+            .map_err(|error| AccessError::NoQuorum(error.to_string()))?
             .query_statuses(&servers, QUERY_TIMEOUT)
             .await;
         let is_3_4 = |version: &str| {

@@ -10,7 +10,7 @@ use super::{ABSENT_REVISION, AccessError, TargetCluster};
 use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalOwnerGuard};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
-use crate::core::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;

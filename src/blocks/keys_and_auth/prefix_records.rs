@@ -10,7 +10,7 @@ use super::{AccessError, REFRESH_TIMEOUT, manual_commands};
 use crate::config::schema::access::AUTH;
 use crate::core::access::prefix::{self, KeyRecord, PrefixRecord};
 use crate::core::access::{AccessRefusal, KeyRange, Owner};
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::api::MemberApi;
 use crate::etcd::api::keys::KeyListing;
 use crate::plugin::value::Value;

@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::server_scripts::list_clusters_on_server;
 use crate::config::declare::{attributes, object};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
@@ -48,10 +48,7 @@ impl ClusterList {
     /// Connects to the server that `value` describes, and returns the names of the clusters that have files on it.
     async fn query_cluster_names_on_server(&self, value: &Value) -> anyhow::Result<BTreeSet<String>> {
         let model: ServerModel = from_value(value)?;
-        let host = self
-            .connections
-            .connect(&model, QUERY_TIMEOUT, ConnectMode::FailFast)
-            .await?;
+        let host = self.connections.connect(&model, QUERY_TIMEOUT).await?;
         Ok(list_clusters_on_server(&host, QUERY_TIMEOUT).await?)
     }
 }

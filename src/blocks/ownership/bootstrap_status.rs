@@ -8,7 +8,7 @@ use crate::config::model::bootstrap_phase::{
 };
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::bootstrap_phase::RefreshedBootstrapState;
+use crate::core::membership::bootstrap::phase::RefreshedBootstrapState;
 use crate::core::reconcile::cluster::ReconcileClusterOutcome;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::servers::connections::Connections;

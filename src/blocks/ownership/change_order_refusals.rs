@@ -1,11 +1,11 @@
 //! Plans that change a cluster's servers and restart its members. The decisions are in
-//! [`crate::core::membership::join_and_restart_order`].
+//! [`crate::core::membership::member::join_and_restart_order`].
 
 use std::collections::BTreeSet;
 
 use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::join_and_restart_order::{
+use crate::core::membership::member::join_and_restart_order::{
     PriorAndPlannedClusterSize, too_few_servers_stay_for_safe_restart,
 };
 use crate::core::reconcile::cluster_session::ClusterSession;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::join_and_restart_order::retained_server_count_if_below_quorum;
+use crate::core::membership::member::join_and_restart_order::retained_server_count_if_below_quorum;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;

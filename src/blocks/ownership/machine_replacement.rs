@@ -1,4 +1,4 @@
-//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::machine_replacement`].
+//! Plans that replace the machines of a cluster. The decision is in [`crate::core::membership::servers::machine_replacement`].
 
 pub(crate) mod warnings;
 
@@ -8,8 +8,8 @@ use super::bootstrap_status::is_bootstrapped_in_state;
 use crate::config::model::server::{address_and_host_key_attributes, has_another_instance_id};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::membership::member_state::MemberState;
+use crate::core::membership::servers::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::members::member_states::DownMember;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

@@ -1,5 +1,7 @@
 //! The steps of a create or an update that are the same for an `etcd_member` and an `etcd_k3s_server`.
 
+use std::future::Future;
+
 use super::terraform_objects::ProvisionalOwnerGuard;
 use crate::config::model::cluster::unwritten_server_warning_dedup_key;
 use crate::config::model::private_state::PrivateState;
@@ -69,7 +71,7 @@ impl<'a> MemberApplyRequest<'a> {
 
     /// Returns the warning for a change that is postponed until its server is reachable, unless the cluster's update
     /// has already given one.
-    pub fn postponed_change_warning(&self, (token, server): (&str, &str), warning: Diagnostic) -> Diagnostics {
+    pub fn postponed_change_warning(&self, token: &str, server: &str, warning: Diagnostic) -> Diagnostics {
         let is_first = self
             .connections
             .cluster_session(token)

@@ -1,5 +1,5 @@
 //! The refusals of a state that is older than its cluster. The decision is in
-//! [`crate::core::membership::outdated_state`].
+//! [`crate::core::membership::terraform::outdated_state`].
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::reconcile::cluster_session::ClusterSession;

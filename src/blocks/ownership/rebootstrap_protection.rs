@@ -1,5 +1,5 @@
 //! Refuses a plan in which a new cluster would replace a bootstrapped one. The decisions are in
-//! [`crate::core::membership::accidental_rebootstrap`].
+//! [`crate::core::membership::bootstrap::accidental_rebootstrap`].
 
 use super::bootstrap_status::{
     bootstrapped_per_state_or_refresh, is_bootstrapped_in_state, refresh_found_all_data_lost,
@@ -12,7 +12,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::accidental_rebootstrap::PlannedCluster;
+use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

@@ -1,12 +1,12 @@
 //! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
-//! has created or planned. The decisions are in [`crate::core::membership::terraform_object_id`].
+//! has created or planned. The decisions are in [`crate::core::membership::terraform::object_id`].
 
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};

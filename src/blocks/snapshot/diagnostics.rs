@@ -4,7 +4,7 @@ use super::take::{TakeSnapshotError, TakenSnapshot};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::snapshot::SnapshotRefusal;
+use crate::core::membership::maintenance::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::store::PruneResult;
 use crate::store::destination::SnapshotDestination;

@@ -7,7 +7,7 @@ use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_priv
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::config::schema::snapshot::SNAPSHOT;
 pub use crate::config::schema::snapshot::SnapshotModel;
-use crate::core::membership::snapshot::Retention;
+use crate::core::membership::maintenance::snapshot::Retention;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;

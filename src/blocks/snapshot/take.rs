@@ -9,8 +9,10 @@ use tokio_util::sync::CancellationToken;
 use crate::ambient::clock;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::snapshot::{SnapshotRefusal, SnapshotSourceCandidate, choose_snapshot_source_member};
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::maintenance::snapshot::{
+    SnapshotRefusal, SnapshotSourceCandidate, choose_snapshot_source_member,
+};
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiError, MemberApi, Status};
 use crate::etcd::snapshot::encryption::encrypt;
@@ -129,7 +131,7 @@ impl SnapshotJob<'_> {
         let etcd_client =
             client_with_borrowed_certificate(self.connections, self.cluster, self.topology, QUERY_TIMEOUT)
                 .await
-                .map_err(TakeSnapshotError::NoMemberReachable)?;
+                .map_err(|error| TakeSnapshotError::NoMemberReachable(error.to_string()))?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let (member, api, status) = self

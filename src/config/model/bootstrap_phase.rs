@@ -1,7 +1,7 @@
 //! Converts between the cluster's attribute `founding` and [`BootstrapPhase`].
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
+use crate::core::membership::bootstrap::phase::BootstrapPhase;
 use crate::plugin::value::Value;
 
 /// The value of `founding` for [`BootstrapPhase::NeedsNewBootstrapPermits`].

@@ -19,10 +19,13 @@ pub enum CaKeyError {
     /// The CA's private key is needed but was not given. The fields are whom the CA is for, and the attribute that
     /// takes the key.
     #[error(
-        "a certificate can't be issued, because the private key of the CA for {0} is missing. Set the key in the provider (certificate_authorities) \
-         or in the member ({1})"
+        "a certificate can't be issued, because the private key of the CA for {purpose} is missing. Set the key in the provider (certificate_authorities) \
+         or in the member ({attribute})"
     )]
-    MissingKey(&'static str, &'static str),
+    MissingKey {
+        purpose: &'static str,
+        attribute: &'static str,
+    },
 }
 
 /// The private keys of the peer CA and the client CA. Each is `None` if it is not available.
@@ -37,10 +40,10 @@ impl CaKeys {
         let keys = self.client.as_ref();
         ca_with_matching_key(
             certificate,
-            keys.ok_or(CaKeyError::MissingKey(
-                "clients",
-                MEMBER.client_ca_private_key_wo().attribute_name(),
-            ))?,
+            keys.ok_or(CaKeyError::MissingKey {
+                purpose: "clients",
+                attribute: MEMBER.client_ca_private_key_wo().attribute_name(),
+            })?,
         )
     }
 
@@ -76,10 +79,10 @@ impl CaKeys {
         let keys = self.peer.as_ref();
         ca_with_matching_key(
             certificate,
-            keys.ok_or(CaKeyError::MissingKey(
-                "peers",
-                MEMBER.peer_ca_private_key_wo().attribute_name(),
-            ))?,
+            keys.ok_or(CaKeyError::MissingKey {
+                purpose: "peers",
+                attribute: MEMBER.peer_ca_private_key_wo().attribute_name(),
+            })?,
         )
     }
 }
@@ -98,7 +101,10 @@ fn ca_with_matching_key(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, C
         }
     }
     Err(last_error.map_or(
-        CaKeyError::MissingKey("this certificate", "*_ca_private_key_wo"),
+        CaKeyError::MissingKey {
+            purpose: "this certificate",
+            attribute: "*_ca_private_key_wo",
+        },
         CaKeyError::from,
     ))
 }

@@ -48,10 +48,9 @@ pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
 }
 
 impl ClusterModel {
-    /// The cluster's name as it appears in snapshot file names, and the time before which snapshots with that name
-    /// belong to an earlier cluster.
-    pub fn name_and_empty_bootstrap_time(&self) -> (&str, Option<time::OffsetDateTime>) {
-        (&self.name, self.founded_empty_at.as_deref().and_then(parse_rfc3339))
+    /// When the cluster was bootstrapped empty. Older snapshots with its name belong to an earlier cluster.
+    pub fn empty_bootstrap_time(&self) -> Option<time::OffsetDateTime> {
+        self.founded_empty_at.as_deref().and_then(parse_rfc3339)
     }
 
     /// How long the members' certificates are valid. `None` if they last as long as their CA.

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::core::membership::leaving::PlannedClusterOutcome;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 
 /// The version of the JSON format that is written. A reader ignores unknown fields, so a new version is needed only if
 /// a field changes its meaning.

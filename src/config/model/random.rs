@@ -3,7 +3,7 @@
 use data_encoding::HEXLOWER;
 
 use crate::ambient::random;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// 128 random bits in hexadecimal.

@@ -50,7 +50,7 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
         CERTIFICATE
             .cluster()
             .attribute()
-            .nested(cluster_argument_attributes(Attribute::sensitive)),
+            .nested(cluster_argument_attributes(|key| key.sensitive())),
         CERTIFICATE.common_name().attribute(),
         CERTIFICATE.lifetime().attribute().describe(lifetime_description),
         CERTIFICATE.client_ca_private_key().attribute(),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::SshConfigError;
 use super::openssh_paths::{self as paths, path_with_suffix};
-use crate::host::known_hosts::DEFAULT_PORT;
+use crate::host::login::known_hosts::DEFAULT_PORT;
 use crate::host::platform::with_home;
 use crate::host::server_text_sanitizing::to_single_line;
 

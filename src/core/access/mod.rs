@@ -60,7 +60,11 @@ pub enum AuthApiRequest {
     /// Deletes a role, which also revokes it from its users.
     DeleteRole(String),
     /// Grants the named role a permission on a key range.
-    GrantPermission(String, KeyRange, AccessLevel),
+    GrantPermission {
+        role: String,
+        range: KeyRange,
+        access: AccessLevel,
+    },
     RevokePermission(String, KeyRange),
     /// Adds a user without roles. The caller supplies the password, if the user has one.
     AddUser {
@@ -71,9 +75,15 @@ pub enum AuthApiRequest {
     /// Changes the named user's password. The caller supplies the new one.
     ChangePassword(String),
     /// Grants a role to a user. The fields are the user and the role.
-    GrantRole(String, String),
+    GrantRole {
+        user: String,
+        role: String,
+    },
     /// Revokes a role from a user. The fields are the user and the role.
-    RevokeRole(String, String),
+    RevokeRole {
+        user: String,
+        role: String,
+    },
     EnableAuth,
 }
 
@@ -111,8 +121,10 @@ pub fn calls_to_reconcile_role(
     if name == ROOT && !desired.is_empty() {
         return Err(AccessRefusal::PermissionsOnRootRole);
     }
-    let grant = |range: &KeyRange, access: &AccessLevel| {
-        AuthApiRequest::GrantPermission(name.to_owned(), range.clone(), *access)
+    let grant = |range: &KeyRange, access: &AccessLevel| AuthApiRequest::GrantPermission {
+        role: name.to_owned(),
+        range: range.clone(),
+        access: *access,
     };
     let Some(observed) = observed else {
         let add = AuthApiRequest::AddRole(name.to_owned());
@@ -201,7 +213,10 @@ pub fn calls_to_enable_auth(
         });
     }
     if root_user_roles.is_none_or(|roles| !roles.contains(ROOT)) {
-        calls.push(AuthApiRequest::GrantRole(ROOT.to_owned(), ROOT.to_owned()));
+        calls.push(AuthApiRequest::GrantRole {
+            user: ROOT.to_owned(),
+            role: ROOT.to_owned(),
+        });
     }
     calls.push(AuthApiRequest::EnableAuth);
     calls

@@ -60,7 +60,11 @@ fn users_and_roles_created_by_others_are_not_changed() {
     assert_eq!(
         calls(&theirs, Owner::ThisResource),
         Ok(vec![
-            AuthApiRequest::GrantPermission("app".into(), prefix_range("/app/"), AccessLevel::Read),
+            AuthApiRequest::GrantPermission {
+                role: "app".into(),
+                range: prefix_range("/app/"),
+                access: AccessLevel::Read
+            },
             AuthApiRequest::RevokePermission("app".into(), prefix_range("/")),
         ])
     );
@@ -169,7 +173,7 @@ impl FakeEtcd {
         match call.clone() {
             AuthApiRequest::AddRole(role) => assert!(self.roles.insert(role, Permissions::new()).is_none()),
             AuthApiRequest::DeleteRole(role) => assert!(self.roles.remove(&role).is_some()),
-            AuthApiRequest::GrantPermission(role, range, access) => {
+            AuthApiRequest::GrantPermission { role, range, access } => {
                 self.roles.get_mut(&role).unwrap().insert(range, access);
             }
             AuthApiRequest::RevokePermission(role, range) => {
@@ -181,8 +185,8 @@ impl FakeEtcd {
                 assert!(self.users.remove(&user).is_some());
             }
             AuthApiRequest::ChangePassword(user) => assert!(self.users.contains_key(&user)),
-            AuthApiRequest::GrantRole(user, role) => assert!(self.users.get_mut(&user).unwrap().insert(role)),
-            AuthApiRequest::RevokeRole(user, role) => {
+            AuthApiRequest::GrantRole { user, role } => assert!(self.users.get_mut(&user).unwrap().insert(role)),
+            AuthApiRequest::RevokeRole { user, role } => {
                 assert!(!(self.auth_enabled && user == ROOT && role == ROOT));
                 assert!(self.users.get_mut(&user).unwrap().remove(&role));
             }

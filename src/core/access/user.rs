@@ -180,8 +180,14 @@ impl DesiredUser {
             has_password: self.password != Password::Absent,
         });
         let observed = observed.cloned().unwrap_or_default();
-        let grant = |role: &String| AuthApiRequest::GrantRole(self.name.clone(), role.clone());
-        let revoke = |role: &String| AuthApiRequest::RevokeRole(self.name.clone(), role.clone());
+        let grant = |role: &String| AuthApiRequest::GrantRole {
+            user: self.name.clone(),
+            role: role.clone(),
+        };
+        let revoke = |role: &String| AuthApiRequest::RevokeRole {
+            user: self.name.clone(),
+            role: role.clone(),
+        };
         add.into_iter()
             .chain(self.roles.difference(&observed).map(grant))
             .chain(observed.difference(&self.roles).map(revoke))

@@ -4,6 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub mod accidental_rebootstrap;
+pub mod initial_etcd_ids;
+pub mod phase;
 mod refusal;
 
 pub use refusal::BootstrapRefusal;

@@ -7,7 +7,7 @@ mod write_stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cuts::{Cuts, Rescue};
+use super::peers::cuts::{Cuts, Rescue};
 use super::preflight::FSYNC_ERROR_MS;
 use super::{ObservedVoterCounts, quorum};
 use fault_tolerance::FaultTolerance;
@@ -90,37 +90,41 @@ pub enum HealthProblem {
     MembersDisagreeOnLeader,
     /// The named server could not be reached, for the given reason.
     #[strum(serialize = "unreachable")]
-    ServerUnreachable(String, String),
+    ServerUnreachable { server: String, reason: String },
     /// A member's service does not run. The fields are the server, the service's state, and the command that prints its
     /// log.
     #[strum(serialize = "stopped")]
-    ServiceNotRunning(String, String, String),
+    ServiceNotRunning { server: String, state: String, log: String },
     /// Another process uses a port of a stopped member. The fields are the server, the port and the process.
     #[strum(serialize = "port-taken")]
-    PortInUse(String, u16, String),
+    PortInUse { server: String, port: u16, process: String },
     /// The named server's disk is slow: a synchronous write takes this many ms.
     SlowDisk(String, f64),
     /// The longest round trip is too long for the election timeout. The fields are the pair, its round trip, and the
     /// timeout, both in ms.
     #[strum(serialize = "election-timeout-short")]
-    ElectionTimeoutTooShort(ObservedPeerConnection, f64, u32),
+    ElectionTimeoutTooShort {
+        pair: ObservedPeerConnection,
+        round_trip_ms: f64,
+        timeout_ms: u32,
+    },
     /// The pair that loses the most packets, with its loss in percent.
     #[strum(serialize = "packet-loss")]
     PacketLoss(ObservedPeerConnection, f64),
     /// The named server's member does not respond or takes part in no quorum, for the given reason.
-    Unhealthy(String, String),
+    Unhealthy { server: String, reason: String },
     /// The named server's member is not in the member list.
     #[strum(serialize = "not-listed")]
     NotInMemberList(String),
     /// The member list has a member that is on none of the configured servers.
     #[strum(serialize = "foreign-member")]
     MemberOutsideConfiguration(String),
-    /// A member has raised an alarm. The fields are its server and the alarm.
-    Alarm(String, String),
+    /// A member has raised an alarm.
+    Alarm { server: String, alarm: String },
     /// An alarm was raised by a member that is on none of the configured servers. The fields are the member and the
     /// alarm.
     #[strum(serialize = "alarm-elsewhere")]
-    AlarmOfMemberOutsideConfiguration(String, String),
+    AlarmOfMemberOutsideConfiguration { member: String, alarm: String },
     /// The named server's database has reached this percentage of its quota.
     #[strum(serialize = "nearly-full")]
     DatabaseNearlyFull(String, u64),
@@ -130,13 +134,17 @@ pub enum HealthProblem {
     /// A certificate expires soon, or has expired. The fields are the server, the kind of certificate, and the days
     /// left.
     #[strum(serialize = "certificate-expiry")]
-    CertificateExpiry(String, String, i64),
+    CertificateExpiry { server: String, kind: String, days: i64 },
     /// The named server's scheduled snapshots fail, for the given reason.
     #[strum(serialize = "snapshots-not-taken")]
-    ScheduledSnapshotsFail(String, String),
+    ScheduledSnapshotsFail { server: String, reason: String },
     /// The two servers whose clocks differ most, and the difference in ms.
     #[strum(serialize = "clocks-differ")]
-    ClockSkew(String, String, i64),
+    ClockSkew {
+        behind: String,
+        ahead: String,
+        skew_ms: i64,
+    },
     /// A server's hosts file has the wrong address for a peer.
     #[strum(serialize = "wrong-address")]
     WrongPeerAddressInHostsFile(ObservedPeerConnection),
@@ -215,7 +223,11 @@ pub fn evaluate_health(
     problems.extend(members.iter().flat_map(|(name, member)| member_problems(name, member)));
     problems.extend(outsider_problems(outsiders));
     if let Some(skew) = clock_skew.filter(|skew| skew.ms > MAX_CLOCK_SKEW_MS) {
-        problems.push(HealthProblem::ClockSkew(skew.behind, skew.ahead, skew.ms));
+        problems.push(HealthProblem::ClockSkew {
+            behind: skew.behind,
+            ahead: skew.ahead,
+            skew_ms: skew.ms,
+        });
     }
     problems.extend(pairs.iter().flat_map(|pair| connection_problems(pair, members)));
     problems.extend(election_timeout_problem(members, pairs));
@@ -255,7 +267,7 @@ fn outsider_problems(outsiders: &MembersOutsideConfiguration) -> impl Iterator<I
     let alarms = outsiders.alarms.iter().cloned();
     members
         .map(HealthProblem::MemberOutsideConfiguration)
-        .chain(alarms.map(|(member, alarm)| HealthProblem::AlarmOfMemberOutsideConfiguration(member, alarm)))
+        .chain(alarms.map(|(member, alarm)| HealthProblem::AlarmOfMemberOutsideConfiguration { member, alarm }))
 }
 
 fn connection_problems(
@@ -318,8 +330,13 @@ fn election_timeout_problem(
         .iter()
         .filter_map(|pair| Some((pair, shorter_round_trip(pair)?)))
         .max_by(|(_, a), (_, b)| a.total_cmp(b))?;
-    is_round_trip_too_long_for_election(longest_ms, election_timeout_ms)
-        .then(|| HealthProblem::ElectionTimeoutTooShort(pair.clone(), longest_ms, election_timeout_ms))
+    is_round_trip_too_long_for_election(longest_ms, election_timeout_ms).then(|| {
+        HealthProblem::ElectionTimeoutTooShort {
+            pair: pair.clone(),
+            round_trip_ms: longest_ms,
+            timeout_ms: election_timeout_ms,
+        }
+    })
 }
 
 /// The problem to report if the pair that loses the most packets reaches the threshold.
@@ -333,26 +350,39 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
     let name = || name.to_owned();
     let mut problems = Vec::new();
     if let Some(reason) = &member.unreachable_reason {
-        problems.push(HealthProblem::ServerUnreachable(name(), reason.clone()));
+        problems.push(HealthProblem::ServerUnreachable {
+            server: name(),
+            reason: reason.clone(),
+        });
     } else if let Some(state) = &member.service_state_if_not_running {
-        problems.push(HealthProblem::ServiceNotRunning(
-            name(),
-            state.clone(),
-            member.log_command.clone(),
-        ));
+        problems.push(HealthProblem::ServiceNotRunning {
+            server: name(),
+            state: state.clone(),
+            log: member.log_command.clone(),
+        });
     } else if let Some(reason) = &member.unhealthy_reason {
-        problems.push(HealthProblem::Unhealthy(name(), reason.clone()));
+        problems.push(HealthProblem::Unhealthy {
+            server: name(),
+            reason: reason.clone(),
+        });
     }
 
     for (port, process) in &member.ports_in_use {
-        problems.push(HealthProblem::PortInUse(name(), *port, process.clone()));
+        problems.push(HealthProblem::PortInUse {
+            server: name(),
+            port: *port,
+            process: process.clone(),
+        });
     }
     problems.extend(mean_fsync_ms_if_slow(member.fsyncs).map(|ms| HealthProblem::SlowDisk(name(), ms)));
     if member.role == Some(MemberRole::NotInMemberList) {
         problems.push(HealthProblem::NotInMemberList(name()));
     }
     for alarm in &member.alarms {
-        problems.push(HealthProblem::Alarm(name(), alarm.clone()));
+        problems.push(HealthProblem::Alarm {
+            server: name(),
+            alarm: alarm.clone(),
+        });
     }
     if let Some((size, quota)) = member.db_size_and_quota.filter(|(_, quota)| *quota > 0) {
         let percent = size.saturating_mul(100) / quota;
@@ -362,11 +392,18 @@ fn member_problems(name: &str, member: &ObservedMemberHealth) -> Vec<HealthProbl
     }
     for (kind, &days) in &member.days_to_certificate_expiry {
         if days < CERTIFICATE_EXPIRY_WARNING_DAYS {
-            problems.push(HealthProblem::CertificateExpiry(name(), kind.clone(), days));
+            problems.push(HealthProblem::CertificateExpiry {
+                server: name(),
+                kind: kind.clone(),
+                days,
+            });
         }
     }
     if let Some(error) = &member.scheduled_snapshot_error {
-        problems.push(HealthProblem::ScheduledSnapshotsFail(name(), error.clone()));
+        problems.push(HealthProblem::ScheduledSnapshotsFail {
+            server: name(),
+            reason: error.clone(),
+        });
     }
     problems
 }
@@ -388,7 +425,11 @@ pub enum HealthWarning {
     /// The round trip to a peer is too long for the election timeout. The fields are the peer, the round trip and the
     /// timeout, both in ms.
     #[strum(serialize = "peer-too-far")]
-    RoundTripToPeerTooLong(String, f64, u32),
+    RoundTripToPeerTooLong {
+        peer: String,
+        round_trip_ms: f64,
+        timeout_ms: u32,
+    },
 }
 
 /// Warnings about the disk (see [`mean_fsync_ms_if_slow`]), the clock and the round trips to peers. `clock` is the
@@ -411,11 +452,11 @@ pub fn health_warnings(
     if let Some((peer, &ms)) = round_trips.iter().max_by(|(_, a), (_, b)| a.total_cmp(b))
         && is_round_trip_too_long_for_election(ms, election_timeout_ms)
     {
-        warnings.push(HealthWarning::RoundTripToPeerTooLong(
-            peer.clone(),
-            ms,
-            election_timeout_ms,
-        ));
+        warnings.push(HealthWarning::RoundTripToPeerTooLong {
+            peer: peer.clone(),
+            round_trip_ms: ms,
+            timeout_ms: election_timeout_ms,
+        });
     }
     warnings
 }

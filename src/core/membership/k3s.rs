@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::data_loss_advice::K3S_DATA_LOST_ADVICE;
-use super::{quorum, unmounted_disk};
+use super::data::loss_advice::K3S_DATA_LOST_ADVICE;
+use super::data::unmounted_disk;
+use super::quorum;
 
 pub mod certificate_renewal;
 pub mod cluster_wide_options;

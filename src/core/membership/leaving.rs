@@ -86,7 +86,7 @@ pub enum LeavingRefusal {
         healthy_remaining_voters: usize,
     },
     /// No other voter reaches all that would remain.
-    BridgesCut(super::cuts::CutPair),
+    BridgesCut(super::peers::cuts::CutPair),
     /// No member responds, and other members may still be running.
     NoQuorum,
     /// The member is the last one of a cluster that is to stay, so a new member would find nothing to join.
@@ -103,7 +103,7 @@ pub enum LeavingRefusal {
     },
     /// The voters hold different data, and this member's may be right.
     #[strum(serialize = "data-differs")]
-    VotersDataDiffers(Box<super::data_consistency::DataDivergence>),
+    VotersDataDiffers(Box<super::data::consistency::DataDivergence>),
 }
 
 impl LeavingRefusal {

@@ -1,10 +1,13 @@
 //! Decisions on maintenance: the order of defragmentation, leader transfer, compaction, and disarming alarms.
 
+pub mod reboot;
+pub mod snapshot;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::cuts::CutPair;
 use super::leadership::{LeaderCandidate, LeaderPreference};
+use super::peers::cuts::CutPair;
 use super::{may_take_one_voter_offline, quorum};
 
 /// How many log entries a member may lag before it may be receiving a snapshot: as many entries as etcd keeps for slow

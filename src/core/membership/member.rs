@@ -5,9 +5,12 @@
 mod adoption;
 mod data_ownership;
 mod downgrade;
+pub mod join_and_restart_order;
+pub mod join_checks;
 mod observation;
 mod peer_url_change;
 mod refusal;
+pub mod restart_reason;
 mod run_memory;
 mod step;
 
@@ -23,8 +26,8 @@ pub use refusal::MemberRefusal;
 pub use run_memory::MemberRunMemory;
 pub use step::{Operation, StartMode, Step};
 
-use super::join_and_restart_order::PriorAndPlannedClusterSize;
 use super::{may_take_one_voter_offline, quorum};
+use join_and_restart_order::PriorAndPlannedClusterSize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredMember {

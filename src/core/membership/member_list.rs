@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::cuts::{CutPair, Cuts};
 use super::leaving::ListedMember;
 use super::member::{ClusterWithLeader, ListedPeerUrls, MemberListStatus, OtherLearnerState};
+use super::peers::cuts::{CutPair, Cuts};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberListEntry {

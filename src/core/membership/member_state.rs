@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::data_damage::DataDamage;
+use super::data::damage::DataDamage;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberState {

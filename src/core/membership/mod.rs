@@ -1,73 +1,33 @@
 //! Decides the next step from the observed and the desired state. No I/O and no clock: a property test can drive every
 //! decision through thousands of clusters.
 //!
-//! * [`data_consistency`]: whether the members hold the same data.
-//! * [`outdated_state`]: whether a Terraform state is older than its cluster.
-//! * [`join_and_restart_order`]: the order of joins and restarts in one apply.
-//! * [`data_damage`]: damage to one member's data.
-//! * [`bootstrap`]: whether a cluster may be bootstrapped, decided once for all its servers.
-//! * [`member`]: the next step of one member.
-//! * [`initial_etcd_ids`]: the IDs that etcd will compute, before it does.
-//! * [`terraform_object_id`]: which of several Terraform objects owns a member, user or service.
-//! * [`run_intent`]: what a run will do with a cluster.
-//! * [`join_checks`]: what stops a join, and is known before an old member leaves.
-//! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
-//! * [`leadership`]: which member should lead.
-//! * [`leaving`]: how a member leaves.
-//! * [`health`]: the health of a whole cluster.
-//! * [`peer_source_address`]: the source address of a peer's connections.
-//! * [`peer_connectivity`]: which directed pairs of members are connected.
-//! * [`recovery`]: whether a cluster that lost its quorum may recover from one member's data.
-//! * [`data_loss_acknowledgement`]: the sentence that allows a recovery.
-//! * [`accidental_rebootstrap`]: whether a plan creates a cluster in place of a bootstrapped one.
-//! * [`member_state`]: whether a member takes part in its cluster, and why not.
-//! * [`voters_without_leader`]: who votes in a cluster without a leader.
-//! * [`remedy`]: the advice that resolves refusals.
-//! * [`snapshot`]: which member a snapshot is taken from, and how many are kept.
-//! * [`maintenance`]: defragmentation, and how much history is kept.
 //! * [`preflight`]: the checks before the first change.
-//! * [`peer_address_change`]: whether running members may be sent to other addresses of their peers.
-//! * [`server_location`]: whether each server's addresses lead to the right machine.
-//! * [`server_removal`]: whether a server may be removed from `servers`.
+//! * [`bootstrap`]: whether a cluster may be bootstrapped, decided once for all its servers.
+//! * [`member`]: the next step of one member, and the order of joins and restarts.
+//! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
+//! * [`leaving`]: how a member leaves.
+//! * [`recovery`]: whether a cluster may recover from one member's data, or roll back to a snapshot.
+//! * [`maintenance`], [`leadership`]: defragmentation, reboots, snapshots, and which member should lead.
+//! * [`health`], [`member_list`], [`member_state`]: the health of a cluster and of each member.
+//! * [`data`], [`peers`], [`servers`], [`terraform`]: findings about each of those.
+//! * [`remedy`]: the advice that resolves refusals.
 
-pub mod accidental_rebootstrap;
 pub mod bootstrap;
-pub mod bootstrap_phase;
-pub mod cuts;
-pub mod data_consistency;
-pub mod data_damage;
-pub mod data_loss_acknowledgement;
-pub mod data_loss_advice;
+pub mod data;
 pub mod health;
-pub mod initial_etcd_ids;
-pub mod join_and_restart_order;
-pub mod join_checks;
 pub mod k3s;
 pub mod leadership;
 pub mod leaving;
-pub mod machine_replacement;
 pub mod maintenance;
 pub mod member;
 pub mod member_list;
 pub mod member_state;
-pub mod mount_inside_data_dir;
-pub mod outdated_state;
-pub mod peer_address_change;
-pub mod peer_connectivity;
-pub mod peer_source_address;
+pub mod peers;
 pub mod preflight;
-pub mod reboot;
 pub mod recovery;
 pub mod remedy;
-pub mod restart_reason;
-pub mod run_intent;
-pub mod server_location;
-pub mod server_removal;
-pub mod snapshot;
-pub mod snapshot_rollback;
-pub mod terraform_object_id;
-pub mod unmounted_disk;
-pub mod voters_without_leader;
+pub mod servers;
+pub mod terraform;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.
 pub fn quorum(voters: usize) -> usize {

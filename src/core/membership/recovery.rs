@@ -3,13 +3,17 @@
 //!
 #![doc = include_str!("recovery.md")]
 
+pub mod snapshot_rollback;
+pub mod voters_without_leader;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::data::inner_mount;
 use super::member_state::{MemberObservation, MemberState, StartFailure};
+use super::quorum;
 use super::remedy::Remedy;
-use super::voters_without_leader::{self, MembersOwnVoterReport};
-use super::{mount_inside_data_dir, quorum};
+use voters_without_leader::MembersOwnVoterReport;
 
 /// The amount by which a recovery or a rollback raises the new cluster's revision. The revision is marked as compacted,
 /// so that watches fail and clients list again, instead of missing writes.
@@ -155,7 +159,7 @@ impl fmt::Display for RecoveryRefusal {
                  data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
             ),
             RecoveryRefusal::BelongsToOtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}"),
-            RecoveryRefusal::MountPointInsideData(mount_point) => write!(f, "can't have its data renamed: {}", mount_inside_data_dir::mount_inside_data_advice(mount_point)),
+            RecoveryRefusal::MountPointInsideData(mount_point) => write!(f, "can't have its data renamed: {}", inner_mount::mount_inside_data_advice(mount_point)),
             RecoveryRefusal::OldMachineStillHasMember => f.write_str(
                 "has new addresses, but a machine at its old ones still has data of the cluster, and could keep it running. Shut that machine down, or \
                  put the old addresses back. Then apply again",

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::data_damage::DataDamage;
-use super::data_loss_acknowledgement::required_recovery_acknowledgement;
-use super::data_loss_advice::ETCD_DATA_LOST_ADVICE;
+use super::data::damage::DataDamage;
+use super::data::loss_acknowledgement::required_recovery_acknowledgement;
+use super::data::loss_advice::ETCD_DATA_LOST_ADVICE;
 use super::member_state::{MemberState, StartFailure};
 use super::quorum;
 
@@ -139,7 +139,7 @@ impl DataDamage {
     /// The message that explains how to repair this damage with `remedy`, and whether that is safe now: `healthy` of
     /// the `others` take part in the cluster. If they are too few, `quorum_advice` describes how the cluster gets a
     /// quorum.
-    pub fn repair_advice(&self, remedy: &Remedy, (others, healthy): (usize, usize), quorum_advice: &str) -> String {
+    pub fn repair_advice(&self, remedy: &Remedy, others: usize, healthy: usize, quorum_advice: &str) -> String {
         let quorum_size = quorum(others);
         if let Self::CopyRunsOnOtherServer { copy_server } = self {
             return format!(
@@ -280,7 +280,7 @@ mod tests {
         let resource_type = "etcd_member";
         let server = "b1".to_owned();
         let replace = Remedy::ReplaceMember { resource_type, server };
-        let reports = |others, healthy| DataDamage::CorruptFiles.repair_advice(&replace, (others, healthy), "");
+        let reports = |others, healthy| DataDamage::CorruptFiles.repair_advice(&replace, others, healthy, "");
         assert!(reports(2, 2).contains("-replace='etcd_member.<name>[\"b1\"]'"));
         assert!(reports(2, 2).contains("That is safe now: without this member, 2 of 2 members are healthy"));
         assert!(reports(2, 1).contains("Do not replace this member yet"));
@@ -294,7 +294,7 @@ mod tests {
         let advice = DataDamage::CopyRunsOnOtherServer {
             copy_server: "b1".into(),
         }
-        .repair_advice(&Remedy::ReplaceMember { resource_type, server }, (2, 2), "");
+        .repair_advice(&Remedy::ReplaceMember { resource_type, server }, 2, 2, "");
         assert!(
             advice.contains("Do not replace this member.") && !advice.contains("safe now"),
             "{advice}"

@@ -12,20 +12,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::backend_traits::EtcdAdmin;
+use super::backend_traits::{Cause, EtcdAdmin};
 use super::cleanup::{CleanupBackend, CleanupOutcome, ServerFailure};
 use super::cluster_session::ClusterSession;
 use crate::membership::bootstrap::{self, ClusterFilesOnServer};
-use crate::membership::k3s::{self, member_addresses::OldMemberRemovalError};
-use crate::membership::peer_address_change::NewPeerAddressTest;
+use crate::membership::k3s;
+use crate::membership::k3s::member_addresses::OldMemberRemovalError;
+use crate::membership::peers::address_change::NewPeerAddressTest;
 use crate::membership::preflight::{PreflightMeasurements, PreflightReport};
-use crate::membership::server_location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
-use crate::membership::server_removal::{self, ServerRemovalDecision};
+use crate::membership::servers::location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
+use crate::membership::servers::removal::{self, ServerRemovalDecision};
 
 /// Performs the steps of creating or updating a cluster, on all servers at once. Its [`EtcdAdmin`] queries the cluster
 /// as it was before the change, and may need a certificate from [`Backend::observe_and_start_test_listeners`].
 #[async_trait]
-pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
+pub trait Backend: CleanupBackend + EtcdAdmin<Error = Cause> {
     /// The raw results of observing all servers.
     type RawServerObservations: Send + Sync;
     /// A snapshot to bootstrap the cluster from.
@@ -33,7 +34,7 @@ pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
 
     /// Reads the snapshot to bootstrap the cluster from. Returns `None` if the cluster is to start empty. An error says
     /// why the snapshot can't be used.
-    async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, String>;
+    async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, Cause>;
     /// Observes all servers, including the `removed_servers`. Also starts the preflight's test
     /// listeners on the servers of [`ClusterChange::new_or_moved_servers`] and
     /// [`ClusterChange::servers_with_new_peer_port`].
@@ -65,8 +66,8 @@ pub trait Backend: CleanupBackend + EtcdAdmin<Error = String> {
     ) -> PreflightMeasurements;
     /// Removes the previous member of a server in [`ClusterChange::k3s_servers_with_new_member_address`] from the
     /// member list. The default fails, and is for backends that never have such servers.
-    async fn remove_replaced_machines_member(&self, _survey: &Self::MemberSurvey, id: u64) -> Result<(), String> {
-        Err(format!("the member {id:x} has a name, and needs no other address"))
+    async fn remove_replaced_machines_member(&self, _survey: &Self::MemberSurvey, id: u64) -> Result<(), Cause> {
+        Err(format!("the member {id:x} has a name, and needs no other address").into())
     }
     /// Runs the backend's own checks, immediately before the first write. Returns whether they pass. The backend keeps
     /// the reasons for a failure.
@@ -248,7 +249,7 @@ pub enum ReconcileClusterError {
     #[strum(serialize = "founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
     #[strum(serialize = "vacating")]
-    ServerRemovalRefused(BTreeMap<String, server_removal::ServerRemovalRefusal>),
+    ServerRemovalRefused(BTreeMap<String, removal::ServerRemovalRefusal>),
     /// The previous members of [`ClusterChange::k3s_servers_with_new_member_address`] could not be removed from the
     /// member list.
     #[strum(serialize = "previous-member-listed")]
@@ -388,7 +389,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 .backend
                 .read_snapshot()
                 .await
-                .map_err(ReconcileClusterError::SnapshotUnusable)?;
+                .map_err(|error| ReconcileClusterError::SnapshotUnusable(error.to_string()))?;
         }
 
         let removed_servers = self.change.removed_servers();

@@ -21,7 +21,7 @@ use super::backend_traits::survey_members_under_cluster_lock;
 use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
 use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
 use super::cluster_session::{ClusterSession, PendingJoinGuard, PendingRestartGuard};
-use crate::membership::data_damage::DataDamage;
+use crate::membership::data::damage::DataDamage;
 use crate::membership::member::{
     DataDirState, DesiredMember, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster, StartMode, Step,
 };

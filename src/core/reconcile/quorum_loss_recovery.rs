@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
+use super::backend_traits::Cause;
 use super::cleanup::ServerFailure;
 use crate::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
@@ -34,8 +35,6 @@ pub trait Backend: Sync {
     ) -> Result<(), StepError>;
     async fn wait_until_survivor_leads(&self, request: &RecoveryRequest) -> Result<(), StepError>;
 }
-
-type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a step of a recovery or a rollback failed on the first server of the new cluster.
 #[derive(Debug, thiserror::Error)]

@@ -1,5 +1,5 @@
 //! Rollback: abandons a cluster, and starts a new one from a snapshot. Every step is safe to repeat.
-//! [`crate::membership::snapshot_rollback`] has the protocol.
+//! [`crate::membership::recovery::snapshot_rollback`] has the protocol.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::cleanup::ServerFailure;
 use super::quorum_loss_recovery::{RecoveryError, StepError};
-use crate::membership::snapshot_rollback::{
+use crate::membership::recovery::snapshot_rollback::{
     self, ObservedServers, RestoringMemberStatus, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
 };
 

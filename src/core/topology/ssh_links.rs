@@ -89,15 +89,15 @@ impl SshLinkTraffic<'_> {
     #[must_use]
     pub(crate) fn forwards_to_server(self, server: &Server) -> Vec<(SocketAddr, SocketAddr)> {
         let port = server.peer_port;
-        let Self::K3sWithMemberAddresses(members) = self else {
+        let Self::K3sWithMemberAddresses(member_addresses) = self else {
             return vec![(
                 ssh_link_loopback_endpoint(port),
                 SocketAddr::new(server.private_address.to_canonical(), port),
             )];
         };
-        // Servers that can be reached all have one port. So each gets a loopback address that is as stable as its
-        // member's.
-        let local_ip = match members
+        // Servers that can be reached all have the same port, so each needs its own loopback address. It is derived
+        // from the member address, which never changes. The high bit keeps it away from 127.0.0.1.
+        let local_ip = match member_addresses
             .get(&server.name)
             .filter(|_| !server.outbound_only)
             .map(Ipv4Addr::octets)

@@ -31,9 +31,9 @@ impl ProcessInvocation {
     /// # Errors
     ///
     /// If the configuration file is not YAML.
-    pub fn effective_options(&self) -> Result<Options, String> {
+    pub fn effective_options(&self) -> Result<Options, yaml::YamlError> {
         let mut options = match &self.config_file_text {
-            Some(file) => options_from_config_file(file).map_err(|error| error.to_string())?,
+            Some(file) => options_from_config_file(file)?,
             None => {
                 let mut options = options_from_environment(&self.etcd_environment_variables);
                 options.extend(options_from_arguments(self.arguments.get(1..).unwrap_or_default()));
@@ -64,7 +64,7 @@ impl ProcessInvocation {
     /// # Errors
     ///
     /// If the configuration file is not YAML.
-    pub fn obeyed_and_ignored_options(&self, version: &Version) -> Result<(Options, Vec<String>), String> {
+    pub fn obeyed_and_ignored_options(&self, version: &Version) -> Result<(Options, Vec<String>), yaml::YamlError> {
         let flags = match self.config_file_text {
             Some(_) => Options::new(),
             None => options_from_arguments(self.arguments.get(1..).unwrap_or_default()),
@@ -210,7 +210,7 @@ mod tests {
             ("pre-vote", "true"),
         ];
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        assert_eq!(process.effective_options(), Ok(expected.into()));
+        assert_eq!(process.effective_options().unwrap(), expected.into());
         process.config_file_text = Some(
             "name: c\ngrpc-keepalive-interval: 5000000000\npeer-transport-security:\n  cert-file: /p.crt\n  allowed-cn: x\n\
              client-transport-security:\n  client-cert-auth: true\nlog-outputs: [stderr, /var/log/etcd]\n"
@@ -225,7 +225,7 @@ mod tests {
             ("peer-cert-file", "/p.crt"),
         ];
         let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        assert_eq!(process.effective_options(), Ok(expected.into()));
+        assert_eq!(process.effective_options().unwrap(), expected.into());
         process.config_file_text = Some("a: [".to_owned());
         assert!(process.effective_options().is_err());
     }
@@ -282,7 +282,7 @@ mod tests {
                 config_file_text: Some(file),
                 ..ProcessInvocation::default()
             };
-            insta::assert_json_snapshot!(name, process.effective_options());
+            insta::assert_json_snapshot!(name, process.effective_options().map_err(|error| error.to_string()));
         }
     }
 }

@@ -142,7 +142,7 @@ impl MemberApi {
                 let request = client.role_delete(role.as_str());
                 self.call_with_timeout("role delete", timeout, request).await.map(drop)
             }
-            AuthApiRequest::GrantPermission(role, range, access) => {
+            AuthApiRequest::GrantPermission { role, range, access } => {
                 let kind = match access {
                     AccessLevel::Read => PermissionType::Read,
                     AccessLevel::Write => PermissionType::Write,
@@ -184,13 +184,13 @@ impl MemberApi {
                 let request = client.user_change_password(user.as_str(), password);
                 self.call_with_timeout("user passwd", timeout, request).await.map(drop)
             }
-            AuthApiRequest::GrantRole(user, role) => {
+            AuthApiRequest::GrantRole { user, role } => {
                 let request = client.user_grant_role(user.as_str(), role.as_str());
                 self.call_with_timeout("user grant-role", timeout, request)
                     .await
                     .map(drop)
             }
-            AuthApiRequest::RevokeRole(user, role) => {
+            AuthApiRequest::RevokeRole { user, role } => {
                 let request = client.user_revoke_role(user.as_str(), role.as_str());
                 self.call_with_timeout("user revoke-role", timeout, request)
                     .await

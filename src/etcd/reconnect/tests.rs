@@ -6,7 +6,7 @@ use crate::etcd::service_unit::assert_exposure_at_most;
 
 fn sample_service() -> DesiredReconnectService {
     let watched =
-        WatchedConnections::from_user_to_peer_ports(&[2380, 2390].into(), [2380, 2379], "etcd-main".to_owned(), 7000);
+        WatchedConnections::from_user_to_peer_ports(&[2380, 2390].into(), 2380, 2379, "etcd-main".to_owned(), 7000);
     DesiredReconnectService {
         unit_instance_name: "main".to_owned(),
         watched_connections: Some(watched),

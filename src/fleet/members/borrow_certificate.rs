@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
 use crate::host::Script;
 
@@ -21,7 +22,7 @@ pub async fn client_with_borrowed_certificate<'a>(
     cluster: &'a ClusterModel,
     topology: &'a Topology,
     time_limit: Duration,
-) -> Result<EtcdClient<'a>, String> {
+) -> anyhow::Result<EtcdClient<'a>> {
     if let Some(etcd_client) = EtcdClient::with_borrowed_certificate(connections, cluster, topology, None) {
         return Ok(etcd_client);
     }
@@ -30,7 +31,7 @@ pub async fn client_with_borrowed_certificate<'a>(
         .keys()
         .map(|name| async move {
             let timed_out = || {
-                Err(format!(
+                Err(anyhow!(
                     "server {name} did not answer within {}",
                     humantime::format_duration(time_limit)
                 ))
@@ -40,18 +41,18 @@ pub async fn client_with_borrowed_certificate<'a>(
                 .await
                 .unwrap_or_else(|_| timed_out())?;
             let etcd_client = EtcdClient::with_borrowed_certificate(connections, cluster, topology, Some(borrowed));
-            etcd_client.ok_or_else(|| format!("the certificate on server {name} was not signed by the cluster's CA"))
+            etcd_client.ok_or_else(|| anyhow!("the certificate on server {name} was not signed by the cluster's CA"))
         })
         .collect();
     let mut reasons = Vec::new();
     while let Some(outcome) = attempts.next().await {
         match outcome {
             Ok(etcd_client) => return Ok(etcd_client),
-            Err(reason) => reasons.push(reason),
+            Err(error) => reasons.push(error.to_string()),
         }
     }
     reasons.sort();
-    Err(reasons.join("; "))
+    Err(anyhow!(reasons.join("; ")))
 }
 
 /// Reads a client certificate and its key from the server with this name.
@@ -64,17 +65,14 @@ pub async fn borrow_from_server(
     cluster: &ClusterModel,
     name: &str,
     time_limit: Duration,
-) -> Result<BorrowedClientCertificate, String> {
-    let server = cluster.server(name).map_err(|error| error.to_string())?;
-    let host = connections
-        .connect(server, time_limit, ConnectMode::FailFast)
-        .await
-        .map_err(|error| error.to_string())?;
+) -> anyhow::Result<BorrowedClientCertificate> {
+    let server = cluster.server(name)?;
+    let host = connections.connect(server, time_limit).await?;
     let script = Script::new("reading a certificate to talk to the members with")
         .set("pki", format!("/etc/etcd/{}/pki", cluster.name))
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .line("lend \"$pki\"");
-    let output = host.run_checked(&script).await.map_err(|error| error.to_string())?;
+    let output = host.run_checked(&script).await?;
     BorrowedClientCertificate::from_output(&output)
-        .ok_or_else(|| format!("server {name} has no client certificate for the cluster"))
+        .ok_or_else(|| anyhow!("server {name} has no client certificate for the cluster"))
 }

@@ -6,8 +6,8 @@ use tokio::time::timeout;
 use super::closed_peer_ports::find_closed_ports;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
-use crate::core::membership::cuts::Cuts;
-use crate::core::membership::peer_connectivity::connected_peers_by_name;
+use crate::core::membership::peers::connectivity::peer_names;
+use crate::core::membership::peers::cuts::Cuts;
 use crate::etcd::leader_timer::HEAR_FUNCTION;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::host::{Script, hosts_file};
@@ -27,7 +27,7 @@ pub async fn observe(etcd_client: &EtcdClient<'_>, survey: &mut Survey) {
         return;
     }
     let metrics = etcd_client.metrics_by_server(servers, QUERY_TIMEOUT).await;
-    let active = connected_peers_by_name(&active_peers_by_member(&metrics), &survey.servers_by_member_id);
+    let active = peer_names(&active_peers_by_member(&metrics), &survey.servers_by_member_id);
     let is_lost = |from: &str, to: &str| active.get(from).is_some_and(|peers| !peers.contains(to));
     let closed = find_closed_ports(etcd_client, |from, to| silent.separates(from, to) && !is_lost(from, to)).await;
     let closed = closed

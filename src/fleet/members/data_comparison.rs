@@ -1,4 +1,4 @@
-//! Reads the revisions and hashes by which [`crate::core::membership::data_consistency`] compares the voters' data.
+//! Reads the revisions and hashes by which [`crate::core::membership::data::consistency`] compares the voters' data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
 use super::voter_majority::is_voter_with_leader;
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_consistency::{
+use crate::core::membership::data::consistency::{
     AppliedIndexAndRevision, ClusterUnderDataComparison, DataDivergence, KeyValueHash, TRUSTED_MEMBER_VARIABLE,
     VoterDataSample, find_divergence,
 };

@@ -14,18 +14,17 @@ use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::ambient::clock;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{K3sAddressTranslation, PeerAddressError, Topology};
 use crate::etcd::api::{
     ApiError, ApiTarget, ClientTlsCredentials, HttpPageClient, Member, MemberApi, RunningClientPortLookup, Status,
 };
-use crate::etcd::certificates::{Ca, parse};
+use crate::etcd::certificates::Ca;
 use crate::etcd::metrics::Metrics;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
-use crate::host::{Host, ScriptOutput};
+use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::host::Host;
 
 /// How long a member may take from listening to serving before it is dialed again.
 const STARTING_MEMBER_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -328,10 +327,7 @@ impl<'a> EtcdClient<'a> {
     ///
     /// If the server is not reached in time.
     pub async fn connect_to_server(&self, name: &str, time_limit: Duration) -> Result<Host, EtcdClientError> {
-        Ok(self
-            .connections
-            .connect(self.cluster.server(name)?, time_limit, ConnectMode::FailFast)
-            .await?)
+        Ok(self.connections.connect(self.cluster.server(name)?, time_limit).await?)
     }
 
     pub(super) async fn host_and_api_target(
@@ -458,36 +454,4 @@ fn match_members_by_peer_url(urls: &BTreeMap<String, String>, members: &[Member]
 fn dns_name_of_url(url: &str) -> Option<&str> {
     let host = url.split_once("://")?.1.rsplit_once(':')?.0;
     (host.parse::<IpAddr>().is_err() && !host.starts_with('[')).then_some(host)
-}
-
-#[cfg(test)]
-mod tests {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::STANDARD;
-    use time::Duration;
-
-    use super::*;
-    use crate::core::topology::ClusterName;
-    use crate::etcd::certificates::{Ca, CaPurpose, ETCD_ROOT_USER, LeafRequest};
-
-    #[test]
-    fn the_members_certificate_is_borrowed_when_roots_has_expired() {
-        let cluster = ClusterName::parse("main").unwrap();
-        let lent_after = |days: i64| {
-            let began = clock::now() - Duration::days(days);
-            let ca = Ca::generate(&cluster, CaPurpose::Clients, began).unwrap();
-            let root = LeafRequest::for_client(ETCD_ROOT_USER).with_lifetime(Duration::days(120));
-            let responses = [("operator", root), ("server", LeafRequest::for_client("a1"))].map(|(owner, request)| {
-                let pem = ca.issue(&request, began).unwrap().cert_pem;
-                let pem = STANDARD.encode(pem);
-                format!("mark-lent-{owner}-certificate:={pem}\nmark-lent-{owner}-key:=a2V5\n")
-            });
-            let output = ScriptOutput::new(&responses.concat(), String::new(), 0, "mark-");
-            parse(&BorrowedClientCertificate::from_output(&output).unwrap().certificate)
-                .unwrap()
-                .common_name
-        };
-        assert_eq!(lent_after(119), ETCD_ROOT_USER);
-        assert_eq!(lent_after(121), "a1");
-    }
 }

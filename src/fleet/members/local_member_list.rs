@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::etcd_client::EtcdClient;
 use super::survey::QUERY_TIMEOUT;
-use crate::core::membership::voters_without_leader::MembersOwnVoterReport;
+use crate::core::membership::recovery::voters_without_leader::MembersOwnVoterReport;
 use crate::etcd::api::{Member, MemberApi, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Script, ShellFragment, server_text_sanitizing};

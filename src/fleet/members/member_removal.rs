@@ -22,11 +22,11 @@ use super::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals::SharedRefusal;
-use crate::core::membership::data_consistency::DataDivergence;
+use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::quorum;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{
     ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember,
 };
@@ -37,7 +37,7 @@ use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::fleet::servers::unreachable;
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -281,11 +281,7 @@ impl ClusterServerScripts for RemovalBackend<'_> {
             .iter()
             .filter(|(name, _)| servers.contains(*name));
         let queries = queries.map(|(name, server)| async move {
-            let host = leaving_member
-                .connections
-                .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
-                .await
-                .ok()?;
+            let host = leaving_member.connections.connect(server, QUERY_TIMEOUT).await.ok()?;
             let presence = self.distribution_steps.observe_other_server(&host).await.ok()?;
             (!presence.has_terraform_owned_member).then(|| (name.clone(), presence.has_stopped_member))
         });
@@ -307,7 +303,7 @@ impl Backend for RemovalBackend<'_> {
         };
         let connections = self.member.connections;
         let time_limit = self.deadline_and_cancellation.time_remaining().min(CONNECT_TIMEOUT);
-        match connections.connect(server, time_limit, ConnectMode::FailFast).await {
+        match connections.connect(server, time_limit).await {
             Err(error) if connections.is_stop_requested() || !matches!(error, ConnectionError::SshConnectFailed(_)) => {
                 Err(RemovalStepError::SshConnectionFailed(error))
             }

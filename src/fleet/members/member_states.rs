@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member_state::{MemberState, StartFailure};
+use crate::core::membership::recovery::voters_without_leader::{self, MembersOwnVoterReport};
 use crate::core::membership::remedy::Remedy;
-use crate::core::membership::voters_without_leader::{self, MembersOwnVoterReport};
 use crate::core::membership::{ObservedVoterCounts, quorum};
 use crate::host::manual_commands;
 
@@ -290,7 +290,8 @@ impl MemberStates {
             _ => remedy,
         };
         let quorum_advice = self.advice_to_regain_quorum(distribution, cluster, Some((server, damage)));
-        damage.repair_advice(&remedy, self.total_and_healthy_voters_without(server), &quorum_advice)
+        let (other_voters, healthy_voters) = self.total_and_healthy_voters_without(server);
+        damage.repair_advice(&remedy, other_voters, healthy_voters, &quorum_advice)
     }
 }
 

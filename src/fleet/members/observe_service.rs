@@ -5,15 +5,16 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member_state::{
     MemberObservation, MemberState, ServersWithOtherClusterToken, StartFailure,
 };
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
-use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, missing_mount};
+use crate::host::file_system::missing_mount;
+use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties};
 
 const EXIT_CAUSE_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("cause.sh"), &[]);
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
@@ -134,10 +135,7 @@ pub(crate) async fn exclude_servers_of_other_clusters(
         .iter()
         .filter(|(name, _)| !member_states.contains_key(*name));
     let observations = unobserved.map(|(name, server)| async move {
-        let host = connections
-            .connect(server, CONNECT_TIMEOUT, ConnectMode::FailFast)
-            .await
-            .ok()?;
+        let host = connections.connect(server, CONNECT_TIMEOUT).await.ok()?;
         let observed = observe_member_service(&host, model, unit).await.ok()?;
         Some((name.clone(), observed.member_observation.member_state(&[model.token()])))
     });

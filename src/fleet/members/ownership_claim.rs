@@ -9,10 +9,10 @@ use crate::config::model::private_state::PrivateState;
 use crate::config::model::random::random_object_id;
 use crate::config::model::server::ServerModel;
 use crate::config::warnings::SharedWarning;
-use crate::core::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::host::{FileToWrite, Host, RunError, Script};
 use crate::plugin::diagnostics::Diagnostic;
@@ -205,8 +205,10 @@ pub struct OwnershipClaimOnServer<'a> {
     pub server: &'a ServerModel,
     /// The directory on the server with the resource's configuration and its claim file.
     pub config_dir: &'a str,
-    /// The name of the file in `config_dir` that identifies the cluster, and the content that it must have.
-    pub cluster_id_file_name_and_contents: (&'a str, &'a str),
+    /// The name of the file in `config_dir` that identifies the cluster.
+    pub cluster_id_file: &'a str,
+    /// The contents that this file must have.
+    pub cluster_id: &'a str,
 }
 
 /// Which Terraform object owns a member on a server, from the view of an object that is being deleted.
@@ -263,12 +265,9 @@ impl OwnershipClaimOnServer<'_> {
             Some(false) => MemberOwner::ThisTerraformObject,
             None => match self.read_cluster_id_and_owner(connections).await {
                 // A power cut can leave the start of the file.
-                Some((cluster_id, _)) if !self.cluster_id_file_name_and_contents.1.starts_with(&cluster_id) => {
-                    MemberOwner::OtherCluster
-                }
+                Some((cluster_id, _)) if !self.cluster_id.starts_with(&cluster_id) => MemberOwner::OtherCluster,
                 Some((cluster_id, object))
-                    if cluster_id == self.cluster_id_file_name_and_contents.1
-                        && is_superseded_by_newer_object(own_id, object.as_ref()) =>
+                    if cluster_id == self.cluster_id && is_superseded_by_newer_object(own_id, object.as_ref()) =>
                 {
                     MemberOwner::OtherTerraformObject
                 }
@@ -281,7 +280,7 @@ impl OwnershipClaimOnServer<'_> {
     /// unreachable or belongs to another cluster.
     pub async fn read_recorded_owner(&self, connections: &Connections) -> Option<TerraformObjectId> {
         let (cluster_id, object) = self.read_cluster_id_and_owner(connections).await?;
-        object.filter(|_| cluster_id == self.cluster_id_file_name_and_contents.1)
+        object.filter(|_| cluster_id == self.cluster_id)
     }
 
     /// Reads the cluster marker and the owner's object ID from the server. `None` if it is unreachable or has no
@@ -290,13 +289,10 @@ impl OwnershipClaimOnServer<'_> {
         &self,
         connections: &Connections,
     ) -> Option<(String, Option<TerraformObjectId>)> {
-        let host = connections
-            .connect(self.server, CONNECT_TIMEOUT, ConnectMode::FailFast)
-            .await
-            .ok()?;
+        let host = connections.connect(self.server, CONNECT_TIMEOUT).await.ok()?;
         let script = Script::new("reading which Terraform resource owns the server")
             .set("folder", self.config_dir)
-            .set("mark", self.cluster_id_file_name_and_contents.0)
+            .set("mark", self.cluster_id_file)
             .line("tell_first_line of \"$folder/$mark\"")
             .line("tell_first_line object \"$folder/object\"");
         let output = host.run_checked(&script).await.ok()?;

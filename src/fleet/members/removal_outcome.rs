@@ -12,9 +12,9 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::member::MEMBER;
 use crate::config::warnings::SharedWarning;
+use crate::core::membership::data::unmounted_disk;
 use crate::core::membership::leaving::LeaveDecision;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
-use crate::core::membership::unmounted_disk;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::member_removal::RemoveMemberError;
 use crate::etcd::api::ApiError;
@@ -206,7 +206,7 @@ pub fn error_message(error: &RemoveMemberError<RemovalStepError>) -> String {
         RemoveMemberError::StepFailed(RemovalStepError::MountPointInsideData(mount_point)) => {
             format!(
                 "This step changed nothing: {}.",
-                crate::core::membership::mount_inside_data_dir::mount_inside_data_advice(mount_point)
+                crate::core::membership::data::inner_mount::mount_inside_data_advice(mount_point)
             )
         }
         RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(mount_point)) => {

@@ -16,12 +16,12 @@ use tokio::time::timeout;
 use super::etcd_client::EtcdClient;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::peer_connectivity;
+use crate::core::membership::peers::connectivity;
 use crate::core::topology::{Endpoint, Topology};
 use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::etcd::reconnect::SILENT_CONNECTION_AWK_CODE;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::DNS_LOOKUP_FUNCTIONS;
 use crate::host::{Host, RunError, Script, ShellFragment};
@@ -65,7 +65,6 @@ impl StaleConnectionCloser<'_> {
             self.connections,
             self.servers,
             SERVER_RESPONSE_TIMEOUT,
-            ConnectMode::FailFast,
             |server, host| async move {
                 let lost = lost.get(server).map(Vec::as_slice).unwrap_or_default();
                 self.close_on_server(&host, None, lost).await
@@ -131,22 +130,22 @@ pub async fn close_in_cluster(
 /// The peers that the members report as lost. Members that don't respond are left out.
 async fn query_disconnected_peers(etcd_client: &EtcdClient<'_>, topology: &Topology) -> LostPeersByServer {
     let servers: Vec<String> = topology.servers().keys().map(ToString::to_string).collect();
-    let lists = servers.iter().map(|name| async move {
+    let list_queries = servers.iter().map(|name| async move {
         let api = etcd_client.member_api(name, METRICS_TIMEOUT).await.ok()?;
         api.members(METRICS_TIMEOUT).await.ok()
     });
-    let (metrics, lists) = tokio::join!(
+    let (metrics, member_lists) = tokio::join!(
         etcd_client.metrics_by_server(&servers, METRICS_TIMEOUT),
-        join_all(lists)
+        join_all(list_queries)
     );
-    let Some(members) = lists.into_iter().flatten().next() else {
+    let Some(members) = member_lists.into_iter().flatten().next() else {
         return LostPeersByServer::new();
     };
-    let lost = peer_connectivity::connected_peers_by_name(
+    let lost_by_server = connectivity::peer_names(
         &disconnected_peers_by_member(&metrics),
         &etcd_client.servers_by_member_id(&members),
     );
-    let addresses = lost.into_iter().map(|(from, lost)| {
+    let addresses = lost_by_server.into_iter().map(|(from, lost)| {
         let endpoints = lost
             .iter()
             .filter_map(|to| topology.peer_endpoint_dialed_from(&from, to).ok())

@@ -11,7 +11,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::etcd_client::EtcdClient;
 use super::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
+use crate::core::membership::data::damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
 use crate::core::membership::member_list::{MemberList, MemberListEntry};
 use crate::core::topology::Topology;
 use crate::etcd::api::{Member, MemberApi, Status};
@@ -68,9 +68,10 @@ impl Survey {
 
     /// Detects damage to the data of the member that the survey is for, from the member ID in that data, `data_id`.
     /// `runs` is whether its process runs. `None` if none is found.
-    pub fn detect_own_data_damage(&self, (server, runs): (&str, bool), data_id: Option<u64>) -> Option<DataDamage> {
+    pub fn detect_own_data_damage(&self, server: &str, runs: bool, data_id: Option<u64>) -> Option<DataDamage> {
         detect_copied_data_by_member_list(
-            (server, runs),
+            server,
+            runs,
             data_id,
             self.member_list.own_id,
             &self.servers_by_member_id,

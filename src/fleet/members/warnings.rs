@@ -3,9 +3,9 @@
 
 use super::closed_peer_ports::{self, ClosedPeerPort};
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::cuts::Rescue;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::peers::cuts::Rescue;
 use crate::etcd::api::Member;
 use crate::etcd::reconnect::ReconnectServiceFailure;
 use crate::host::manual_commands;

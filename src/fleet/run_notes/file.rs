@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ambient::clock;
-use crate::core::membership::accidental_rebootstrap::PlannedCluster;
+use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 use crate::host::platform;
 
 /// How long a run's notes are kept, and so the longest that a plan may take. Older files are deleted.

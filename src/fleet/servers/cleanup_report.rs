@@ -2,7 +2,8 @@
 
 use super::mounts;
 use crate::core::reconcile::cleanup::CleanupReport;
-use crate::host::{ScriptOutput, missing_mount, server_text_sanitizing};
+use crate::host::file_system::missing_mount;
+use crate::host::{ScriptOutput, server_text_sanitizing};
 
 pub fn parse_cleanup_report(output: &ScriptOutput) -> CleanupReport {
     CleanupReport {

@@ -15,7 +15,7 @@ use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
 use super::connection_record::ServerConnectionRecord;
 use crate::config::model::server::ServerModel;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
-use crate::core::membership::accidental_rebootstrap::ClustersInPlan;
+use crate::core::membership::bootstrap::accidental_rebootstrap::ClustersInPlan;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::reconcile::call_limits::{DeadlineAndCancellation, Interrupted};
 use crate::core::reconcile::cluster_session::ClusterSession;
@@ -259,7 +259,16 @@ impl Connections {
     /// # Errors
     ///
     /// If the server can't be reached in time.
-    pub async fn connect(
+    pub async fn connect(&self, server: &ServerModel, time_limit: Duration) -> Result<Host, ConnectionError> {
+        self.connect_with(server, time_limit, ConnectMode::FailFast).await
+    }
+
+    /// Like [`Self::connect`], but may wait for a machine that is booting.
+    ///
+    /// # Errors
+    ///
+    /// If the server can't be reached in time.
+    pub async fn connect_with(
         &self,
         server: &ServerModel,
         time_limit: Duration,

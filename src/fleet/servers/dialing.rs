@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::connections::{ConnectMode, Connections};
+use super::connections::Connections;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
 use crate::core::topology::{DialResult, Endpoint, IpOrDnsName, Topology};
@@ -28,7 +28,8 @@ pub struct DialTarget {
 /// Describes, for the preflight, that server `from` dialed server `to` at `endpoint` with this outcome.
 pub fn dialed_pair(
     topology: &Topology,
-    (from, to): (&str, &str),
+    from: &str,
+    to: &str,
     endpoint: &Endpoint,
     outcome: DialOutcome,
 ) -> PeerPortDialTest {
@@ -68,7 +69,7 @@ pub async fn dial_peers(
         return BTreeMap::new();
     }
     let Ok(host) = connections
-        .connect(from, Duration::from_secs(DIAL_TIMEOUT_SECONDS), ConnectMode::FailFast)
+        .connect(from, Duration::from_secs(DIAL_TIMEOUT_SECONDS))
         .await
     else {
         return BTreeMap::new();

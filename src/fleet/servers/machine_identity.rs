@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::config::model::server::{ServerModel, describe_addresses};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::server_location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
+use crate::core::membership::servers::location::{MachineIdentity, ServerWithObservedMachine, WrongMachineError};
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::topology::{Server, ServerName, Topology};
 use crate::host::{ScriptOutput, interface_addresses, server_text_sanitizing};

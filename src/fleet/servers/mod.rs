@@ -8,7 +8,7 @@ pub mod connections;
 pub mod dialing;
 pub mod machine_identity;
 pub mod mounts;
-pub mod new_peer_address_test;
+pub mod new_paths;
 pub mod parallel;
 pub mod ports_in_use;
 pub mod public_address_check;

@@ -2,7 +2,7 @@
 //! reports as `mounted`, and the one about a missing disk.
 
 use crate::config::refusals::RefusalCode;
-use crate::core::membership::unmounted_disk;
+use crate::core::membership::data::unmounted_disk;
 use crate::host::ScriptOutput;
 use crate::host::shell_quoting::quote;
 use crate::plugin::diagnostics::Diagnostic;

@@ -1,15 +1,17 @@
 //! Runs one step on all servers in parallel.
 
-use super::connections::{ConnectMode, ConnectionError, Connections};
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+
+use super::connections::{ConnectionError, Connections};
 use crate::ambient::clock;
 use crate::config::model::server::ServerModel;
 use crate::core::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::host::{FileToWrite, Host, RunError};
-use futures::FutureExt as _;
-use futures::future::join_all;
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::time::Duration;
 
 /// Why a step on one server failed.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +52,6 @@ pub async fn run_on_each_server<'a, T, F>(
     connections: &'a Connections,
     servers: &'a BTreeMap<String, ServerModel>,
     time_limit: Duration,
-    mode: ConnectMode,
     work: impl Fn(&'a str, Host) -> F,
 ) -> ResultsByServer<T>
 where
@@ -59,7 +60,7 @@ where
     let work = &work;
     let steps = servers.iter().map(|(name, server)| async move {
         let outcome = async {
-            let host = connections.connect(server, time_limit, mode).boxed().await?;
+            let host = connections.connect(server, time_limit).boxed().await?;
             Ok(work(name, host).await?)
         };
         (name.clone(), outcome.await)

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::connections::{ConnectMode, Connections};
+use super::connections::Connections;
 use super::dialing::{self, DialTarget};
 use crate::config::model::server::ServerModel;
-use crate::core::membership::server_location::WrongMachineError;
+use crate::core::membership::servers::location::WrongMachineError;
 use crate::core::topology::{DialResult, Topology};
 use crate::etcd::peer_identity_probe::identify_member_at;
 use crate::host::Script;
@@ -63,9 +63,9 @@ impl MemberIdentityProbe<'_> {
             .peer_endpoint_dialed_from(source, name)
             .ok()?
             .socket_addr()?;
-        let connecting =
-            self.connections
-                .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT, ConnectMode::FailFast);
+        let connecting = self
+            .connections
+            .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT);
         let host = connecting.await.ok()?;
         let target = DialTarget {
             server_name: name.to_owned(),
@@ -90,9 +90,9 @@ impl MemberIdentityProbe<'_> {
     /// The server whose member responds when `source` connects to `endpoint`. The port must be known to be open: one that
     /// drops packets would hold up the SSH connection.
     pub async fn identify_server_at(&self, source: &str, endpoint: SocketAddr) -> Option<String> {
-        let connecting =
-            self.connections
-                .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT, ConnectMode::FailFast);
+        let connecting = self
+            .connections
+            .connect(self.desired_servers.get(source)?, QUERY_TIMEOUT);
         let names: Vec<String> = self.servers_by_certificate_name.keys().cloned().collect();
         let certificate_name = identify_member_at(
             &connecting.await.ok()?,

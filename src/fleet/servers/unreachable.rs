@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::connection_record::SshAccessDenial;
-use super::connections::{ConnectMode, ConnectionError, Connections};
+use super::connections::{ConnectionError, Connections};
 use super::parallel::ServerStepError;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals::SharedRefusal;
@@ -181,10 +181,7 @@ pub async fn connection_errors_by_server<'s>(
     time_limit: Duration,
 ) -> BTreeMap<&'s str, String> {
     let attempts = servers.iter().map(|(name, server)| async move {
-        let error = connections
-            .connect(server, time_limit, ConnectMode::FailFast)
-            .await
-            .err()?;
+        let error = connections.connect(server, time_limit).await.err()?;
         Some((name.as_str(), error.to_string()))
     });
     join_all(attempts).await.into_iter().flatten().collect()
@@ -205,10 +202,12 @@ pub async fn refuse_delete_if_unreachable(
 }
 
 /// The diagnostics for the refresh of a member whose server is unreachable: a warning, or an error if the whole cluster
-/// is. The cluster is given by name, token and servers.
+/// is.
 pub async fn member_unreachable_diagnostics(
     connections: &Connections,
-    (cluster, token, servers): (&str, &str, &BTreeMap<String, ServerModel>),
+    cluster: &str,
+    token: &str,
+    servers: &BTreeMap<String, ServerModel>,
     name: &str,
     error: &ConnectionError,
 ) -> Diagnostics {

@@ -9,7 +9,6 @@ use super::{FailedSshLink, SshLinkReconciler};
 use crate::core::membership::preflight::{DialOutcome, PeerPortDialTest};
 use crate::core::topology::ServerName;
 use crate::core::topology::ssh_links::{SshLinksOfServer, SshRelayConnection};
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::host::{Script, manual_commands};
 
@@ -193,21 +192,15 @@ impl SshLinkReconciler<'_> {
         }
         let servers = self.servers_matching(|name| units.contains_key(name));
         let units = &units;
-        let outputs = run_on_each_server(
-            self.connections,
-            &servers,
-            self.timeout,
-            ConnectMode::FailFast,
-            |name, host| async move {
-                let script = Script::new("asking why links are not up")
-                    .set(
-                        "units",
-                        units.get(name).map(|units| units.join(" ")).unwrap_or_default(),
-                    )
-                    .line(include_str!("why.sh"));
-                host.run_checked(&script).await
-            },
-        );
+        let outputs = run_on_each_server(self.connections, &servers, self.timeout, |name, host| async move {
+            let script = Script::new("asking why links are not up")
+                .set(
+                    "units",
+                    units.get(name).map(|units| units.join(" ")).unwrap_or_default(),
+                )
+                .line(include_str!("why.sh"));
+            host.run_checked(&script).await
+        });
         let mut lines = BTreeMap::new();
         for (name, output) in outputs.await {
             let Ok(output) = output else { continue };

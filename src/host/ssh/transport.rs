@@ -5,13 +5,13 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use super::{ConnectionStatus, OpenChannelRequest, SessionSocket};
-use crate::host::login_identity::LoginIdentity;
+use crate::host::login::identity::LoginIdentity;
+use crate::host::login::target::Credential;
 use crate::host::platform::Socket;
-use crate::host::target::Credential;
 
 /// One session of an SSH library. Each method blocks, and runs on a thread that may block.
 pub(crate) trait Transport: Sized + Send + 'static {
-    /// Performs the key exchange with the algorithms of [`crate::host::algorithms`], and sends no credential.
+    /// Performs the key exchange with the algorithms of [`crate::host::login::algorithms`], and sends no credential.
     /// `timeout` limits the wait for each response.
     fn handshake(socket: Socket, timeout: Duration, host_key_algorithms: &[&str]) -> Result<Self, TransportError>;
 

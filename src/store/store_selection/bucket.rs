@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tokio_util::sync::CancellationToken;
 
 use crate::ambient::clock;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::host::platform::free_space;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::host::platform::set_read_only;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
@@ -93,7 +93,7 @@ impl Store for LocalDiskStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::membership::snapshot::Retention;
+    use crate::core::membership::maintenance::snapshot::Retention;
 
     #[tokio::test]
     async fn pruning_deletes_only_the_oldest_snapshots() {
@@ -112,11 +112,12 @@ mod tests {
         ]
         .map(made);
         let store: &(dyn Store + 'static) = &LocalDiskStore;
-        let successor = ("main", Some(time::macros::datetime!(2020-01-04 0:00 UTC)));
-        let continuing = ("main", None);
+        let successor = Some(time::macros::datetime!(2020-01-04 0:00 UTC));
+        let continuing = None;
         let spared = store
             .prune(
                 &place,
+                "main",
                 successor,
                 Retention {
                     max_count: Some(1),
@@ -132,7 +133,7 @@ mod tests {
         );
         let prune = async |max_count, max_age| {
             let pruned = store
-                .prune(&place, continuing, Retention { max_count, max_age }, &files[3])
+                .prune(&place, "main", continuing, Retention { max_count, max_age }, &files[3])
                 .await;
             pruned.map(|pruned| pruned.deleted_paths)
         };

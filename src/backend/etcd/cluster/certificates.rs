@@ -5,7 +5,7 @@ use crate::backend::k3s::DATASTORE_CA_CHANGE_FUNCTIONS;
 use crate::config::model::cluster::{ClusterCas, ClusterModel};
 use crate::etcd::certificates::{Serial, parse};
 use crate::fleet::members::certificates;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::host::{Script, ScriptOutput, ShellFragment};
 
@@ -32,7 +32,6 @@ pub(crate) async fn observe_certificates(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
         |_, host| async move { host.run_checked(script).await.map(ObservedCertificates) },
     );
     observations.await

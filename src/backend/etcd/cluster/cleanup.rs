@@ -11,11 +11,11 @@ use super::observation::ServerObservation;
 use super::server_scripts::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::bootstrap::is_bootstrapped;
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
+use crate::core::membership::bootstrap::phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::Topology;
 use crate::core::topology::ssh_links::SshLinkTraffic;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
 use crate::fleet::ssh_links::SshLinkReconciler;
 
@@ -54,7 +54,6 @@ async fn observe_servers(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
         |name, host| async move { observe(&host, topology, name, None).await },
     );
     observations.await
@@ -86,7 +85,6 @@ impl CleanupBackend for ClusterCleanup<'_> {
             self.connections,
             &servers,
             self.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move { clean_up_server(&host, topology, name, cluster.token(), policy).await },
         )
         .await;

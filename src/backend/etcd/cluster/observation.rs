@@ -6,9 +6,9 @@ use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 use crate::core::membership::bootstrap::ClusterFilesOnServer;
-use crate::core::membership::outdated_state::ServerTokenAndCas;
 use crate::core::membership::preflight::ServerMeasurements;
-use crate::core::membership::server_location::MachineIdentity;
+use crate::core::membership::servers::location::MachineIdentity;
+use crate::core::membership::terraform::outdated_state::ServerTokenAndCas;
 use crate::core::reconcile::cluster::ObservedClusterServer;
 use crate::etcd::certificates::are_all_expired;
 use crate::fleet::members::etcd_client::BorrowedClientCertificate;

@@ -15,7 +15,7 @@ use crate::core::membership::preflight::{
     ServerMeasurements, network_probe,
 };
 use crate::core::topology::{ClusterName, Topology};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::{ResultsByServer, ServerStepError, run_on_each_server};
 use crate::fleet::ssh_links::{self, FailedSshLink};
@@ -235,13 +235,9 @@ impl<'a> Preflight<'a> {
     ) -> ResultsByServer<ScriptOutput> {
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| scripts.contains_key(name));
-        run_on_each_server(
-            self.connections,
-            &servers,
-            timeout,
-            ConnectMode::FailFast,
-            |name, host| async move { host.run_checked(&scripts[name]).await },
-        )
+        run_on_each_server(self.connections, &servers, timeout, |name, host| async move {
+            host.run_checked(&scripts[name]).await
+        })
         .await
     }
 
@@ -262,13 +258,9 @@ impl<'a> Preflight<'a> {
         let script = &Script::new("looking for a firewall")
             .with_fixed_timeout(STOP_LISTENER_TIMEOUT)
             .line(Firewall::DETECT_SCRIPT);
-        let responses = run_on_each_server(
-            self.connections,
-            &servers,
-            timeout,
-            ConnectMode::FailFast,
-            |_, host| async move { host.run_checked(script).await },
-        )
+        let responses = run_on_each_server(self.connections, &servers, timeout, |_, host| async move {
+            host.run_checked(script).await
+        })
         .await;
         responses
             .into_iter()
@@ -304,7 +296,7 @@ impl<'a> Preflight<'a> {
                 (Some(Err(reason)), _) => DialOutcome::NotTested(format!("nothing can listen on {to}: {reason}")),
                 (None, false) => DialOutcome::NotTested(format!("nothing listens on {to}")),
             };
-            pairs.push(dialing::dialed_pair(self.topology, (from, to), &endpoint, outcome));
+            pairs.push(dialing::dialed_pair(self.topology, from, to, &endpoint, outcome));
 
             let target = DialTarget {
                 server_name: to.clone(),
@@ -374,7 +366,6 @@ impl<'a> Preflight<'a> {
             self.connections,
             &servers,
             timeout.min(STOP_LISTENER_TIMEOUT),
-            ConnectMode::FailFast,
             |_, host| async move { host.run_checked(script).await },
         )
         .await;

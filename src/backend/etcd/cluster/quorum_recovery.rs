@@ -1,8 +1,6 @@
 //! Performs the steps of a recovery from quorum loss. [`crate::core::reconcile::quorum_loss_recovery`] decides which
 //! steps run, and when.
 
-use crate::core::reconcile::quorum_loss_recovery::StepError;
-use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
@@ -10,17 +8,16 @@ use futures::future::join_all;
 
 use super::server_scripts::{CREATE_CLUSTER_DIR_SCRIPT, observe};
 use super::survivor_rebuild::{self, QUERY_TIMEOUT, QuorumRecoveryBackend};
+use crate::core::membership::data::unmounted_disk;
 use crate::core::membership::member_state::StartFailure;
 use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
-use crate::core::membership::unmounted_disk;
 use crate::core::reconcile::cleanup::ServerFailure;
-use crate::core::reconcile::quorum_loss_recovery::Backend;
+use crate::core::reconcile::quorum_loss_recovery::{Backend, StepError};
 use crate::core::topology::{DialResult, ServerName};
 use crate::etcd::api::Status;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
-use crate::etcd::restore;
-use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
+use crate::etcd::restore::{self, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::local_member_list::{self, LocalMemberList};
 use crate::fleet::members::{observe_service, pre_adoption_service};
@@ -107,7 +104,6 @@ impl QuorumRecoveryBackend<'_> {
             self.connections,
             &self.prior_cluster.servers,
             self.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move { self.observe_server(&host, name, new_token).await },
         );
         let (observations, mut responses) = tokio::join!(observations, self.query_statuses_and_member_lists());
@@ -204,13 +200,9 @@ impl QuorumRecoveryBackend<'_> {
             .include(FENCE_MEMBER_SCRIPT)
             .write_file(&root_only_one_line_file(format!("{directory}/token"), token));
 
-        let results = run_on_each_server(
-            self.connections,
-            &servers,
-            self.connect_timeout,
-            ConnectMode::FailFast,
-            |_, host| async move { host.run_checked(script).await.map(drop) },
-        );
+        let results = run_on_each_server(self.connections, &servers, self.connect_timeout, |_, host| async move {
+            host.run_checked(script).await.map(drop)
+        });
         let failures = results
             .await
             .into_iter()

@@ -18,12 +18,12 @@ use super::unknown_hosts_entries::hosts_lines_of_possible_members;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
+use crate::core::membership::bootstrap::phase::BootstrapPhase;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::peer_address_change::{self, NewPeerAddressTest};
+use crate::core::membership::peers::address_change::{self, NewPeerAddressTest};
 use crate::core::membership::preflight::{PreflightMeasurements, PreflightReport, evaluate_checks};
-use crate::core::membership::server_location::WrongMachineError;
-use crate::core::reconcile::backend_traits::EtcdAdmin;
+use crate::core::membership::servers::location::WrongMachineError;
+use crate::core::reconcile::backend_traits::{Cause, EtcdAdmin};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cleanup::{
     CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure,
@@ -38,9 +38,9 @@ use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::machine_identity;
-use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
+use crate::fleet::servers::new_paths::NewPeerAddressTester;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
 use crate::fleet::servers::public_address_check::MemberIdentityProbe;
 use crate::fleet::ssh_links::{self, FailedSshLink, SshLinkReconciler, servers_with_links};
@@ -102,15 +102,26 @@ fn link_failure(link: &FailedSshLink) -> ServerFailure {
     }
 }
 
+/// The servers that a change affects in a way that has to be tested first.
+pub(crate) struct ChangedServers {
+    pub new_or_readdressed_servers: BTreeSet<String>,
+    pub servers_with_new_peer_port: BTreeSet<String>,
+}
+
 impl<'a> ClusterBackend<'a> {
     pub(crate) fn new(
         connections: &'a Connections,
-        (cluster, topology): (&'a ClusterModel, &'a Topology),
+        cluster: &'a ClusterModel,
+        topology: &'a Topology,
         cleanup: Option<ClusterCleanup<'a>>,
-        (new_or_readdressed_servers, servers_with_new_peer_port): (BTreeSet<String>, BTreeSet<String>),
+        changed: ChangedServers,
         timeout: Duration,
         nonce: String,
     ) -> Self {
+        let ChangedServers {
+            new_or_readdressed_servers,
+            servers_with_new_peer_port,
+        } = changed;
         let servers_with_prior_ssh_links = cleanup
             .as_ref()
             .map(|cleanup| servers_with_links(&cleanup.prior_cluster.topology));
@@ -287,7 +298,6 @@ impl<'a> ClusterBackend<'a> {
             self.connections,
             servers,
             self.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move {
                 if let Some(preflight) = preflight {
                     preflight.keep_listener_alive(&host, name);
@@ -324,9 +334,9 @@ impl CleanupBackend for ClusterBackend<'_> {
 impl EtcdAdmin for ClusterBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
-    type Error = String;
+    type Error = Cause;
 
-    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, Cause> {
         let Some(prior) = self.prior_cluster() else {
             return Ok(None);
         };
@@ -349,9 +359,8 @@ impl EtcdAdmin for ClusterBackend<'_> {
         survey.member_list.clone()
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, String> {
-        let lock = take_cluster_lock(survey, limits.deadline, Distribution::Etcd).await;
-        lock.map_err(|error| error.to_string())
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, Cause> {
+        Ok(take_cluster_lock(survey, limits.deadline, Distribution::Etcd).await?)
     }
 }
 
@@ -360,10 +369,8 @@ impl Backend for ClusterBackend<'_> {
     type RawServerObservations = ServerObservations;
     type Snapshot = BootstrapSnapshot;
 
-    async fn read_snapshot(&self) -> Result<Option<BootstrapSnapshot>, String> {
-        BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster)
-            .await
-            .map_err(|error| error.to_string())
+    async fn read_snapshot(&self) -> Result<Option<BootstrapSnapshot>, Cause> {
+        Ok(BootstrapSnapshot::fetch(&self.connections.snapshot_stores(), self.cluster).await?)
     }
 
     async fn observe_and_start_test_listeners(&self, removed_names: &BTreeSet<String>) -> ServerObservations {
@@ -427,7 +434,6 @@ impl Backend for ClusterBackend<'_> {
             self.connections,
             &new_machines,
             self.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move {
                 match old_observations
                     .get(name)
@@ -470,7 +476,7 @@ impl Backend for ClusterBackend<'_> {
         let mut paths = tester.test_routes(&routes).await;
         // Making the new links ends the old ones, so that comes last.
         if paths.iter().any(|path| path.dial_test.uses_ssh_link)
-            && !peer_address_change::report_unreachable_new_addresses(&paths).has_errors()
+            && !address_change::report_unreachable_new_addresses(&paths).has_errors()
         {
             ssh_links::mark_dialed_pairs_with_failed_links(
                 self.create_ssh_links_once().await,
@@ -512,7 +518,12 @@ impl Backend for ClusterBackend<'_> {
 
     async fn upload_snapshot(&self, snapshot: &BootstrapSnapshot) -> BTreeMap<String, String> {
         snapshot
-            .upload_to_all_servers(self.connections, self.cluster, self.connect_timeout)
+            .upload_to_all_servers(
+                self.connections,
+                self.cluster,
+                self.topology.cluster_name(),
+                self.connect_timeout,
+            )
             .await
     }
 
@@ -544,7 +555,6 @@ impl Backend for ClusterBackend<'_> {
             self.connections,
             &cluster.servers,
             self.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move {
                 let extra_lines = extra_lines.get(name).map_or(&[][..], Vec::as_slice);
                 write_peer_addresses_and_permit(&host, topology, name, cluster.token(), permit, preflight, extra_lines)

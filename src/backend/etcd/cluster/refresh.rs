@@ -4,10 +4,10 @@ use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
 use super::server_scripts::{ClientCertificate, observe_bootstrapped_server, observe_with_optional_certificate};
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::bootstrap_phase::BootstrapPhase;
+use crate::core::membership::bootstrap::phase::BootstrapPhase;
 use crate::core::topology::Topology;
 use crate::fleet::members::preconnect::PendingClientPortTunnel;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 /// Observes all servers at once, and starts to open the etcd connections that the refreshes of their members will need.
@@ -21,7 +21,6 @@ pub(crate) async fn observe_for_refresh(
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
         |name, host| async move {
             let tunnel = PendingClientPortTunnel::start(&host, topology, name);
             let mut observation = match phase {

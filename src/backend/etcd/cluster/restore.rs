@@ -9,7 +9,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::restore::{RestoreInstructions, snapshot_upload_dir};
 use crate::etcd::snapshot::SnapshotInfo;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::host::{Host, Script, Upload};
 use crate::store::store_selection::{Stores, VerifiedLocalSnapshot};
 
@@ -57,13 +57,11 @@ impl BootstrapSnapshot {
         &self,
         connections: &Connections,
         cluster: &ClusterModel,
+        cluster_name: &ClusterName,
         timeout: Duration,
     ) -> BTreeMap<String, String> {
-        let Ok(cluster_name) = &ClusterName::parse(&cluster.name) else {
-            return BTreeMap::new();
-        };
         let upload_to = |server| async move {
-            let host = connections.connect(server, timeout, ConnectMode::FailFast).await?;
+            let host = connections.connect(server, timeout).await?;
             upload_snapshot(&host, cluster_name, &self.snapshot).await
         };
         let failures = cluster.servers.iter().map(|(name, server)| async move {

@@ -25,9 +25,10 @@ use crate::fleet::shell_fragments::{
     REPORT_BOOTSTRAP_PERMIT_FUNCTION, REPORT_CLIENT_CERT_AND_KEY_FUNCTION, REPORT_STOPPED_UNITS_SCRIPT,
 };
 use crate::fleet::ssh_links;
+use crate::host::file_system::missing_mount;
 use crate::host::hosts_file::{self, look_up};
 use crate::host::{
-    ClockOffset, Host, MOUNT_FUNCTIONS, RunError, Script, ScriptOutput, ShellFragment, UnitProperties, missing_mount,
+    ClockOffset, Host, MOUNT_FUNCTIONS, RunError, Script, ScriptOutput, ShellFragment, UnitProperties,
     server_text_sanitizing,
 };
 

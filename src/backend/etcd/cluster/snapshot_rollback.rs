@@ -1,8 +1,6 @@
 //! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::snapshot_rollback`] decides which steps
 //! run, and when.
 
-use crate::core::reconcile::quorum_loss_recovery::StepError;
-use crate::fleet::servers::connections::ConnectMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
@@ -12,11 +10,12 @@ use super::server_scripts::{add_bootstrap_permit_steps, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::recovery::ObservedServer;
-use crate::core::membership::snapshot_rollback::{
+use crate::core::membership::recovery::snapshot_rollback::{
     InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
     RollbackServerFacts,
 };
 use crate::core::reconcile::cleanup::ServerFailure;
+use crate::core::reconcile::quorum_loss_recovery::StepError;
 use crate::core::reconcile::snapshot_rollback::Backend;
 use crate::core::topology::Topology;
 use crate::etcd::binary_version;
@@ -124,7 +123,6 @@ impl SnapshotRollbackBackend<'_> {
             connections,
             &self.servers_at_old_addresses,
             connect_timeout,
-            ConnectMode::FailFast,
             observe_server,
         )
         .await;
@@ -157,13 +155,7 @@ impl Backend for SnapshotRollbackBackend<'_> {
         };
         let (mut servers, inspections, old_machines) = tokio::join!(
             self.recovery_backend.observe_servers(&rollback.new_token, None),
-            run_on_each_server(
-                connections,
-                &planned_servers,
-                connect_timeout,
-                ConnectMode::FailFast,
-                inspect
-            ),
+            run_on_each_server(connections, &planned_servers, connect_timeout, inspect),
             self.old_machines_with_cluster_data(&rollback.old_token)
         );
 

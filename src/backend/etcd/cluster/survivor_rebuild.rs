@@ -17,7 +17,7 @@ use crate::etcd::metrics::Metrics;
 use crate::etcd::restore::{RESTORE_DATA_FUNCTION, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClientError;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::servers::ports_in_use;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
@@ -111,10 +111,7 @@ pub(super) async fn rebuild_as_single_member_cluster(
 impl QuorumRecoveryBackend<'_> {
     pub(super) async fn connect(&self, server: &str) -> Result<Host, StepError> {
         let model = self.prior_cluster.server(server).map_err(StepError::backend)?;
-        let host = self
-            .connections
-            .connect(model, self.connect_timeout, ConnectMode::FailFast)
-            .await;
+        let host = self.connections.connect(model, self.connect_timeout).await;
         host.map_err(StepError::backend)
     }
 

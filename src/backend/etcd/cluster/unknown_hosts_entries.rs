@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::OBSERVE_CONNECT_TIMEOUT;
 use super::cleanup::PriorCluster;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::outdated_state::keeps_unknown_servers_hosts_entry;
+use crate::core::membership::terraform::outdated_state::keeps_unknown_servers_hosts_entry;
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::survey::survey_cluster_for_member;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Script;
 use crate::host::hosts_file::{self, BlockEntry};
@@ -56,13 +56,9 @@ pub(super) async fn hosts_lines_of_possible_members(
         topology.cluster_name(),
     )
     .line(hosts_file::REPORT_BLOCK_SCRIPT);
-    let outputs = run_on_each_server(
-        connections,
-        &cluster.servers,
-        timeout,
-        ConnectMode::FailFast,
-        |_, host| async move { host.run_checked(script).await },
-    )
+    let outputs = run_on_each_server(connections, &cluster.servers, timeout, |_, host| async move {
+        host.run_checked(script).await
+    })
     .await;
 
     let configured_names = topology.server_names_by_stable_dns_name();

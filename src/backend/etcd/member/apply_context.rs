@@ -53,7 +53,8 @@ pub(crate) struct MemberApplyContext<'a> {
     pub expected_binary: ExpectedBinary,
     /// The changed addresses of the member and its peers.
     pub address_changes: AddressChanges,
-    pub prior_and_planned_cluster_size: crate::core::membership::join_and_restart_order::PriorAndPlannedClusterSize,
+    pub prior_and_planned_cluster_size:
+        crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize,
     /// The time by which the whole create or update must be done.
     pub deadline: Instant,
     /// The claim of the Terraform object that is to own the member.

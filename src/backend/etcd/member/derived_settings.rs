@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
 use crate::config::schema::member::{MetricsListenAddress, MetricsModel, ScheduledSnapshotsModel};
-use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId, initial_cluster_id, initial_member_id};
+use crate::core::membership::bootstrap::initial_etcd_ids::{
+    ClusterId, MemberId, initial_cluster_id, initial_member_id,
+};
 use crate::core::topology::{PeerAddressError, Server, Topology};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::Layout;

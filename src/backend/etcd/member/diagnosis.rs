@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::derived_settings::MemberModel;
 use super::errors::MemberApplyError;
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member_state::MemberState;
 use crate::core::membership::quorum;

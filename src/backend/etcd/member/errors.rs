@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::binary::BinaryError;
 use super::observation::timers::FaultySnapshotSetting;
 use crate::config::model::ca_keys::CaKeyError;
-use crate::core::membership::join_checks::JoinRefusal;
 use crate::core::membership::member::MemberRefusal;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::join_checks::JoinRefusal;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::reconcile::cluster_change_turn::TimedOutWaitingForTurn;
 use crate::core::reconcile::member::{MAX_INSTALL_ATTEMPTS, ReconcileMemberError};
 use crate::core::topology::PeerAddressError;
@@ -64,7 +64,7 @@ pub(crate) enum MemberApplyError {
     )]
     PermissionsResetAtBoot {
         server: String,
-        tmpfiles_rule: crate::host::tmpfiles_lockout::DirLockoutRule,
+        tmpfiles_rule: crate::host::file_system::tmpfiles_lockout::DirLockoutRule,
         is_already_inaccessible: bool,
     },
     /// The server still reports differences after repeated installs: it does not keep the files, or reports them
@@ -326,7 +326,7 @@ impl MemberApplyError {
     pub(crate) fn lacks_ca_key(&self) -> bool {
         matches!(
             self,
-            Self::RenderingFilesFailed(DesiredFilesError::CaKeyUnusable(CaKeyError::MissingKey(..)))
+            Self::RenderingFilesFailed(DesiredFilesError::CaKeyUnusable(CaKeyError::MissingKey { .. }))
         )
     }
 

@@ -18,9 +18,10 @@ use crate::fleet::shell_fragments::{
     AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REPORT_BOOTSTRAP_PERMIT_FUNCTION,
     REPORT_CLIENT_CERT_AND_KEY_FUNCTION,
 };
+use crate::host::file_system::{missing_mount, tmpfiles_lockout};
 use crate::host::{
     ETCD_PACKAGE_CHECK_FUNCTION, Host, MOUNT_FUNCTIONS, PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
-    Script, ShellFragment, missing_mount, tmpfiles_lockout,
+    Script, ShellFragment,
 };
 
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
@@ -123,21 +124,18 @@ pub(crate) fn add_observe_steps(
                 .map(|version| fallback_binaries_dir(&version).to_string())
                 .unwrap_or_default(),
         )
-        .set("obstacles", if options.check_install_blockers { "yes" } else { "" })
+        .set_flag("obstacles", options.check_install_blockers)
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
         .set("unit", layout.unit_name())
         .set("user", layout.system_user_name())
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
-        .set("read_log", if options.read_member_id_from_wal { "yes" } else { "" })
+        .set_flag("read_log", options.read_member_id_from_wal)
         .set("former", old_service.unwrap_or_default())
         .set("ports", ports)
         .set("hex_port", hex_port.unwrap_or_default())
         .set("binary", options.binary_location)
-        .set(
-            "sum_can_wait",
-            if options.may_skip_binary_checksum { "yes" } else { "" },
-        )
+        .set_flag("sum_can_wait", options.may_skip_binary_checksum)
         .set("files", files.join(" "))
         .set("with_key", if options.borrow_client_certificate { "yes" } else { "no" })
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)

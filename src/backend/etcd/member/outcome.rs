@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use super::apply_context::MemberApplyContext;
 use super::data::ownership::DataAcceptedWithoutToken;
 use super::peers::verify::PeerVerificationReport;
-use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId};
+use crate::core::membership::bootstrap::initial_etcd_ids::{ClusterId, MemberId};
 use crate::etcd::api::Status;
 use crate::etcd::reconnect::ObservedReconnectService;
 use crate::etcd::release::Arch;

@@ -24,13 +24,13 @@ use super::peers::member_list::own_member_list_entry;
 use super::peers::verify::{PeerVerificationReport, UnconfirmedConnectionsCause, UnconfirmedPeerConnections};
 use super::service::stop::stop_and_move_data_aside;
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_consistency::DataDivergence;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::consistency::DataDivergence;
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::{
     AdoptionStage, ListedPeerUrls, MemberRefusal, ObservedMember, ReportedRole, StartMode,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::member::{Backend, PeerConnectivity};

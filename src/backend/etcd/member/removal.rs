@@ -20,11 +20,12 @@ use crate::fleet::members::member_removal::{DistributionRemovalSteps, LeavingMem
 use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
-use crate::host::{Host, RunError, Script, missing_mount};
+use crate::host::file_system::missing_mount;
+use crate::host::{Host, RunError, Script};
 
 pub(crate) struct MemberRemoval<'a> {
     pub connections: &'a Connections,
@@ -175,11 +176,7 @@ impl MemberRemoval<'_> {
             .filter(|(name, _)| **name != self.member.server);
         let mut queries: FuturesUnordered<_> = others
             .map(|(_, server)| async move {
-                let host = self
-                    .connections
-                    .connect(server, QUERY_TIMEOUT * 3, ConnectMode::FailFast)
-                    .await
-                    .ok()?;
+                let host = self.connections.connect(server, QUERY_TIMEOUT * 3).await.ok()?;
                 self.borrow_certificate(&host).await
             })
             .collect();

@@ -11,19 +11,20 @@ use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
-use crate::core::membership::server_location::{MachineIdentity, ServerWithObservedMachine};
+use crate::core::membership::servers::location::{MachineIdentity, ServerWithObservedMachine};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::topology::{ClusterName, k3s_address_translation};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{
     ResultsByServer, errors_to_server_failures, file_name_timestamp, run_on_each_server,
 };
 use crate::fleet::servers::{cleanup_report, machine_identity};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
-use crate::host::{MOUNT_FUNCTIONS, Script, ShellFragment, UnitProperties, missing_mount};
+use crate::host::file_system::missing_mount;
+use crate::host::{MOUNT_FUNCTIONS, Script, ShellFragment, UnitProperties};
 
 const CLEANUP_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("clear.sh"),
@@ -112,7 +113,6 @@ pub(crate) async fn query_is_bootstrapped(connections: &Connections, cluster: &K
         connections,
         &cluster.servers,
         OBSERVE_CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
         |_, host| async move { observe::observe(&host, cluster).await },
     );
     is_bootstrapped(&observe::to_decision_input(&observations.await))
@@ -139,13 +139,9 @@ pub(crate) async fn find_service_using_translation(
     let script = &Script::new("looking for the service on the translation")
         .set("unit", service)
         .line("tell unit.ActiveState \"$(service_value ActiveState \"$unit\")\"");
-    let outputs = run_on_each_server(
-        connections,
-        &cluster.servers,
-        timeout,
-        ConnectMode::FailFast,
-        |_, host| async move { host.run_checked(script).await },
-    )
+    let outputs = run_on_each_server(connections, &cluster.servers, timeout, |_, host| async move {
+        host.run_checked(script).await
+    })
     .await;
     let running_on_servers = outputs.into_iter().filter(|(_, output)| {
         output
@@ -197,13 +193,9 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let reports = run_on_each_server(
-            self.connections,
-            &servers,
-            self.connect_timeout,
-            ConnectMode::FailFast,
-            |_, host| async move { Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?)) },
-        );
+        let reports = run_on_each_server(self.connections, &servers, self.connect_timeout, |_, host| async move {
+            Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?))
+        });
         errors_to_server_failures(reports.await)
     }
 }

@@ -3,7 +3,6 @@
 use super::reconcile::K3sClusterBackend;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::core::membership::k3s::data_ownership::servers_identified_by_etcd_ca;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 
 impl K3sClusterBackend<'_> {
@@ -28,13 +27,9 @@ impl K3sClusterBackend<'_> {
         old_servers.retain(|name, _| with_our_data.contains(name.as_str()));
         let connections = self.prior_cluster_cleanup.connections;
         let timeout = self.prior_cluster_cleanup.connect_timeout;
-        let observed = run_on_each_server(
-            connections,
-            &old_servers,
-            timeout,
-            ConnectMode::FailFast,
-            |_, host| async move { observe::observe(&host, cluster).await },
-        );
+        let observed = run_on_each_server(connections, &old_servers, timeout, |_, host| async move {
+            observe::observe(&host, cluster).await
+        });
         for (name, old_machine) in observed.await {
             if let Some(Ok(new_machine)) = observations.get_mut(&name)
                 && !old_machine.is_ok_and(|old_machine| {

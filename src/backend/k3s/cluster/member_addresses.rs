@@ -8,7 +8,7 @@ use super::DecodedK3sCluster;
 use crate::backend::k3s::observe::observe;
 use crate::core::membership::k3s::member_addresses::MemberPresence;
 use crate::core::topology::{DialResult, ServerName};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::dialing;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Script, ScriptOutput};
@@ -25,21 +25,15 @@ impl DecodedK3sCluster {
         timeout: Duration,
     ) -> BTreeMap<String, MemberPresence> {
         let cluster = &self.cluster;
-        let observed = run_on_each_server(
-            connections,
-            &cluster.servers,
-            timeout,
-            ConnectMode::FailFast,
-            |_, host| async move {
-                let observed = observe(&host, cluster).await?;
-                let is_in_cluster = observed.k3s_state.cluster_id.as_deref() == Some(cluster.id());
-                let node_ip = observed.k3s_option("node-ip").filter(|_| is_in_cluster);
-                Ok(MemberPresence::from_server_state(
-                    &observed.k3s_state,
-                    node_ip.and_then(|text| text.parse().ok()),
-                ))
-            },
-        );
+        let observed = run_on_each_server(connections, &cluster.servers, timeout, |_, host| async move {
+            let observed = observe(&host, cluster).await?;
+            let is_in_cluster = observed.k3s_state.cluster_id.as_deref() == Some(cluster.id());
+            let node_ip = observed.k3s_option("node-ip").filter(|_| is_in_cluster);
+            Ok(MemberPresence::from_server_state(
+                &observed.k3s_state,
+                node_ip.and_then(|text| text.parse().ok()),
+            ))
+        });
         observed
             .await
             .into_iter()
@@ -70,22 +64,16 @@ impl DecodedK3sCluster {
         };
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| new_address(name).is_some());
-        let timed_out = run_on_each_server(
-            connections,
-            &servers,
-            timeout,
-            ConnectMode::FailFast,
-            |name, host| async move {
-                let script = Script::new("trying the member address")
+        let timed_out = run_on_each_server(connections, &servers, timeout, |name, host| async move {
+            let script = Script::new("trying the member address")
                 .set("member", new_address(name).map(|address| address.to_string()).unwrap_or_default())
                 .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin; lent=")
                 // The address expires if the script is interrupted.
                 .line(r#"if ip address add "$member/32" dev lo valid_lft 20 preferred_lft 20 2>/dev/null; then lent=yes; fi"#);
-                let script = add_self_dial_steps(script)
-                    .line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
-                Ok(self_dial_timed_out(&host.run_checked(&script).await?))
-            },
-        );
+            let script =
+                add_self_dial_steps(script).line(r#"if [ -n "$lent" ]; then ip address del "$member/32" dev lo; fi"#);
+            Ok(self_dial_timed_out(&host.run_checked(&script).await?))
+        });
         let blocked = timed_out
             .await
             .into_iter()

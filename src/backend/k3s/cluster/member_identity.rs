@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::DecodedK3sCluster;
 use crate::backend::k3s::observe::K3sServerObservation;
-use crate::core::membership::server_location::ServerWithObservedMachine;
+use crate::core::membership::servers::location::ServerWithObservedMachine;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::public_address_check::MemberIdentityProbe;

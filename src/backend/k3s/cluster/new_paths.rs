@@ -1,10 +1,10 @@
 //! Tests the new paths between k3s servers, while the rules for the old paths are in place.
 
-use crate::core::membership::peer_address_change::NewPeerAddressTest;
+use crate::core::membership::peers::address_change::NewPeerAddressTest;
 use crate::core::membership::preflight::DialOutcome;
 use crate::core::topology::K3sAddressTranslation;
 use crate::core::topology::route_changes::ChangedPeerRoute;
-use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
+use crate::fleet::servers::new_paths::NewPeerAddressTester;
 use crate::host::{PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
 const EXEMPT_DIALS: ShellFragment = ShellFragment::commands(include_str!("untranslated.sh"), &[PRIVILEGE_FUNCTIONS]);

@@ -24,10 +24,10 @@ use crate::config::model::server::servers_with_changed_ssh_route;
 use crate::core::membership::bootstrap::ClusterFilesOnServer;
 use crate::core::membership::k3s::DatastoreState;
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::peer_address_change::NewPeerAddressTest;
+use crate::core::membership::peers::address_change::NewPeerAddressTest;
 use crate::core::membership::preflight::PreflightMeasurements;
-use crate::core::membership::server_location::{ServerWithObservedMachine, WrongMachineError};
-use crate::core::reconcile::backend_traits::EtcdAdmin;
+use crate::core::membership::servers::location::{ServerWithObservedMachine, WrongMachineError};
+use crate::core::reconcile::backend_traits::{Cause, EtcdAdmin};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::core::reconcile::cluster::{
@@ -39,8 +39,8 @@ use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::member_list_changes::{self, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
-use crate::fleet::servers::new_peer_address_test::NewPeerAddressTester;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::new_paths::NewPeerAddressTester;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
 use crate::fleet::ssh_links::FailedSshLink;
 
@@ -235,7 +235,6 @@ impl K3sClusterBackend<'_> {
             self.connections(),
             &cluster.servers,
             self.prior_cluster_cleanup.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move {
                 let observed = observe::observe(&host, &self.desired_cluster.cluster).await?;
                 Ok(self.desired_cluster.flag_missing_nft_fib_kernel_module(name, observed))
@@ -264,9 +263,9 @@ impl CleanupBackend for K3sClusterBackend<'_> {
 impl EtcdAdmin for K3sClusterBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
-    type Error = String;
+    type Error = Cause;
 
-    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<Survey>, Cause> {
         let Some(prior) = self.prior_cluster else {
             return Ok(None);
         };
@@ -291,9 +290,8 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
         list
     }
 
-    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, String> {
-        let lock = take_cluster_lock(survey, limits.deadline, Distribution::K3s).await;
-        lock.map_err(|error| error.to_string())
+    async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, Cause> {
+        Ok(take_cluster_lock(survey, limits.deadline, Distribution::K3s).await?)
     }
 }
 
@@ -302,7 +300,7 @@ impl Backend for K3sClusterBackend<'_> {
     type RawServerObservations = K3sServerObservations;
     type Snapshot = Infallible;
 
-    async fn read_snapshot(&self) -> Result<Option<Infallible>, String> {
+    async fn read_snapshot(&self) -> Result<Option<Infallible>, Cause> {
         Ok(None)
     }
 
@@ -403,7 +401,7 @@ impl Backend for K3sClusterBackend<'_> {
         PreflightMeasurements::default()
     }
 
-    async fn remove_replaced_machines_member(&self, survey: &Survey, id: u64) -> Result<(), String> {
+    async fn remove_replaced_machines_member(&self, survey: &Survey, id: u64) -> Result<(), Cause> {
         let connections = self.connections();
         let deadline = Instant::now() + self.prior_cluster_cleanup.connect_timeout;
         let translation = self
@@ -429,7 +427,7 @@ impl Backend for K3sClusterBackend<'_> {
             close_stale,
         )
         .await;
-        outcome.map_err(|error| member_list_changes::removal_error_message(&error))
+        outcome.map_err(|error| member_list_changes::removal_error_message(&error).into())
     }
 
     async fn run_backend_checks_before_writes(&self) -> bool {
@@ -461,7 +459,6 @@ impl Backend for K3sClusterBackend<'_> {
             self.connections(),
             &self.desired_cluster.cluster.servers,
             self.prior_cluster_cleanup.connect_timeout,
-            ConnectMode::FailFast,
             |name, host| async move {
                 let parts = OptionalClusterFiles {
                     write_nft_rules: !without_rules.contains_key(name),

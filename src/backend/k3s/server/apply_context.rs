@@ -13,9 +13,9 @@ use super::install::{self, ObservedK3sInstallation};
 use crate::backend::k3s::etcd_client;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::KUBERNETES_API_PORT;
-use crate::core::membership::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::core::membership::k3s::{K3sChangeRefusal, K3sStartRefusal};
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::core::membership::quorum;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::member::ReconcileMemberError;
@@ -25,7 +25,7 @@ use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::{Host, Secret, manual_commands};
 
 /// The inputs of one create or update of a k3s server.
@@ -130,11 +130,7 @@ impl K3sServerApplyContext<'_> {
         };
         Ok(self
             .connections
-            .connect(
-                server,
-                self.time_remaining().min(QUERY_TIMEOUT * 6),
-                ConnectMode::FailFast,
-            )
+            .connect(server, self.time_remaining().min(QUERY_TIMEOUT * 6))
             .await?)
     }
 

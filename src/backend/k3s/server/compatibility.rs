@@ -1,6 +1,5 @@
 //! Checks that a k3s server's version, token and node password are compatible with the other servers.
 
-use crate::fleet::servers::connections::ConnectMode;
 use std::time::Duration;
 
 use super::apply_context::K3sServerApplyContext;
@@ -84,13 +83,9 @@ impl K3sServerApplyContext<'_> {
         ));
         let servers = &self.server.cluster.servers;
         let time_limit = std::time::Duration::from_secs(30);
-        let outputs = run_on_each_server(
-            self.connections,
-            servers,
-            time_limit,
-            ConnectMode::FailFast,
-            |_, host| async move { host.run_checked(script).await },
-        );
+        let outputs = run_on_each_server(self.connections, servers, time_limit, |_, host| async move {
+            host.run_checked(script).await
+        });
         let lacking = outputs
             .await
             .into_iter()

@@ -5,7 +5,7 @@ use super::errors::K3sApplyError;
 use crate::backend::k3s::etcd_client;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::etcd::api::ClientTlsCredentials;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
@@ -41,15 +41,20 @@ impl K3sServerApplyContext<'_> {
         let Some(etcd_client) = self.etcd_client(tls) else {
             return damage.to_string();
         };
-        let names = (self.embedded_etcd_as_cluster_model, self.server.cluster.name.as_str());
-        let checks = cluster_health_checks(self.connections, names, &etcd_client);
+        let checks = cluster_health_checks(
+            self.connections,
+            self.embedded_etcd_as_cluster_model,
+            &self.server.cluster.name,
+            &etcd_client,
+        );
         checks.data_repair_advice(&self.server.server, damage).await
     }
 }
 
 pub(crate) fn cluster_health_checks<'a>(
     connections: &'a Connections,
-    (cluster, configured_cluster_name): (&'a ClusterModel, &'a str),
+    cluster: &'a ClusterModel,
+    configured_cluster_name: &'a str,
     etcd_client: &'a EtcdClient<'a>,
 ) -> ClusterHealthChecks<'a> {
     ClusterHealthChecks {

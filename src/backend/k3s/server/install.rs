@@ -15,7 +15,7 @@ use crate::backend::k3s::{
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::certificates::{expiry_of_expired_by_purpose, parse};
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};

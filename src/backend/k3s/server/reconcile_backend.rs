@@ -17,14 +17,14 @@ use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit};
 use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::distribution_wording::Distribution;
-use crate::core::membership::data_consistency::DataDivergence;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::consistency::DataDivergence;
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::{
     DataDirState, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember, ReportedRole, StartMode,
 };
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::peer_connectivity;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::peers::connectivity;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cluster_session::BinaryFetchGuard;
@@ -332,7 +332,7 @@ impl Backend for K3sServerBackend<'_, '_> {
     }
 
     fn detect_copied_data(&self, observed: &ObservedK3sInstallation, survey: Option<&Survey>) -> Option<DataDamage> {
-        survey?.detect_own_data_damage((self.server_name(), observed.is_running()), observed.member_id_in_data)
+        survey?.detect_own_data_damage(self.server_name(), observed.is_running(), observed.member_id_in_data)
     }
 
     fn persistent_drift_error(&self, _: &ObservedK3sInstallation) -> K3sApplyError {
@@ -444,11 +444,8 @@ impl Backend for K3sServerBackend<'_, '_> {
         let active_peers = active_peers_by_member(
             &etcd_client::query_etcd_metrics(self.context.connections, &self.context.server.cluster, &servers).await,
         );
-        let reached = peer_connectivity::connected_peers_by_name(
-            &active_peers,
-            &self.lock_last_survey().server_names_by_member_id,
-        );
-        let missing = peer_connectivity::disconnected_pairs(&servers, &reached)
+        let reached = connectivity::peer_names(&active_peers, &self.lock_last_survey().server_names_by_member_id);
+        let missing = connectivity::disconnected_pairs(&servers, &reached)
             .into_iter()
             .filter(|(from, _)| reached.contains_key(from));
         let mut missing: Vec<String> = missing

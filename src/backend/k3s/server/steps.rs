@@ -14,7 +14,7 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError};
+use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, UnitProperties};
 
@@ -185,21 +185,15 @@ impl<'a> K3sServerApplyContext<'a> {
     /// `None` if there is no such server.
     pub(super) async fn private_network_down_error(&self) -> Option<K3sApplyError> {
         let servers = &self.server.cluster.servers;
-        let checks = run_on_each_server(
-            self.connections,
-            servers,
-            QUERY_TIMEOUT,
-            ConnectMode::FailFast,
-            |name, host| async move {
-                let script = Script::new("looking at the private interface")
-                    .set(
-                        "private",
-                        servers.get(name).map_or("", |server| server.private_address.as_str()),
-                    )
-                    .line(r#"if ! ip address show to "$private" | grep -q LOWER_UP; then tell unplugged yes; fi"#);
-                Ok(host.run_checked(&script).await?.value("unplugged").is_some())
-            },
-        );
+        let checks = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, |name, host| async move {
+            let script = Script::new("looking at the private interface")
+                .set(
+                    "private",
+                    servers.get(name).map_or("", |server| server.private_address.as_str()),
+                )
+                .line(r#"if ! ip address show to "$private" | grep -q LOWER_UP; then tell unplugged yes; fi"#);
+            Ok(host.run_checked(&script).await?.value("unplugged").is_some())
+        });
         let unplugged = checks
             .await
             .into_iter()

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::backend::etcd::member::service::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::{ActionInvocation, CONNECT_TIMEOUT};
 use crate::config::refusals::RefusalCode;
-use crate::core::membership::reboot::{
+use crate::core::membership::maintenance::reboot::{
     MachineRebootInfo, RebootRefusal, check_is_not_only_ssh_relay, check_machine_may_reboot,
 };
 use crate::fleet::servers::connections::ConnectMode;
@@ -108,7 +108,10 @@ impl MachineRebooter<'_> {
     async fn observe_machine(&self, name: &str, mode: ConnectMode) -> anyhow::Result<(Host, MachineRebootInfo)> {
         let invocation = self.invocation;
         let server = invocation.cluster.server(name)?;
-        let host = invocation.connections.connect(server, CONNECT_TIMEOUT, mode).await?;
+        let host = invocation
+            .connections
+            .connect_with(server, CONNECT_TIMEOUT, mode)
+            .await?;
         let machine = observe_before_reboot(&host, &invocation.cluster).await?;
         Ok((host, machine))
     }

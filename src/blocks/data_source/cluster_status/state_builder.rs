@@ -15,7 +15,7 @@ use crate::config::declare::object;
 use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
 use crate::config::schema::member::CERTIFICATES;
-use crate::core::membership::data_damage::detect_copied_data;
+use crate::core::membership::data::damage::detect_copied_data;
 use crate::core::membership::health::{
     self, MemberRole, MembersOutsideConfiguration, ObservedPeerConnection, evaluate_health,
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use futures::future::join_all;
 use tokio::io::copy_bidirectional;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,7 +16,7 @@ use crate::config::model::cluster::ClusterModel;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::host::Tunnel;
 
 /// How long a member may take to respond to a health check, or to accept a connection.
@@ -73,7 +73,7 @@ impl Forwarder {
                 match client_with_borrowed_certificate(&self.connections, &self.cluster, &self.topology, QUERY_TIMEOUT)
                     .await
                 {
-                    Err(reason) => anyhow!(reason),
+                    Err(error) => error,
                     Ok(etcd_client) => match self.update_healthy_members(&etcd_client).await {
                         Ok(()) => return Ok(()),
                         Err(error) => error,
@@ -196,11 +196,7 @@ impl Forwarder {
     async fn dial_client_port(&self, name: &str) -> Option<Tunnel> {
         let (_, topology_server) = self.topology.find_server(name).ok()?;
         let server = self.cluster.server(name).ok()?;
-        let host = self
-            .connections
-            .connect(server, QUERY_TIMEOUT, ConnectMode::FailFast)
-            .await
-            .ok()?;
+        let host = self.connections.connect(server, QUERY_TIMEOUT).await.ok()?;
         let mut addresses = vec![topology_server.loopback_address()];
         if self.cluster.adopted_from.is_some() {
             addresses.push(topology_server.private_address);

@@ -11,7 +11,7 @@ use crate::config::model::server::ServerModel;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::etcd::certificates::{count_certificates, parse};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::shell_fragments::REPORT_FILE_AS_PROCESS_USER_FUNCTION;
 use crate::host::{Host, RunError, Script, Secret};
@@ -40,13 +40,9 @@ pub(super) async fn read_certificates(
     models: &BTreeMap<String, ServerModel>,
     observations: &BTreeMap<String, ObservedForeignServer>,
 ) -> Result<ForeignCertificates, Diagnostics> {
-    let files_by_server = run_on_each_server(
-        connections,
-        models,
-        QUERY_TIMEOUT,
-        ConnectMode::FailFast,
-        |server, host| read_files(host, &observations[server]),
-    )
+    let files_by_server = run_on_each_server(connections, models, QUERY_TIMEOUT, |server, host| {
+        read_files(host, &observations[server])
+    })
     .await;
 
     let mut certificates = ForeignCertificates::default();

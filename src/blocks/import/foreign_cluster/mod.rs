@@ -25,7 +25,7 @@ use crate::etcd::certificates::PrivateKeyPem;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::pre_adoption_service::{self, ObservedPreAdoptionService};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
@@ -162,20 +162,14 @@ async fn observe_servers(
     models: &BTreeMap<String, ServerModel>,
     service: &str,
 ) -> Result<BTreeMap<String, ObservedForeignServer>, Diagnostics> {
-    let results = run_on_each_server(
-        connections,
-        models,
-        QUERY_TIMEOUT,
-        ConnectMode::FailFast,
-        |_, host| async move {
-            let observation =
-                pre_adoption_service::observe_pre_adoption_service(&host, cluster_name, service, None).await?;
-            Ok((
-                PresentedHostKeys::from_host_with_machine_revision(&host).await?,
-                observation,
-            ))
-        },
-    )
+    let results = run_on_each_server(connections, models, QUERY_TIMEOUT, |_, host| async move {
+        let observation =
+            pre_adoption_service::observe_pre_adoption_service(&host, cluster_name, service, None).await?;
+        Ok((
+            PresentedHostKeys::from_host_with_machine_revision(&host).await?,
+            observation,
+        ))
+    })
     .await;
     let mut observations = BTreeMap::new();
     let mut diagnostics = Diagnostics::new();

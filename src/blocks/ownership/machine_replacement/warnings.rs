@@ -1,8 +1,8 @@
 //! The warnings and refusals about replaced machines.
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::machine_replacement::MachineReplacementQuorumRisk;
 use crate::core::membership::quorum;
+use crate::core::membership::servers::machine_replacement::MachineReplacementQuorumRisk;
 use crate::plugin::diagnostics::Diagnostic;
 
 const GUIDE_REFERENCE: &str = "See \"Replace machines\" in the guide \"Add, remove and replace servers\".";

@@ -11,7 +11,7 @@ use super::{
     preflight_diagnostics, preflight_measurements, recovery, restore_plan, snapshot_rollback,
 };
 use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
-use crate::backend::etcd::cluster::reconcile::ClusterBackend;
+use crate::backend::etcd::cluster::reconcile::{ChangedServers, ClusterBackend};
 use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::blocks::ownership::bootstrap_status::set_applied_bootstrap_phase;
@@ -177,12 +177,13 @@ impl<'a> ClusterApply<'a> {
         let listener_nonce = random_hex_token()?;
         Ok(ClusterBackend::new(
             self.connections,
-            (&self.cluster, &self.topology),
+            &self.cluster,
+            &self.topology,
             cleanup,
-            (
-                self.servers_needing_preflight.clone(),
-                self.servers_with_new_peer_port.clone(),
-            ),
+            ChangedServers {
+                new_or_readdressed_servers: self.servers_needing_preflight.clone(),
+                servers_with_new_peer_port: self.servers_with_new_peer_port.clone(),
+            },
             self.connect_timeout,
             listener_nonce,
         ))
@@ -272,7 +273,12 @@ impl<'a> ClusterApply<'a> {
 
         if !outcome.wrote_to_servers {
             if let Some(recovery) = &self.recovery {
-                loop_diagnostics.push(recovery::recovery_done_warning(&self.cluster.name, recovery, false));
+                let is_complete = false;
+                loop_diagnostics.push(recovery::recovery_done_warning(
+                    &self.cluster.name,
+                    recovery,
+                    is_complete,
+                ));
             }
             return Err(loop_diagnostics);
         }

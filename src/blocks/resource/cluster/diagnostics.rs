@@ -17,8 +17,9 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::server_location::WrongMachineError;
-use crate::core::membership::{bootstrap, server_removal};
+use crate::core::membership::bootstrap;
+use crate::core::membership::servers::location::WrongMachineError;
+use crate::core::membership::servers::removal;
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason, FailureCause, ServerFailure};
 use crate::core::reconcile::cluster::{ReconcileClusterError, ReconcileClusterOutcome};
 use crate::core::topology::{ClusterName, Topology};
@@ -204,7 +205,7 @@ fn bootstrap_refusal_errors(
 fn server_removal_error(
     prior: &PriorCluster,
     topology: &Topology,
-    refusals: &BTreeMap<String, server_removal::ServerRemovalRefusal>,
+    refusals: &BTreeMap<String, removal::ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
     let (first_server, reason) = refusals.first_key_value()?;
     let cluster = &prior.cluster.name;
@@ -221,7 +222,7 @@ fn server_removal_error(
          into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
     );
     let listed_member = refusals.iter().find_map(|(name, refusal)| match refusal {
-        server_removal::ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
+        removal::ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
         _ => None,
     });
     let staying_server = topology

@@ -8,7 +8,7 @@ use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::outdated_state::{
+use crate::core::membership::terraform::outdated_state::{
     OutdatedStateEvidence, TokensAndCasInStateOrConfig, find_outdated_state_evidence,
 };
 use crate::fleet::servers::connections::Connections;

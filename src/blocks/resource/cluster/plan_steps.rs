@@ -17,11 +17,11 @@ use crate::blocks::snapshot::planned_restore::record_planned_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS};
-use crate::core::membership::run_intent::RunIntent::{
+use crate::core::membership::terraform::run_intent::RunIntent::{
     self, AdoptExistingMembers, Bootstrap, Destroy, MayReplaceClusterWithoutData, RecoverFromQuorumLoss,
     RestoreFromSnapshot, RollBackToSnapshot, UpdateExisting,
 };
-use crate::core::membership::run_intent::{ClusterExistence, RequestedOperations};
+use crate::core::membership::terraform::run_intent::{ClusterExistence, RequestedOperations};
 use crate::core::reconcile::cluster_session;
 use crate::fleet::servers::unreachable;
 use crate::fleet::{ssh_links, terraform_command};

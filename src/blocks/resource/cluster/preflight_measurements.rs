@@ -76,7 +76,8 @@ pub(super) fn plan_measurements(
     plan_raft_timing(prior, planned, config, measures_round_trips, diagnostics);
 }
 
-/// Plans `heartbeat_interval` and `election_timeout`. New round trips change them only for a new cluster or network.
+/// Plans and checks `heartbeat_interval` and `election_timeout`. New round trips change them only for a new cluster or
+/// network.
 fn plan_raft_timing(
     prior: &Value,
     planned: &mut Value,
@@ -104,14 +105,18 @@ fn plan_raft_timing(
         set_raft_timing(planned, timing, config);
     }
 
-    let too_short_ms = config.known(CLUSTER.election_timeout()).filter(|timeout_ms| {
-        *timeout_ms < i64::from(raft_timing::MIN_ELECTION_TIMEOUT_MS)
-            && prior_timing.is_some_and(|prior_timing| *timeout_ms < i64::from(prior_timing.election_timeout_ms))
-    });
-    match too_short_ms {
-        Some(configured_ms) => diagnostics.push(ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into()),
-        None => diagnostics.extend(short_election_timeout_warning(config, longest_ms)),
-    }
+    diagnostics
+        .extend(election_timeout_refusal(prior, config).or_else(|| short_election_timeout_warning(config, longest_ms)));
+}
+
+/// Refuses to lower the election timeout below the minimum. A cluster that is already below it may keep its value.
+fn election_timeout_refusal(prior: &Value, config: &Value) -> Option<Diagnostic> {
+    let configured_ms = config.known(CLUSTER.election_timeout())?;
+    let lowest_allowed_ms = prior_raft_timing(prior)?
+        .election_timeout_ms
+        .min(raft_timing::MIN_ELECTION_TIMEOUT_MS);
+    (configured_ms < i64::from(lowest_allowed_ms))
+        .then(|| ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into())
 }
 
 /// The values for `heartbeat_interval` and `election_timeout` where the configuration does not set them. The state's

@@ -11,7 +11,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
-use crate::core::membership::data_loss_acknowledgement::{
+use crate::core::membership::data::loss_acknowledgement::{
     is_recovery_acknowledged, required_recovery_acknowledgement, token_in_rollback_acknowledgement,
 };
 use crate::core::membership::quorum;

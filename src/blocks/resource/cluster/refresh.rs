@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterResource, ca_rotation_progress, planned_attributes, preflight_measurements, unfinished_rollback};
-use crate::backend::etcd::cluster::OBSERVE_CONNECT_TIMEOUT;
 use crate::backend::etcd::cluster::observation::ServerObservation;
 use crate::backend::etcd::cluster::refresh::observe_for_refresh;
 use crate::backend::etcd::cluster::server_scripts::bootstrap_decision_input;
-use crate::backend::etcd::cluster::unknown_hosts_entries;
+use crate::backend::etcd::cluster::{OBSERVE_CONNECT_TIMEOUT, unknown_hosts_entries};
 use crate::blocks::ownership::bootstrap_status::record_refreshed_bootstrap_phase;
 use crate::blocks::ownership::machine_replacement::{self, ServerContentsAtRefresh};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::bootstrap_phase::phase_from_state;
-use crate::config::model::cluster as model;
-use crate::config::model::cluster::ClusterModel;
+use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{CLUSTER, MEMBER_ADDRESSES};
 use crate::core::topology::Topology;
@@ -21,7 +19,6 @@ use crate::etcd::layout::unit_name;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::pre_adoption_service;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::fleet::ssh_links;
@@ -58,11 +55,7 @@ impl ClusterResource {
             return false;
         };
         let may_have_member = |(name, server)| async move {
-            let Ok(host) = self
-                .connections
-                .connect(server, OBSERVE_CONNECT_TIMEOUT, ConnectMode::FailFast)
-                .await
-            else {
+            let Ok(host) = self.connections.connect(server, OBSERVE_CONNECT_TIMEOUT).await else {
                 return true;
             };
             let observation =

@@ -11,8 +11,8 @@ use crate::backend::etcd::cluster::server_scripts::observe;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::model::renamed_servers::{names_moved_to_other_servers_machines, planned_server_models};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::server_location::WrongMachineError;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::core::membership::servers::location::WrongMachineError;
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::machine_identity;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -59,7 +59,7 @@ pub async fn refuse_name_moved_to_used_machine(
 async fn member_name_on_machine(connections: &Connections, prior_cluster: &PriorCluster, name: &str) -> Option<String> {
     let cluster = &prior_cluster.cluster;
     let host = connections
-        .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT, ConnectMode::FailFast)
+        .connect(cluster.servers.get(name)?, CONNECT_TIMEOUT)
         .await
         .ok()?;
     let mut observation = observe(&host, &prior_cluster.topology, name, None)

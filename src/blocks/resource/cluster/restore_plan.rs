@@ -9,7 +9,7 @@ use crate::config::declare::object;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::model::cluster::RestoreModel;
 use crate::config::schema::cluster::{CLUSTER, RESTORED};
-use crate::core::membership::run_intent::RunIntent;
+use crate::core::membership::terraform::run_intent::RunIntent;
 use crate::core::reconcile::cluster::ReconcileClusterError;
 use crate::core::reconcile::cluster_session::PlannedRestore;
 use crate::etcd::snapshot::SnapshotInfo;

@@ -15,11 +15,11 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::cluster::topology;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::data_loss_acknowledgement::{
+use crate::core::membership::data::loss_acknowledgement::{
     required_rollback_acknowledgement, token_in_rollback_acknowledgement,
 };
 use crate::core::membership::quorum;
-use crate::core::membership::snapshot_rollback::{RollbackRecordOnServer, RollbackRequest, SnapshotInfo};
+use crate::core::membership::recovery::snapshot_rollback::{RollbackRecordOnServer, RollbackRequest, SnapshotInfo};
 use crate::core::reconcile::cluster_session::PlannedRestore;
 use crate::core::reconcile::snapshot_rollback::roll_back_to_snapshot;
 use crate::core::topology::Topology;

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::warnings::Warning;
 use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, nft_rule_digests};
 use crate::backend::k3s::cluster::DecodedK3sCluster;
-use crate::backend::k3s::observe;
-use crate::backend::k3s::observe::K3sServerObservation;
+use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::blocks::ownership::bootstrap_status::record_refreshed_bootstrap_phase;
 use crate::blocks::ownership::machine_replacement::{self, ServerContentsAtRefresh};
 use crate::config::distribution_wording::Distribution;
@@ -15,7 +14,6 @@ use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::DatastoreState;
 use crate::etcd::reconnect;
 use crate::fleet::members::warnings::MemberWarning;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::fleet::ssh_links;
@@ -36,7 +34,6 @@ impl K3sClusterResource {
             &self.connections,
             &cluster.servers,
             OBSERVE_CONNECT_TIMEOUT,
-            ConnectMode::FailFast,
             |name, host| async move { decoded.observe_server_and_ssh_links(&host, name).await },
         )
         .await;

@@ -15,10 +15,10 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed_servers;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::server_location::WrongMachineError;
-use crate::core::membership::server_removal::ServerRemovalRefusal;
+use crate::core::membership::servers::location::WrongMachineError;
+use crate::core::membership::servers::removal::ServerRemovalRefusal;
 use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkipReason};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::{machine_identity, mounts};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -54,13 +54,9 @@ pub(super) async fn refuse_name_moved_to_used_machine(
     let mut servers = cluster.servers.clone();
     servers.retain(|name, _| moved_names.values().any(|previous_name| previous_name == name));
 
-    let observations = run_on_each_server(
-        connections,
-        &servers,
-        CONNECT_TIMEOUT,
-        ConnectMode::FailFast,
-        |_, host| async move { observe(&host, cluster).await },
-    )
+    let observations = run_on_each_server(connections, &servers, CONNECT_TIMEOUT, |_, host| async move {
+        observe(&host, cluster).await
+    })
     .await;
     let locations = server_locations_and_machines(&prior_cluster.decoded_cluster, Some(&prior_cluster), &observations);
     let conflicts = moved_names.into_iter().filter(|(_, previous_name)| {

@@ -92,7 +92,7 @@ impl K3sServerResource {
             let warning = Warning::UpdatePostponed { server, error }.into();
             return ApplyResponse {
                 state,
-                diagnostics: request.postponed_change_warning((cluster.id(), server), warning),
+                diagnostics: request.postponed_change_warning(cluster.id(), server, warning),
                 private: request.ownership_claim.private_state().encode(),
             };
         }

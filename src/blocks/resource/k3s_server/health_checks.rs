@@ -11,7 +11,7 @@ use crate::backend::k3s::server::flannel;
 use crate::backend::k3s::server::install::ObservedK3sInstallation;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::k3s::versions::minor_versions_if_irreversible_upgrade;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
@@ -55,7 +55,8 @@ impl K3sServerResource {
         .with_address_translation(translation);
         let checks = cluster_health_checks(
             &self.connections,
-            (&decoded.embedded_etcd_as_cluster_model, &decoded.server.cluster.name),
+            &decoded.embedded_etcd_as_cluster_model,
+            &decoded.server.cluster.name,
             &etcd_client,
         );
         let server = &decoded.server.server;
@@ -138,8 +139,9 @@ async fn check_member(
         None => {
             if !installation.is_running() && installation.member_id_in_data.is_some() {
                 let survey = checks.survey_allowing_for_election(server, None).await;
-                damage = survey
-                    .and_then(|survey| survey.detect_own_data_damage((server, false), installation.member_id_in_data));
+                damage = survey.and_then(|survey| {
+                    survey.detect_own_data_damage(server, installation.is_running(), installation.member_id_in_data)
+                });
             }
             diagnostics.extend(checks.check_quorum().await);
         }

@@ -8,7 +8,7 @@ use crate::blocks::import::{import_error_with_code, import_id, member_import_res
 use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;

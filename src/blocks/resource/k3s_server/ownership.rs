@@ -6,7 +6,7 @@ use crate::backend::k3s::server::k3s_server_key_in_process;
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::k3s::K3S_CLUSTER;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
 
 /// Describes `etcd_k3s_server` to the ownership code that it shares with `etcd_member`.
@@ -24,7 +24,8 @@ impl DecodedK3sServer {
             key_in_process: k3s_server_key_in_process(cluster.id(), name),
             server: cluster.servers.get(name)?,
             config_dir,
-            cluster_id_file_name_and_contents: ("id", cluster.id()),
+            cluster_id_file: "id",
+            cluster_id: cluster.id(),
         })
     }
 }

@@ -4,17 +4,14 @@ use super::state::write_observed_attributes;
 use super::warnings::Warning;
 use super::{DecodedK3sServer, K3sServerResource, REFRESH_TIMEOUT, decode_server, health_checks};
 use crate::backend::k3s::server::config_files::K3sServerModel;
-use crate::backend::k3s::server::install;
-use crate::backend::k3s::server::install::ObservedK3sInstallation;
+use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
 use crate::backend::k3s::server_queries::query_versions_and_tokens;
 use crate::config::model::private_state::PrivateState;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::tokens;
-use crate::core::membership::terraform_object_id::is_superseded_by_newer_object;
-use crate::fleet::servers::clock_skew;
-use crate::fleet::servers::connections::ConnectMode;
-use crate::fleet::servers::unreachable;
+use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
+use crate::fleet::servers::{clock_skew, unreachable};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -30,19 +27,21 @@ impl K3sServerResource {
         let Some(server) = decoded.server.cluster.servers.get(name) else {
             return (state, diagnostics);
         };
-        let host = match self
-            .connections
-            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-            .await
-        {
+        let host = match self.connections.connect(server, REFRESH_TIMEOUT).await {
             Ok(host) => host,
             Err(error) => {
                 let cluster = &decoded.server.cluster;
-                let cluster_identity = (cluster.name.as_str(), cluster.id(), &cluster.servers);
                 return (
                     state,
-                    unreachable::member_unreachable_diagnostics(&self.connections, cluster_identity, name, &error)
-                        .await,
+                    unreachable::member_unreachable_diagnostics(
+                        &self.connections,
+                        &cluster.name,
+                        cluster.id(),
+                        &cluster.servers,
+                        name,
+                        &error,
+                    )
+                    .await,
                 );
             }
         };

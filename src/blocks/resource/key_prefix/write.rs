@@ -11,7 +11,7 @@ use crate::config::schema::access::KEY_PREFIX;
 use crate::core::access::prefix::transactions::{Size, keys_after, next_batch};
 use crate::core::access::prefix::{Action, Change, Claim, Conflict, Decision, Operation, Plan, Records, overlap};
 use crate::core::access::{AccessRefusal, Owner};
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::api::MemberApi;
 use crate::etcd::api::keys::Transaction;
 use crate::plugin::block::ApplyRequest;

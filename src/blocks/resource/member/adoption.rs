@@ -2,7 +2,6 @@
 
 pub(crate) mod warnings;
 
-use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -88,11 +87,7 @@ impl MemberResource {
                 .entry(block.known(MEMBER.server())?);
             from_value(server).ok().filter(|_| server.is_wholly_known())
         })?;
-        let host = self
-            .connections
-            .connect(&server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-            .await
-            .ok()?;
+        let host = self.connections.connect(&server, REFRESH_TIMEOUT).await.ok()?;
         Some((server, host))
     }
 }

@@ -299,7 +299,7 @@ impl<'a> DecodedApplyRequest<'a> {
         let warning = Warning::UpdatePostponed { server, error }.into();
         let diagnostics = self
             .request
-            .postponed_change_warning((self.member().cluster.token(), server), warning);
+            .postponed_change_warning(self.member().cluster.token(), server, warning);
         ApplyResponse {
             state: state.unknown_as_null(),
             private: self

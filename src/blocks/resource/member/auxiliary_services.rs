@@ -10,7 +10,7 @@ use crate::backend::etcd::member::parts::reconnect_service;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
 use crate::fleet::members::warnings::MemberWarning;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -71,14 +71,12 @@ pub(super) async fn check_server_has_leader_timer_tools(
         return None;
     }
     let server = download_checks::server_if_known_reachable(connections, planned)?;
-    let host = connections
-        .connect(&server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-        .await
-        .ok()?;
+    let host = connections.connect(&server, REFRESH_TIMEOUT).await.ok()?;
     let binary = planned.get(MEMBER.binary());
     let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
     let mut missing = missing_tools(&host, host_path).await.ok()?;
     if let Some(upload) = binary.known(BINARY.upload()).map(Path::new) {
+        // The server will have what the local directory has.
         missing.lacks_etcdctl = upload.exists() && !upload.join("etcdctl").exists();
     }
     missing_leader_timer_tools_warning(&server.name, missing)

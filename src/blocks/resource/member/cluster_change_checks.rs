@@ -1,7 +1,5 @@
 //! The checks of a member's plan that depend on the change of its cluster.
 
-use std::cmp::Ordering;
-
 use super::warnings::Warning;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, REFRESH_TIMEOUT, decode_member};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
@@ -14,6 +12,7 @@ use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, can_join_before_others_restart};
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -34,8 +33,8 @@ pub(super) async fn check_plan_against_cluster_change(
     diagnostics.into_iter().flatten().collect()
 }
 
+/// Refuses a plan that changes the cluster's servers and this member in ways that can't be put in a safe order.
 async fn check_restart_and_join_order(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.major_minor().1);
     let token = planned.known(MEMBER.cluster().token())?;
     // After a recovery or a restore, the cluster has other members than the state has.
     if prior.known(MEMBER.cluster().token()) != Some(token) {
@@ -58,23 +57,33 @@ async fn check_restart_and_join_order(connections: &Connections, prior: &Value, 
             return Some(refusal);
         }
     }
+    check_version_change_order(connections, &session, prior, planned).await
+}
+
+/// Refuses a change of the minor version that would keep the plan's new members from joining.
+async fn check_version_change_order(
+    connections: &Connections,
+    session: &ClusterSession,
+    prior: &Value,
+    planned: &Value,
+) -> Option<Diagnostic> {
+    let minor = |block: &Value, field: Field<String>| Some(Version::parse(block.known(field)?).ok()?.major_minor().1);
     let desired_minor = minor(planned, MEMBER.version())?;
-    match desired_minor.cmp(&minor(prior, MEMBER.running_version())?) {
-        Ordering::Equal => None,
-        Ordering::Less if planned.known(MEMBER.allow_downgrade()) == Some(true) => {
-            refuse_join_with_blocking_change(&session, prior, planned, "`version`")
-        }
-        _ if !too_few_members_stay_to_restart(prior, planned) => None,
-        _ => {
-            let staying = query_versions_of_staying_members(connections, prior, planned)
-                .await
-                .unwrap_or_default();
-            match can_join_before_others_restart(desired_minor, &staying) {
-                true => None,
-                false => refuse_server_swap_with_restart(&session, prior, planned, "`version`"),
-            }
-        }
+    let running_minor = minor(prior, MEMBER.running_version())?;
+    if desired_minor < running_minor && planned.known(MEMBER.allow_downgrade()) == Some(true) {
+        return refuse_join_with_blocking_change(session, prior, planned, "`version`");
     }
+    // An upgrade, or the return from an unfinished one, is only a restart.
+    if desired_minor == running_minor || !too_few_members_stay_to_restart(prior, planned) {
+        return None;
+    }
+    let staying = query_versions_of_staying_members(connections, prior, planned)
+        .await
+        .unwrap_or_default();
+    if can_join_before_others_restart(desired_minor, &staying) {
+        return None;
+    }
+    refuse_server_swap_with_restart(session, prior, planned, "`version`")
 }
 
 /// Queries the versions of the members whose servers stay in the cluster. They have to be queried, since a member's

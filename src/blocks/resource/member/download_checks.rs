@@ -9,7 +9,7 @@ use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::ClusterName;
 use crate::etcd::version::Version;
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
@@ -35,10 +35,7 @@ pub(super) async fn check_download_tools(
         &ClusterName::parse(planned.known(MEMBER.cluster().name())?).ok()?,
     )
     .ok()?;
-    let host = connections
-        .connect(&server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-        .await
-        .ok()?;
+    let host = connections.connect(&server, REFRESH_TIMEOUT).await.ok()?;
     let missing_tools = download_tools::missing_download_tools(&host, &version, prior.is_null().then_some(&layout))
         .await
         .ok()?;

@@ -8,7 +8,7 @@ pub(super) use v0_state_upgrade::upgrade_v0_state;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::etcd::reconnect;
 use crate::plugin::value::Value;
 

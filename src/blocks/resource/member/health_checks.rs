@@ -13,7 +13,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::service_attribute::ServiceState;
-use crate::core::membership::data_damage::DataDamage;
+use crate::core::membership::data::damage::DataDamage;
 use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
@@ -91,9 +91,9 @@ impl MemberHealthChecks<'_> {
         (has_quorum.map(|_| ServiceState::RunningButUnresponsive), warning.into())
     }
 
-    /// Detects whether a running member that does not respond has another member's data, which only its log shows.
-    /// `None` if the log shows no such damage.
-    pub(super) async fn detect_data_damage_from_log(&self, host: &Host) -> Option<DataDamage> {
+    /// Detects whether a running member that does not respond has another member's data, by the member ID in its
+    /// write-ahead log.
+    pub(super) async fn detect_copied_data_from_wal(&self, host: &Host) -> Option<DataDamage> {
         let DecodedMember {
             member,
             topology,

@@ -9,7 +9,7 @@ use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::config::user_options_in_config_file;
 use crate::etcd::layout::{binaries_dir, fallback_binaries_dir};
 use crate::etcd::version::Version;

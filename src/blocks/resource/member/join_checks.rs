@@ -6,7 +6,7 @@ use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, 
 use crate::backend::etcd::member::peers::join_preconditions;
 use crate::blocks::ownership::change_order_refusals::refuse_replace_with_new_minor_version;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::join_checks::{JoinPreconditions, JoinRefusal, join_refusal};
+use crate::core::membership::member::join_checks::{JoinPreconditions, JoinRefusal, join_refusal};
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;

@@ -7,9 +7,8 @@ use crate::backend::etcd::member::member_key_in_process;
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::cluster::CLUSTER;
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
-use crate::fleet::servers::connections::ConnectMode;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
@@ -27,7 +26,8 @@ impl DecodedMember {
             key_in_process: member_key_in_process(token, &member.server),
             server: member.server_model()?,
             config_dir: self.layout.etc_dir().as_str(),
-            cluster_id_file_name_and_contents: ("token", token),
+            cluster_id_file: "token",
+            cluster_id: token,
         })
     }
 }
@@ -58,11 +58,7 @@ impl MemberResource {
             return Diagnostics::new();
         };
         let name = &member.server;
-        match self
-            .connections
-            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-            .await
-        {
+        match self.connections.connect(server, REFRESH_TIMEOUT).await {
             Ok(_) => Diagnostic::from(MemberBlockRefusal::ServerDeclaredLostResponds { server: name }).into(),
             Err(_) => Diagnostic::from(Warning::MemberOnlyRemovedFromState { server: name }).into(),
         }

@@ -21,12 +21,11 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
-use crate::core::membership::terraform_object_id::is_superseded_by_newer_object;
+use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::parse;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
 use crate::fleet::members::warnings::MemberWarning;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::{self, unreachable};
 use crate::host::{Host, server_text_sanitizing};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -45,11 +44,7 @@ impl MemberResource {
         let Some(model) = decoded.member.server_model() else {
             return (state, Diagnostics::new());
         };
-        let host = match self
-            .connections
-            .connect(model, REFRESH_TIMEOUT, ConnectMode::FailFast)
-            .await
-        {
+        let host = match self.connections.connect(model, REFRESH_TIMEOUT).await {
             Ok(host) => host,
             Err(error) => {
                 if private.has_flag(PrivateFlag::PeerAddressesNotWritten) {
@@ -57,10 +52,17 @@ impl MemberResource {
                     state.set(MEMBER.drift(), drift::unreachable_server_drift());
                 }
                 let cluster = &decoded.member.cluster;
-                let named = (cluster.name.as_str(), cluster.token(), &cluster.servers);
                 return (
                     state,
-                    unreachable::member_unreachable_diagnostics(&self.connections, named, server, &error).await,
+                    unreachable::member_unreachable_diagnostics(
+                        &self.connections,
+                        &cluster.name,
+                        cluster.token(),
+                        &cluster.servers,
+                        server,
+                        &error,
+                    )
+                    .await,
                 );
             }
         };

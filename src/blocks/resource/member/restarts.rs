@@ -10,7 +10,7 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::model::write_only_cluster_argument::REFERENCE;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 

@@ -9,7 +9,6 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::DowngradeReadiness;
 use crate::etcd::version::{MinorVersion, Version, VersionChange, VersionRefusal};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -95,7 +94,7 @@ impl MemberResource {
         } = decoded;
         let host = self
             .connections
-            .connect(member.server_model()?, REFRESH_TIMEOUT, ConnectMode::FailFast)
+            .connect(member.server_model()?, REFRESH_TIMEOUT)
             .await
             .ok()?;
         let etcd_client =

@@ -22,7 +22,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "folder-reset-at-boot")]
     DirPermissionsResetAtBoot {
         server: &'a str,
-        tmpfiles_rule: crate::host::tmpfiles_lockout::DirLockoutRule,
+        tmpfiles_rule: crate::host::file_system::tmpfiles_lockout::DirLockoutRule,
     },
     /// Another member is much nearer to a majority than the leader. Both are given by server name and round trip to a
     /// majority in ms. `suggested_leader_networks` is `None` if the cluster has `leader_networks` already.

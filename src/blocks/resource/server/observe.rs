@@ -30,7 +30,7 @@ impl ServerResource {
         let deadline = Instant::now() + timeout;
         let host = self
             .connections
-            .connect(server, timeout, ConnectMode::wait_if(wait_for_boot.is_some()))
+            .connect_with(server, timeout, ConnectMode::wait_if(wait_for_boot.is_some()))
             .await
             .map_err(|error| connection_error_diagnostic(server, &error))?;
         let facts = loop {
@@ -75,7 +75,7 @@ impl ServerResource {
         server.host_key = Some(prior_key.to_owned());
         match self
             .connections
-            .connect(&server, timeout, ConnectMode::WaitForBoot)
+            .connect_with(&server, timeout, ConnectMode::WaitForBoot)
             .await
         {
             Ok(_) => {}
@@ -88,11 +88,7 @@ impl ServerResource {
     /// Observes the server without waiting for it to boot. Returns the refresh's diagnostics if that fails. A server
     /// that is down must not stop the others from being managed.
     pub(super) async fn observe_for_refresh(&self, server: &ServerModel) -> Result<ObservedMachine, Diagnostics> {
-        if let Err(error) = self
-            .connections
-            .connect(server, REFRESH_TIMEOUT, ConnectMode::FailFast)
-            .await
-        {
+        if let Err(error) = self.connections.connect(server, REFRESH_TIMEOUT).await {
             let unobserved_server = UnobservedServer {
                 connections: &self.connections,
                 name: &server.name,

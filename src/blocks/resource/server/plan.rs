@@ -132,7 +132,7 @@ impl ServerResource {
             None if run_notes::no_process_has_refreshed() => create_timeout_or(UPDATE_CONNECT_TIMEOUT),
             _ => create_timeout_or(DEFAULT_CREATE_TIMEOUT),
         };
-        let connection = self.connections.connect(
+        let connection = self.connections.connect_with(
             &server,
             max_wait.unwrap_or(REFRESH_TIMEOUT),
             ConnectMode::wait_if(max_wait.is_some()),

@@ -101,8 +101,10 @@ impl SnapshotResource {
         current_file: &str,
     ) -> std::io::Result<PruneResult> {
         let store = self.connections.snapshot_stores().store_for_path(current_file);
-        let cluster = model.cluster.name_and_empty_bootstrap_time();
-        store.prune(destination, cluster, model.retention(), current_file).await
+        let since = model.cluster.empty_bootstrap_time();
+        store
+            .prune(destination, &model.cluster.name, since, model.retention(), current_file)
+            .await
     }
 
     async fn take_snapshot(&self, context: &Context, request: ApplyRequest, timeout: Duration) -> ApplyResponse {

@@ -2,8 +2,9 @@
 
 use std::fmt;
 
+use crate::membership::data::unmounted_disk;
 use crate::membership::k3s::K3sStartRefusal;
-use crate::membership::{quorum, unmounted_disk};
+use crate::membership::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "founding-")]

@@ -1,7 +1,7 @@
 //! The failures that a running cluster can still tolerate.
 
 use super::ObservedMemberHealth;
-use crate::membership::cuts::Cuts;
+use crate::membership::peers::cuts::Cuts;
 
 /// Computes which further failures a cluster survives.
 pub(super) struct FaultTolerance<'a> {

@@ -25,7 +25,11 @@ impl fmt::Display for HealthWarning {
                     tenths % 10
                 )
             }
-            Self::RoundTripToPeerTooLong(peer, ms, timeout_ms) => write!(
+            Self::RoundTripToPeerTooLong {
+                peer,
+                round_trip_ms: ms,
+                timeout_ms,
+            } => write!(
                 f,
                 "has a round trip of {ms:.0} ms to {peer}. That is too long for an election timeout of {timeout_ms} ms: one late packet starts an \
                  election. Set election_timeout of the cluster to ten times the round trip, and heartbeat_interval to one round trip"
@@ -63,21 +67,25 @@ impl fmt::Display for HealthProblem {
                 "the members follow different leaders: an election is under way, or the network is partitioned. Check again in a minute. If the leaders \
                  still differ, check the connections between the members in `links`"
             ),
-            Self::ServerUnreachable(name, reason) => write!(f, "{name}: its server can't be reached: {reason}"),
-            Self::ServiceNotRunning(name, state, log) => write!(
+            Self::ServerUnreachable { server, reason } => write!(f, "{server}: its server can't be reached: {reason}"),
+            Self::ServiceNotRunning { server, state, log } => write!(
                 f,
-                "{name}: etcd is not running (the service is {state}); `{log}` on the server shows why"
+                "{server}: etcd is not running (the service is {state}); `{log}` on the server shows why"
             ),
-            Self::PortInUse(name, port, process) => write!(
+            Self::PortInUse { server, port, process } => write!(
                 f,
-                "{name}: etcd's port {port} is in use by {process}: stop that process, or move it to a different port"
+                "{server}: etcd's port {port} is in use by {process}: stop that process, or move it to a different port"
             ),
-            Self::SlowDisk(name, ms) => write!(
+            Self::SlowDisk(server, ms) => write!(
                 f,
-                "{name}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
+                "{server}: its disk takes {ms:.0} ms for a synchronous write. Heartbeats and every write to the cluster wait for the disk. A synchronous \
                  write should take 10 ms or less. Reduce other load on that disk, or give the member a faster disk"
             ),
-            Self::ElectionTimeoutTooShort(pair, ms, timeout_ms) => write!(
+            Self::ElectionTimeoutTooShort {
+                pair,
+                round_trip_ms: ms,
+                timeout_ms,
+            } => write!(
                 f,
                 "a round trip between {} and {} takes {ms:.0} ms. That is too long for an election timeout of {timeout_ms} ms: one late packet starts an \
                  election. Set heartbeat_interval to one round trip and election_timeout to ten round trips ({:.0} and {:.0}, for example). The change \
@@ -92,43 +100,45 @@ impl fmt::Display for HealthProblem {
                 "{percent:.1}% of the packets from {} to {} are lost, so writes wait for retransmissions. `links` shows the loss in each direction",
                 pair.from, pair.to
             ),
-            Self::Unhealthy(name, reason) => write!(f, "{name}: etcd is not healthy: {reason}"),
-            Self::NotInMemberList(name) => write!(
+            Self::Unhealthy { server, reason } => write!(f, "{server}: etcd is not healthy: {reason}"),
+            Self::NotInMemberList(server) => write!(
                 f,
-                "{name}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
+                "{server}: the member is not in the cluster's member list. Before you apply, rule out a split brain: see \
                 \"Split brain\" in the guide \"Troubleshooting\""
             ),
-            Self::MemberOutsideConfiguration(name) => write!(
+            Self::MemberOutsideConfiguration(server) => write!(
                 f,
-                "the member list has the member {name}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
+                "the member list has the member {server}, which is on none of the configured servers. Add that member's server to `servers`, or remove the \
                  member with `etcdctl member remove` if it is permanently lost"
             ),
-            Self::Alarm(name, alarm) => write!(
+            Self::Alarm { server, alarm } => write!(
                 f,
-                "{name}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
+                "{server}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
                 and for CORRUPT"
             ),
-            Self::AlarmOfMemberOutsideConfiguration(member, alarm) => write!(
+            Self::AlarmOfMemberOutsideConfiguration { member, alarm } => write!(
                 f,
                 "the alarm {alarm} of {member} is still raised, and blocks writes to the cluster; the action `etcd_disarm_alarms` disarms the alarm"
             ),
-            Self::DatabaseNearlyFull(name, percent) => write!(
+            Self::DatabaseNearlyFull(server, percent) => write!(
                 f,
-                "{name}: its database has reached {percent}% of the quota; at 100% etcd refuses writes. Compact and defragment the database: see the guide \
+                "{server}: its database has reached {percent}% of the quota; at 100% etcd refuses writes. Compact and defragment the database: see the guide \
                  \"When the database is full\""
             ),
-            Self::CertificateExpiry(name, kind, days) if *days < 0 => {
+            Self::CertificateExpiry { server, kind, days } if *days < 0 => {
                 write!(
                     f,
-                    "{name}: its certificate for {kind} has expired; `terraform apply` issues a new one"
+                    "{server}: its certificate for {kind} has expired; `terraform apply` issues a new one"
                 )
             }
-            Self::CertificateExpiry(name, kind, days) => write!(
+            Self::CertificateExpiry { server, kind, days } => write!(
                 f,
-                "{name}: its certificate for {kind} expires in {days} days; `terraform apply` issues a new one"
+                "{server}: its certificate for {kind} expires in {days} days; `terraform apply` issues a new one"
             ),
-            Self::ScheduledSnapshotsFail(name, reason) => write!(f, "{name}: its scheduled snapshots fail: {reason}"),
-            Self::ClockSkew(behind, ahead, skew_ms) => write!(
+            Self::ScheduledSnapshotsFail { server, reason } => {
+                write!(f, "{server}: its scheduled snapshots fail: {reason}")
+            }
+            Self::ClockSkew { behind, ahead, skew_ms } => write!(
                 f,
                 "the clocks of {behind} and {ahead} differ by {}.{:01} s or more; run a time service (chrony, systemd-timesyncd) on both",
                 skew_ms / 1000,

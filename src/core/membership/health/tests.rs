@@ -97,7 +97,7 @@ fn the_stalled_writes_of_an_unhealthy_member_are_not_the_clusters() {
     let mut members = members_with_stalled_writes();
     members.get_mut("b1").unwrap().unhealthy_reason = Some("it has a separate quorum".to_owned());
     let health = evaluate_health(&members, &[], &MembersOutsideConfiguration::default());
-    assert!(matches!(health.problems[..], [HealthProblem::Unhealthy(..)]));
+    assert!(matches!(health.problems[..], [HealthProblem::Unhealthy { .. }]));
 }
 
 #[test]
@@ -274,7 +274,11 @@ fn a_verified_member_can_still_get_health_warnings() {
         [
             HealthWarning::SlowDisk(150.0),
             HealthWarning::ClockSkew(-20_040),
-            HealthWarning::RoundTripToPeerTooLong("c1".to_owned(), 150.0, 800)
+            HealthWarning::RoundTripToPeerTooLong {
+                peer: "c1".to_owned(),
+                round_trip_ms: 150.0,
+                timeout_ms: 800
+            }
         ]
     );
     let reports: Vec<String> = all.iter().map(ToString::to_string).collect();

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use crate::membership::cuts::CutPair;
-use crate::membership::data_consistency::DataDivergence;
-use crate::membership::data_loss_advice::ETCD_DATA_LOST_ADVICE;
+use crate::membership::data::consistency::DataDivergence;
+use crate::membership::data::loss_advice::ETCD_DATA_LOST_ADVICE;
 use crate::membership::k3s::K3sChangeRefusal;
+use crate::membership::peers::cuts::CutPair;
 use crate::membership::quorum;
 use crate::membership::remedy::Remedy;
 
@@ -199,12 +199,12 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::MountPointInsideData(mount_point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::mount_inside_data_dir::mount_inside_data_advice(mount_point)
+                crate::membership::data::inner_mount::mount_inside_data_advice(mount_point)
             ),
             MemberRefusal::DataDiskUnmounted(mount_point) => write!(
                 f,
                 "{}. This step changed nothing on this server or in the member list",
-                crate::membership::unmounted_disk::unmounted_disk_advice(mount_point)
+                crate::membership::data::unmounted_disk::unmounted_disk_advice(mount_point)
             ),
             MemberRefusal::DataIdsDifferAndNoQuorum => f.write_str(
                 "the data directory holds the data of a member, and the file `token` is gone or damaged. The IDs in the data differ from this member's \

@@ -1,8 +1,8 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
 use super::{ClusterVersions, DataOwnershipEvidence, DesiredMember, DowngradeReadiness, ObservedCluster, ReportedRole};
-use crate::membership::cuts::CutPair;
-use crate::membership::data_damage::DataDamage;
+use crate::membership::data::damage::DataDamage;
+use crate::membership::peers::cuts::CutPair;
 
 /// What the current run has learned about one member, and which operations it has completed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@ mod bootstrap;
 mod properties;
 
 use super::*;
-use crate::membership::data_damage::DataDamage;
+use crate::membership::data::damage::DataDamage;
 
 /// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]

@@ -67,53 +67,101 @@ fn check_disk(name: &str, server: &ServerMeasurements, report: &mut PreflightRep
     let median = writes.get(writes.len() / 2);
     let upper_quartile = writes.get(writes.len() * 3 / 4);
     if let Some(ms) = median.filter(|ms| **ms > FSYNC_ERROR_MS) {
-        report.add_issue(Finding::TooSlowError(name, directory, *ms));
+        report.add_issue(Finding::TooSlowError {
+            server: name,
+            directory,
+            write_ms: *ms,
+        });
     } else if let Some(ms) = upper_quartile.filter(|ms| **ms > FSYNC_WARNING_MS) {
-        report.add_issue(Finding::SlowWarning(name, directory, *ms));
+        report.add_issue(Finding::SlowWarning {
+            server: name,
+            directory,
+            write_ms: *ms,
+        });
     }
 
     let Some(mib) = disk.free_mib else { return };
     if mib < FREE_SPACE_ERROR_MIB {
-        report.add_issue(Finding::FullError(name, directory, mib));
+        report.add_issue(Finding::FullError {
+            server: name,
+            directory,
+            free_mib: mib,
+        });
     } else if mib < FREE_SPACE_WARNING_MIB {
-        report.add_issue(Finding::NearlyFullWarning(name, directory, mib));
+        report.add_issue(Finding::NearlyFullWarning {
+            server: name,
+            directory,
+            free_mib: mib,
+        });
     }
 }
 
-/// A problem of a disk. Each variant has the server, its directory, and either the ms of a write or the free MiB.
+/// A problem of a disk.
 enum Finding<'a> {
-    TooSlowError(&'a str, &'a str, f64),
-    SlowWarning(&'a str, &'a str, f64),
-    FullError(&'a str, &'a str, u64),
-    NearlyFullWarning(&'a str, &'a str, u64),
+    TooSlowError {
+        server: &'a str,
+        directory: &'a str,
+        write_ms: f64,
+    },
+    SlowWarning {
+        server: &'a str,
+        directory: &'a str,
+        write_ms: f64,
+    },
+    FullError {
+        server: &'a str,
+        directory: &'a str,
+        free_mib: u64,
+    },
+    NearlyFullWarning {
+        server: &'a str,
+        directory: &'a str,
+        free_mib: u64,
+    },
 }
 
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
-            Finding::TooSlowError(name, directory, ms) => {
+            Finding::TooSlowError {
+                server,
+                directory,
+                write_ms,
+            } => {
                 let text = format!(
-                    "{name}: half of the synchronous writes to {directory} take {ms:.0} ms or more, and etcd waits for such a write at each change. A write \
+                    "{server}: half of the synchronous writes to {directory} take {write_ms:.0} ms or more, and etcd waits for such a write at each change. A write \
                      should take {FSYNC_WARNING_MS:.0} ms or less. Put the data directory on a faster disk"
                 );
                 Self::new("disk-too-slow", Severity::Error, text)
             }
-            Finding::SlowWarning(name, directory, ms) => {
+            Finding::SlowWarning {
+                server,
+                directory,
+                write_ms,
+            } => {
                 let text = format!(
-                    "On {name} one in four synchronous writes to {directory} takes {ms:.0} ms or more. A write should take {FSYNC_WARNING_MS:.0} ms or less. \
+                    "On {server} one in four synchronous writes to {directory} takes {write_ms:.0} ms or more. A write should take {FSYNC_WARNING_MS:.0} ms or less. \
                      This does not stop the apply, but etcd waits for such a write at each change. For production, put the data directory on a faster disk"
                 );
                 Self::new("disk-slow", Severity::Warning, text)
             }
-            Finding::FullError(name, directory, mib) => {
+            Finding::FullError {
+                server,
+                directory,
+                free_mib,
+            } => {
                 let text = format!(
-                    "{name}: only {mib} MiB are free in {directory}, and etcd needs at least {FREE_SPACE_ERROR_MIB} MiB to start reliably. Free up disk space there"
+                    "{server}: only {free_mib} MiB are free in {directory}, and etcd needs at least {FREE_SPACE_ERROR_MIB} MiB to start reliably. Free up disk space there"
                 );
                 Self::new("disk-full", Severity::Error, text)
             }
-            Finding::NearlyFullWarning(name, directory, mib) => {
+            Finding::NearlyFullWarning {
+                server,
+                directory,
+                free_mib,
+            } => {
                 let text = format!(
-                    "On {name} only {mib} MiB are free in {directory}: less than the {FREE_SPACE_WARNING_MIB} MiB that etcd's database may grow to. This does not stop \
+                    "On {server} only {free_mib} MiB are free in {directory}: less than the {FREE_SPACE_WARNING_MIB} MiB that etcd's database may grow to. This does not stop \
                      the apply. Free up disk space there before the database grows"
                 );
                 Self::new("disk-nearly-full", Severity::Warning, text)

@@ -20,38 +20,53 @@ fn check_large_messages(pair: &PeerPortDialTest, report: &mut PreflightReport) {
     let DialOutcome::Open(stats) = &pair.outcome else {
         return;
     };
-    for (transfer, from, to) in [
+    for (transfer, sender, receiver) in [
         (stats.large_message_to_peer, &pair.from, &pair.to),
         (stats.large_message_from_peer, &pair.to, &pair.from),
     ] {
         let Some(transfer) = transfer else { continue };
         if transfer.arrived_bytes == 0 {
-            report.add_issue(Finding::NothingArrived(pair, from));
+            report.add_issue(Finding::NothingArrived { pair, sender });
         } else if transfer.arrived_bytes < transfer.sent_bytes {
-            report.add_issue(Finding::PartlyArrived(from, to, transfer));
+            report.add_issue(Finding::PartlyArrived {
+                sender,
+                receiver,
+                transfer,
+            });
         }
     }
 }
 
-/// A large message that did not arrive, or arrived only in part. The first server name in each variant is the sender's.
+/// A large message that did not arrive, or arrived only in part.
 enum Finding<'a> {
-    NothingArrived(&'a PeerPortDialTest, &'a str),
-    PartlyArrived(&'a str, &'a str, LargeMessageTransfer),
+    NothingArrived {
+        pair: &'a PeerPortDialTest,
+        sender: &'a str,
+    },
+    PartlyArrived {
+        sender: &'a str,
+        receiver: &'a str,
+        transfer: LargeMessageTransfer,
+    },
 }
 
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
         match finding {
-            Finding::NothingArrived(pair, from) => {
-                let problem = format!("open, but larger messages from {from} don't arrive");
-                let remedy = format!("ICMP \"fragmentation needed\" to {from}, or a smaller MTU there");
+            Finding::NothingArrived { pair, sender } => {
+                let problem = format!("open, but larger messages from {sender} don't arrive");
+                let remedy = format!("ICMP \"fragmentation needed\" to {sender}, or a smaller MTU there");
                 Self::error_as_table_row(LARGE_MESSAGES_LOST_CODE, Row::from_pair(pair, problem, remedy))
             }
-            Finding::PartlyArrived(from, to, transfer) => {
+            Finding::PartlyArrived {
+                sender,
+                receiver,
+                transfer,
+            } => {
                 let arrived_kib = transfer.arrived_bytes / 1024;
                 let sent_kib = transfer.sent_bytes / 1024;
                 let text = format!(
-                    "From {from} to {to} only {arrived_kib} of {sent_kib} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
+                    "From {sender} to {receiver} only {arrived_kib} of {sent_kib} KiB arrived in time. The network is very slow, or busy. This does not stop the apply, \
                      but a member that joins may take a long time to receive the database. Check the bandwidth between these servers"
                 );
                 Self::new("large-messages-slow", Severity::Warning, text)

@@ -2,7 +2,7 @@
 //! pair makes one connection.
 
 use super::{ConnectionStats, DialOutcome, LargeMessageTransfer, PeerPortDialTest, ProbeOutput};
-use crate::membership::peer_source_address::{Socket, is_big_endian};
+use crate::membership::peers::source_address::{Socket, is_big_endian};
 
 /// The script that starts the test listener, which runs [`test_listener_response_script`] for each connection.
 /// [`parse_listener_status`] parses the result.
@@ -47,22 +47,22 @@ pub fn record_dial_outcome(
     fallback: Option<ConnectAttemptResult>,
     measures_round_trips: bool,
 ) {
-    let fallback = fallback.map(|attempt| dial_outcome_from_connect_attempt(attempt, arch.is_some()));
-    if let Some(outcome) = parse_dial_outcome_for_server(output, &pair.to, arch.unwrap_or_default()).or(fallback) {
-        pair.outcome = outcome;
-    }
+    // Only a test listener reports an architecture.
+    let has_test_listener = arch.is_some();
     if output.value(&format!("unresolved.{}", pair.to)).is_some() {
         let name = pair.dialed_endpoint.rsplit_once(':').map_or("", |(name, _)| name);
         pair.outcome = DialOutcome::NameNotResolved(name.to_owned());
+    } else if let Some(outcome) = parse_dial_outcome_for_server(output, &pair.to, arch.unwrap_or_default()) {
+        pair.outcome = outcome;
+    } else if let Some(attempt) = fallback {
+        pair.outcome = dial_outcome_from_connect_attempt(attempt, has_test_listener);
     }
     if let DialOutcome::Open(stats) = &mut pair.outcome {
+        // Over a link, the values describe only its local end, and the member sees its own server as the source.
         if pair.uses_ssh_link {
-            // These values describe only the local end of the link, and the member sees its own server as the source.
-            stats.round_trip_ms = None;
-            stats.packets_sent_and_lost = None;
             stats.source_address = None;
         }
-        if !measures_round_trips {
+        if pair.uses_ssh_link || !measures_round_trips {
             stats.round_trip_ms = None;
             stats.packets_sent_and_lost = None;
         }

@@ -14,21 +14,29 @@ pub const CHECK: PreflightCheck = PreflightCheck {
 
 fn check_ports_are_free(name: &str, server: &ServerMeasurements, report: &mut PreflightReport) {
     for (port, process) in &server.ports_in_use {
-        report.add_issue(Finding::PortInUse(name, *port, process));
+        report.add_issue(Finding::PortInUse {
+            server: name,
+            port: *port,
+            process,
+        });
     }
 }
 
 enum Finding<'a> {
     /// A port is in use. The fields are the server, the port, and the process that uses it.
-    PortInUse(&'a str, u16, &'a str),
+    PortInUse {
+        server: &'a str,
+        port: u16,
+        process: &'a str,
+    },
 }
 
 impl From<Finding<'_>> for PreflightIssue {
-    fn from(Finding::PortInUse(name, port, process): Finding<'_>) -> Self {
+    fn from(Finding::PortInUse { server, port, process }: Finding<'_>) -> Self {
         Self::new(
             "port-taken",
             Severity::Error,
-            format!("{name}: {}", port_in_use_message(port, process)),
+            format!("{server}: {}", port_in_use_message(port, process)),
         )
     }
 }

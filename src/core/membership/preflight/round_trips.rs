@@ -56,40 +56,72 @@ fn check_round_trips(measurements: &PreflightMeasurements, report: &mut Prefligh
             *percent >= PACKET_LOSS_WARNING_PERCENT && path.lost_packets > MAX_LOST_PACKETS_WITHOUT_WARNING
         });
         match (path.longest_round_trip_ms, loss) {
-            (ms, Some(loss)) => report.add_issue(Finding::PacketLoss(first, second, ms, loss)),
-            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => {
-                report.add_issue(Finding::LongRoundTrip(first, second, ms))
-            }
+            (ms, Some(loss)) => report.add_issue(Finding::PacketLoss {
+                first_network: first,
+                second_network: second,
+                round_trip_ms: ms,
+                loss_percent: loss,
+            }),
+            (Some(ms), None) if ms >= ROUND_TRIP_WARNING_MS => report.add_issue(Finding::LongRoundTrip {
+                first_network: first,
+                second_network: second,
+                round_trip_ms: ms,
+            }),
             (_, None) => {}
         }
     }
 }
 
-/// A slow or lossy path. Each variant has the two networks and the longest round trip in ms, and `PacketLoss` also has
-/// the percentage of lost packets.
+/// A slow or lossy path.
 enum Finding<'a> {
-    LongRoundTrip(&'a str, &'a str, f64),
-    PacketLoss(&'a str, &'a str, Option<f64>, f64),
+    LongRoundTrip {
+        first_network: &'a str,
+        second_network: &'a str,
+        round_trip_ms: f64,
+    },
+    PacketLoss {
+        first_network: &'a str,
+        second_network: &'a str,
+        round_trip_ms: Option<f64>,
+        loss_percent: f64,
+    },
 }
 
 impl From<Finding<'_>> for PreflightIssue {
     fn from(finding: Finding<'_>) -> Self {
-        let (Finding::LongRoundTrip(first, second, _) | Finding::PacketLoss(first, second, ..)) = finding;
+        let (Finding::LongRoundTrip {
+            first_network,
+            second_network,
+            ..
+        }
+        | Finding::PacketLoss {
+            first_network,
+            second_network,
+            ..
+        }) = finding;
         let (code, observation) = match finding {
-            Finding::LongRoundTrip(.., ms) => ("round-trip-long", format!("a round trip takes up to {ms:.0} ms")),
-            Finding::PacketLoss(.., ms, loss) => {
-                let round_trip = ms.map(|ms| format!("a round trip takes up to {ms:.0} ms, and "));
+            Finding::LongRoundTrip { round_trip_ms, .. } => (
+                "round-trip-long",
+                format!("a round trip takes up to {round_trip_ms:.0} ms"),
+            ),
+            Finding::PacketLoss {
+                round_trip_ms,
+                loss_percent,
+                ..
+            } => {
+                let round_trip =
+                    round_trip_ms.map(|round_trip_ms| format!("a round trip takes up to {round_trip_ms:.0} ms, and "));
                 let round_trip = round_trip.unwrap_or_default();
                 (
                     "packets-lost",
-                    format!("{round_trip}{loss:.1}% of the packets are lost"),
+                    format!("{round_trip}{loss_percent:.1}% of the packets are lost"),
                 )
             }
         };
-        let path = if first == second {
-            format!("Within network {first}")
+        let path = if first_network == second_network {
+            format!("Within network {first_network}")
         } else {
-            format!("Between the networks {first} and {second}")
+            format!("Between the networks {first_network} and {second_network}")
         };
         Self::new(
             code,

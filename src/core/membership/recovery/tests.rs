@@ -99,7 +99,7 @@ fn a_responding_server_cannot_be_declared_lost() {
 
 #[test]
 fn a_member_with_damaged_files_has_no_vote_and_cannot_be_the_survivor() {
-    let files = || StartFailure::DataDamaged(super::super::data_damage::DataDamage::CorruptFiles);
+    let files = || StartFailure::DataDamaged(crate::membership::data::damage::DataDamage::CorruptFiles);
     let refused = |a, b| {
         refusals_for_server(
             &recovery_request(&[]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::Instant;
 
-use crate::membership::data_consistency::DataDivergence;
+use crate::membership::data::consistency::DataDivergence;
 use crate::membership::member_list::MemberList;
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cluster_change_turn::{ClusterChangeTurn, ClusterLock};

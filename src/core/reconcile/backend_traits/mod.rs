@@ -10,3 +10,6 @@ pub use cluster_servers::{ClusterServerScripts, ServersWithoutNeededMember};
 pub use etcd_admin::{
     EtcdAdmin, RemoveMember, VoterDataComparison, compare_voter_data_once_per_run, survey_members_under_cluster_lock,
 };
+
+/// An error of a backend, which a loop only reports.
+pub type Cause = Box<dyn std::error::Error + Send + Sync>;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{Backend, ClusterKind, ClusterReconciler, ObservationsByServer, ReconcileClusterError};
-use crate::membership::machine_replacement::VoterCountsAtNewAddresses;
-use crate::membership::peer_address_change::{report_unreachable_new_addresses, servers_that_must_listen_first};
+use crate::membership::peers::address_change::{report_unreachable_new_addresses, servers_that_must_listen_first};
+use crate::membership::servers::machine_replacement::VoterCountsAtNewAddresses;
 
 impl<B: Backend> ClusterReconciler<'_, B> {
     /// Fails if the change points servers at empty machines while their old machines still hold members that the quorum

@@ -6,16 +6,16 @@ use super::{
     Backend, ChangeKind, ClusterKind, ClusterReconciler, ObservationsByServer, ObservedClusterServers,
     PlannedServerWrites, ReconcileClusterError, ReconcileClusterOutcome,
 };
+use crate::membership::bootstrap::phase::may_have_had_quorum;
 use crate::membership::bootstrap::{
     BootstrapDecision, BootstrapRefusal, ObservedServer, PeerPorts, decide_bootstrap, decide_resumed_bootstrap,
 };
-use crate::membership::bootstrap_phase::may_have_had_quorum;
 use crate::membership::k3s;
 use crate::membership::preflight::evaluate_checks;
-use crate::membership::server_location::{
+use crate::membership::servers::location::{
     ServerWithObservedMachine, WrongMachineError, find_wrong_machine_errors, server_on_same_machine,
 };
-use crate::membership::server_removal::{
+use crate::membership::servers::removal::{
     MemberLeftoversOnServer, MemberListPresence, ServerRemovalDecision, ServerToRemove, decide_server_removal,
 };
 
@@ -49,7 +49,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                     .backend
                     .read_snapshot()
                     .await
-                    .map_err(ReconcileClusterError::SnapshotUnusable)?;
+                    .map_err(|error| ReconcileClusterError::SnapshotUnusable(error.to_string()))?;
             }
             if bootstrap_snapshot.is_none() {
                 outcome.moved_aside_data_dirs = moved_aside_data_dirs(&observed.desired_servers);

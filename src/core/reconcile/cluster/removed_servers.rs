@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Backend, ClusterReconciler};
-use crate::membership::server_removal::ServerRemovalDecision;
+use crate::membership::servers::removal::ServerRemovalDecision;
 use crate::reconcile::backend_traits::survey_members_under_cluster_lock;
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cleanup::{CleanupOutcome, CleanupSkipReason, LeftoverMemberPolicy, clean_up_servers};
@@ -94,7 +94,8 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             ready(Ok(())),
         )
         .await;
-        let Some(survey) = survey.map_err(CleanupSkipReason::ClusterLockFailed)? else {
+        let survey = survey.map_err(|error| CleanupSkipReason::ClusterLockFailed(error.to_string()))?;
+        let Some(survey) = survey else {
             turn.release().await;
             return Err(CleanupSkipReason::NoQuorum);
         };

@@ -49,7 +49,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
     ) -> Result<(), OldMemberRemovalError> {
         let survey = survey_members_under_cluster_lock(self.backend, turn, None, limits, ready(Ok(()))).await;
         let survey = survey
-            .map_err(OldMemberRemovalError::Failed)?
+            .map_err(|error| OldMemberRemovalError::Failed(error.to_string()))?
             .ok_or(OldMemberRemovalError::NoQuorum)?;
         for id in old_member_ids_to_remove(
             &self.backend.member_list(&survey),
@@ -58,7 +58,7 @@ impl<B: Backend> ClusterReconciler<'_, B> {
             self.backend
                 .remove_replaced_machines_member(&survey, id)
                 .await
-                .map_err(OldMemberRemovalError::Failed)?;
+                .map_err(|error| OldMemberRemovalError::Failed(error.to_string()))?;
         }
         Ok(())
     }

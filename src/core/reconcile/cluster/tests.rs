@@ -79,9 +79,9 @@ impl CleanupBackend for FakeBackend {
 impl EtcdAdmin for FakeBackend {
     type MemberSurvey = ();
     type Lock = FakeLock;
-    type Error = String;
+    type Error = Cause;
 
-    async fn survey_members(&self, _: Option<&str>) -> Result<Option<()>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<()>, Cause> {
         self.record_call("survey");
         Ok(self.member_ids.as_ref().map(|_| ()))
     }
@@ -107,7 +107,7 @@ impl EtcdAdmin for FakeBackend {
         }
     }
 
-    async fn acquire_cluster_lock(&self, (): &(), _: &DeadlineAndCancellation) -> Result<FakeLock, String> {
+    async fn acquire_cluster_lock(&self, (): &(), _: &DeadlineAndCancellation) -> Result<FakeLock, Cause> {
         self.record_call("lock");
         Ok(FakeLock)
     }
@@ -118,9 +118,9 @@ impl Backend for FakeBackend {
     type RawServerObservations = ();
     type Snapshot = ();
 
-    async fn read_snapshot(&self) -> Result<Option<()>, String> {
+    async fn read_snapshot(&self) -> Result<Option<()>, Cause> {
         self.record_call("read snapshot");
-        self.snapshot_read_result.clone().transpose()
+        Ok(self.snapshot_read_result.clone().transpose()?)
     }
 
     async fn observe_and_start_test_listeners(&self, _: &BTreeSet<String>) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use super::lock_ignoring_poison;
-use crate::membership::data_consistency::{AppliedIndexAndRevision, DataDivergence};
-use crate::membership::machine_replacement::UnavailableServers;
-use crate::membership::outdated_state::ServerTokenAndCas;
+use crate::membership::data::consistency::{AppliedIndexAndRevision, DataDivergence};
+use crate::membership::servers::machine_replacement::UnavailableServers;
+use crate::membership::terraform::outdated_state::ServerTokenAndCas;
 
 #[derive(Default)]
 pub struct ClusterObservationsOfRun {

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{MaintenanceError, lock_cluster_and_survey_members};
-use crate::membership::join_and_restart_order::PriorAndPlannedClusterSize;
+use crate::membership::member::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::membership::member::{
     DesiredMember, ListedPeerUrls, MemberRefusal, MemberRunMemory, ObservedCluster, ObservedMember, StartMode, Step,
     next_step,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::membership::data_damage::DataDamage;
+use crate::membership::data::damage::DataDamage;
 use crate::membership::member::{ListedPeerUrls, ObservedMember, ReportedRole, StartMode};
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::backend_traits::{ClusterServerScripts, RemoveMember};
 
 /// The result of checking the connections between members.

@@ -1,6 +1,8 @@
 //! The outcome of a simulated Terraform call.
 
-use crate::membership::{bootstrap, join_checks, leaving, member, server_removal};
+use crate::membership::member::{self, join_checks};
+use crate::membership::servers::removal;
+use crate::membership::{bootstrap, leaving};
 
 #[derive(Debug)]
 pub(super) enum CallOutcome {
@@ -31,7 +33,7 @@ pub(super) enum CallError {
     /// A server that was to be cleaned up has the data of a member that has not left the cluster.
     MemberDataBlocksCleanup,
     /// Servers may not be removed from the cluster's `servers`, for these reasons.
-    ServerRemovalRefused(Vec<server_removal::ServerRemovalRefusal>),
+    ServerRemovalRefused(Vec<removal::ServerRemovalRefusal>),
     /// Any other error of the cluster's create, update or delete, as debug text.
     OtherClusterError(String),
     /// The decision code in `membership` refused the member's next step.

@@ -15,9 +15,10 @@ use super::etcd::Simulation;
 use super::machine::{Machine, PeerPorts, ServerId, ServerSet};
 use super::provider_process::{ProviderProcess, parse_server_names, server_name};
 use super::shared_simulation::SharedSimulation;
+use crate::membership::bootstrap::phase::BootstrapPhase;
 use crate::membership::bootstrap::{ClusterFilesOnServer, ObservedServer, is_bootstrapped};
-use crate::membership::bootstrap_phase::BootstrapPhase;
-use crate::membership::{k3s, server_location};
+use crate::membership::k3s;
+use crate::membership::servers::location;
 use crate::reconcile::cleanup::{FailureCause, ServerFailure, clean_up_all_servers, servers_still_in_cluster};
 use crate::reconcile::cluster::{
     self, ClusterChange, ClusterKind, PriorClusterState, ReconcileClusterOutcome, reconcile_cluster,
@@ -275,7 +276,7 @@ impl<'a> ClusterResource<'a> {
         servers_with_new_port: &ServerSet,
     ) -> ClusterChange {
         let locate = |server: &ServerId| {
-            let location = server_location::ServerWithObservedMachine {
+            let location = location::ServerWithObservedMachine {
                 network: "A".to_owned(),
                 private_address: private_ip(address_mistakes.machine_reached_for(*server)),
                 public_address: None,

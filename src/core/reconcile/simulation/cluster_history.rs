@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::machine::{PeerPorts, ServerId};
 use crate::membership::quorum;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 
 pub(super) type MemberId = u32;
 

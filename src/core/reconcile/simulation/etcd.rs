@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cluster_history::{ClusterHistory, MemberEntries, MemberId, initial_member_id, peer_port_bit, voters};
 use super::machine::{DataFileState, Machine, MemberData, MemberSettings, ProcessState, ServerId};
 use super::rng::SeededRng;
-use crate::membership::join_checks::{self, JoinPreconditions, JoinRefusal};
 use crate::membership::member::ClusterAndMemberId;
+use crate::membership::member::join_checks::{self, JoinPreconditions, JoinRefusal};
 use crate::membership::quorum;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 
 pub(super) type InvariantViolation = String;
 

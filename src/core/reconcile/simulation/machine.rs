@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_history::{MemberEntries, MemberId};
-use crate::membership::data_damage::DataDamage;
+use crate::membership::data::damage::DataDamage;
 use crate::membership::member::ClusterAndMemberId;
 use crate::membership::member_state::{MemberObservation, MemberState, StartFailure};
-use crate::membership::snapshot_rollback::RollbackRecordOnServer;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::recovery::snapshot_rollback::RollbackRecordOnServer;
+use crate::membership::terraform::object_id::TerraformObjectId;
 
 /// The number of a simulated server, which is its index in [`Simulation::machines`].
 pub(super) type ServerId = usize;
@@ -254,7 +254,7 @@ impl Machine {
         self.token_file_is_damaged && self.token.is_none()
     }
 
-    /// Returns the mount point of the data disk if that disk is not mounted, like `host/missing_mount.sh`.
+    /// Returns the mount point of the data disk if that disk is not mounted, like `host/file_system/missing_mount.sh`.
     pub(super) fn unmounted_data_mount_point(&self) -> Option<String> {
         self.data_on_unmounted_disk.map(|_| "/data".to_owned())
     }

@@ -89,7 +89,7 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
     async fn find_voter_data_divergence(
         &self,
         survey: &MemberSurvey,
-    ) -> Option<crate::membership::data_consistency::DataDivergence> {
+    ) -> Option<crate::membership::data::consistency::DataDivergence> {
         self.simulation.lock().find_voter_data_divergence(survey)
     }
 

@@ -19,13 +19,13 @@ use super::machine::{Machine, MemberData, MemberSettings, PeerPorts, ProcessStat
 use super::member_removal::HeldClusterLock;
 use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_sentinel, server_name};
 use super::shared_simulation::SharedSimulation;
-use crate::membership::data_damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
+use crate::membership::data::damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
 use crate::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
     ReportedRole, StartMode,
 };
 use crate::membership::member_list::MemberList;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::member::{self, Backend, DesiredMemberOnServer, PeerConnectivity, ReconcileMemberError};
@@ -51,7 +51,7 @@ pub(super) struct MemberPlan {
     pub peer_addresses_changed: bool,
     /// Whether the last refresh found another member's data on the server.
     pub may_have_copied_data: bool,
-    pub prior_and_planned_cluster_size: crate::membership::join_and_restart_order::PriorAndPlannedClusterSize,
+    pub prior_and_planned_cluster_size: crate::membership::member::join_and_restart_order::PriorAndPlannedClusterSize,
 }
 
 /// The simulated backend that performs the steps of one [`MemberPlan`].
@@ -279,7 +279,7 @@ impl Backend for SimulatedMemberBackend<'_> {
             .map(|data| data.member_id.into())
     }
 
-    /// Simulates the detection of copied data in `backend/etcd/member/copied_data_detection.rs`.
+    /// Simulates the detection of copied data in `backend/etcd/member/data/copies.rs`.
     fn detect_copied_data(&self, observation: &Machine, survey: Option<&MemberSurvey>) -> Option<DataDamage> {
         let server = server_name(self.plan.server);
         let own_data = self.data_if_wal_ids_would_be_read(observation);
@@ -302,7 +302,8 @@ impl Backend for SimulatedMemberBackend<'_> {
         let id = own_data.map(|data| data.member_id.into());
         let listed_id = survey.own_id.map(Into::into);
         detect_copied_data_by_member_list(
-            (&server, observation.is_running()),
+            &server,
+            observation.is_running(),
             id,
             listed_id,
             &survey.server_names_by_id(),

@@ -15,7 +15,7 @@ use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_
 use super::shared_simulation::SharedSimulation;
 use crate::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
 use crate::membership::member_list::{MemberList, MemberListEntry};
-use crate::membership::terraform_object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cluster_change_turn::ClusterLock;
@@ -225,7 +225,7 @@ impl EtcdAdmin for RemovalBackend<'_> {
     async fn find_voter_data_divergence(
         &self,
         survey: &MemberSurvey,
-    ) -> Option<crate::membership::data_consistency::DataDivergence> {
+    ) -> Option<crate::membership::data::consistency::DataDivergence> {
         self.simulation.lock().find_voter_data_divergence(survey)
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
 use super::machine::{ServerId, ServerSet};
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::cluster_session::ClusterSession;
 
 #[derive(Clone)]

@@ -11,8 +11,8 @@ use super::etcd::Simulation;
 use super::machine::{MemberData, ProcessState, ServerId, ServerSet};
 use super::provider_process::{parse_server_names, server_name};
 use super::shared_simulation::SharedSimulation;
+use crate::membership::recovery::voters_without_leader::MembersOwnVoterReport;
 use crate::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
-use crate::membership::voters_without_leader::MembersOwnVoterReport;
 use crate::reconcile::cleanup::{FailureCause, ServerFailure};
 use crate::reconcile::quorum_loss_recovery::{Backend, StepError};
 

@@ -9,7 +9,7 @@ use super::etcd::Simulation;
 use super::machine::{ProcessState, ServerId};
 use super::provider_process::{parse_server_names, server_name};
 use super::quorum_loss_recovery::{RecoveryBackend, connection_lost};
-use crate::membership::snapshot_rollback::{
+use crate::membership::recovery::snapshot_rollback::{
     InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
     RollbackServerFacts,
 };

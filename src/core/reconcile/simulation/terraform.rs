@@ -16,11 +16,11 @@ use super::etcd::Simulation;
 use super::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};
 use super::member::MemberPlan;
 use super::provider_process::ProviderProcess;
-use crate::membership::bootstrap_phase::BootstrapPhase;
-use crate::membership::join_and_restart_order::PriorAndPlannedClusterSize;
-use crate::membership::join_checks::JoinRefusal;
+use crate::membership::bootstrap::phase::BootstrapPhase;
 use crate::membership::leaving::DeleteReason;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::member::join_and_restart_order::PriorAndPlannedClusterSize;
+use crate::membership::member::join_checks::JoinRefusal;
+use crate::membership::terraform::object_id::TerraformObjectId;
 
 pub(super) use state::TerraformState;
 use state::{ClusterState, MemberResourceState};

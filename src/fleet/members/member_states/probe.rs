@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::{DownMember, MemberStates};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member_state::{MemberState, StartFailure};
 use crate::etcd::api::{Alarm, MemberApi, Status};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::{local_member_list, observe_service};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectionError, Connections};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ELECTION_WAIT: Duration = Duration::from_secs(15);
@@ -60,7 +60,7 @@ async fn probe_member(
         Some(Err(error)) => Some(error),
         None => None,
     };
-    let host = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
+    let host = match connections.connect(server, QUERY_TIMEOUT).await {
         Ok(host) => host,
         Err(error) => return MemberProbeResult::Down(DownMember::unreachable(name, error)),
     };

@@ -10,7 +10,7 @@ use std::path::Path;
 use ssh2::{ErrorCode, PublicKey, Session};
 
 use super::codes;
-use crate::host::login_identity::read_ssh_string;
+use crate::host::login::identity::read_ssh_string;
 use crate::host::platform::{Socket, intercept_agent};
 
 const AGENT_SIGN_RESPONSE_TYPE: u8 = 14;

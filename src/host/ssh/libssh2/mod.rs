@@ -11,12 +11,12 @@ use std::time::Duration;
 use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
 
 use super::transport::{AuthOutcome, IoThreadContext, RemainingAuthMethods, Transport, TransportError};
-use crate::host::algorithms::{CIPHERS, KEY_EXCHANGES, MACS};
-use crate::host::known_hosts::HostKey;
-use crate::host::login_identity::LoginIdentity;
+use crate::host::login::algorithms::{CIPHERS, KEY_EXCHANGES, MACS};
+use crate::host::login::identity::LoginIdentity;
+use crate::host::login::known_hosts::HostKey;
+use crate::host::login::target::Credential;
 use crate::host::platform::Socket;
 use crate::host::secret::Secret;
-use crate::host::target::Credential;
 use crate::input;
 use key_login_failure::KeyLoginFailure;
 use session_loop::SessionLoop;

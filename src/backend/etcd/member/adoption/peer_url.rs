@@ -1,7 +1,6 @@
 //! Changes the peer URL of an adopted member from its addresses to its name.
 
 use std::collections::BTreeMap;
-
 use std::time::Duration;
 
 use super::Adoption;
@@ -13,7 +12,6 @@ use crate::core::topology::{DialResult, Endpoint};
 use crate::etcd::adoptable_member::ListenUrl;
 use crate::etcd::api::Member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::dialing::{self, DialTarget};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::{GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age};
@@ -73,7 +71,6 @@ impl Adoption<'_, '_> {
             self.context.connections,
             &peers,
             QUERY_TIMEOUT * 2,
-            ConnectMode::FailFast,
             |peer, peer_host| {
                 dial_by_name(
                     peer_host,
@@ -132,7 +129,6 @@ impl Adoption<'_, '_> {
             self.context.connections,
             &peers,
             QUERY_TIMEOUT,
-            ConnectMode::FailFast,
             |peer, peer_host| async move {
                 let new_endpoint = topology.peer_endpoint_dialed_from(peer, &member.server).ok();
                 let endpoints: Vec<String> = new_endpoint

@@ -7,8 +7,8 @@ use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::apply_context::MemberApplyContext;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
-use crate::core::membership::initial_etcd_ids::initial_member_id;
+use crate::core::membership::bootstrap::initial_etcd_ids::initial_member_id;
+use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member::MemberServiceState;
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
@@ -43,7 +43,8 @@ pub(crate) fn detect_copied_member_data(
     let server = member.server.as_str();
     match survey {
         Some(survey) => survey.detect_own_data_damage(
-            (server, observed.service.state == MemberServiceState::Running),
+            server,
+            observed.service.state == MemberServiceState::Running,
             observed.data.member_id,
         ),
         // Without a quorum no member list is reliable. An initial member's ID follows from its peer URL and the

@@ -4,9 +4,9 @@ use crate::backend::etcd::member::diagnosis::Diagnosis;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::run_on_each_server;
-use crate::host::{Script, missing_mount};
+use crate::host::Script;
+use crate::host::file_system::missing_mount;
 
 /// Reports whether a server has member data or lacks its data disk. It also checks this member's data directory, since
 /// a server without a configuration may have a volume with data there.
@@ -24,13 +24,9 @@ impl Diagnosis<'_> {
             .include(missing_mount::SHELL_FUNCTIONS)
             .line(FIND_MEMBER_DATA_SCRIPT);
         let servers = &self.member.cluster.servers;
-        let observed = run_on_each_server(
-            self.connections,
-            servers,
-            QUERY_TIMEOUT,
-            ConnectMode::FailFast,
-            |_, host| async move { host.run_checked(script).await },
-        );
+        let observed = run_on_each_server(self.connections, servers, QUERY_TIMEOUT, |_, host| async move {
+            host.run_checked(script).await
+        });
         let observed = observed.await;
         observed
             .values()

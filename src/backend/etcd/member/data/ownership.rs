@@ -1,14 +1,12 @@
 //! Performs the steps that recognize a member's own data. [`crate::core::membership::member`] decides.
 
-use crate::fleet::servers::connections::ConnectMode;
 use std::time::Duration;
 
 use crate::backend::etcd::member::apply_context::MemberApplyContext;
-use crate::backend::etcd::member::binary;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT};
+use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, PREPARE_DATA_DIR_SCRIPT, binary};
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, DataOwnershipEvidence, MemberServiceState};
 use crate::etcd::metrics::active_peers_by_member;
 use crate::etcd::restore;
@@ -84,11 +82,7 @@ impl MemberApplyContext<'_> {
         let Some(server) = &self.prior_member.server_at_old_address else {
             return false;
         };
-        let Ok(host) = self
-            .connections
-            .connect(server, OLD_MACHINE_CONNECT_TIMEOUT, ConnectMode::FailFast)
-            .await
-        else {
+        let Ok(host) = self.connections.connect(server, OLD_MACHINE_CONNECT_TIMEOUT).await else {
             return false;
         };
         let options = ObserveOptions {

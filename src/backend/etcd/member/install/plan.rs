@@ -11,7 +11,7 @@ use crate::backend::etcd::member::parts::{
 };
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::core::membership::member::MemberServiceState;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::host::{Script, server_text_sanitizing};
 
 /// The server's desired state, and its differences from the observed state.

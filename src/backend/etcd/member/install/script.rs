@@ -57,7 +57,10 @@ impl InstallScript<'_, '_> {
         }
 
         script = add_parts(script, InstallStage::BeforeStart)?;
-        script = self.add_start_steps(script);
+        script = self.add_enable_steps(script);
+        if self.start != StartMode::KeepRunning {
+            script = self.add_start_steps(script);
+        }
         script = add_parts(script, InstallStage::AfterStart)?;
         script = self.context.add_hosts_file_watcher_steps(script);
 
@@ -86,7 +89,7 @@ impl InstallScript<'_, '_> {
             .set("directory", layout.etc_dir().as_str())
             .set("pki", layout.pki_dir().as_str())
             .set("unit", layout.unit_name())
-            .set("is_down", if is_down { "yes" } else { "" })
+            .set_flag("is_down", is_down)
             .include(MOUNT_FUNCTIONS)
             .include(CREATE_USER_AND_DIRS_SCRIPT)
             .include(PREPARE_DATA_DIR_SCRIPT)
@@ -158,21 +161,16 @@ impl InstallScript<'_, '_> {
             .write_file(&root_only_one_line_file(layout.join_permit_file().to_string(), token)))
     }
 
-    fn add_start_steps(&self, script: Script) -> Script {
+    /// Makes the service start at boot.
+    fn add_enable_steps(&self, script: Script) -> Script {
+        let restarts_enabled_unit = self.start == StartMode::Restart && self.observed.service.is_enabled;
+        script
+            .set_flag("restarts_enabled", restarts_enabled_unit)
+            .line(include_str!("enable.sh"))
+    }
+
+    fn add_start_steps(&self, mut script: Script) -> Script {
         let is_restart = self.start == StartMode::Restart;
-        let mut script = script
-            .set(
-                "restarts_enabled",
-                if is_restart && self.observed.service.is_enabled {
-                    "yes"
-                } else {
-                    ""
-                },
-            )
-            .line(include_str!("enable.sh"));
-        if self.start == StartMode::KeepRunning {
-            return script;
-        }
         if self.start == StartMode::Bootstrap {
             script = script.line(format!("sleep {:.2}", self.bootstrap_start_delay().as_secs_f64()));
         }

@@ -1,6 +1,7 @@
 //! What keeps a member's user out of its directories.
 
-use crate::host::{ScriptOutput, tmpfiles_lockout};
+use crate::host::ScriptOutput;
+use crate::host::file_system::tmpfiles_lockout;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedAccess {

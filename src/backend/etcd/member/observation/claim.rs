@@ -1,6 +1,6 @@
 //! Which Terraform object owns a member, or how its delete left it.
 
-use crate::core::membership::terraform_object_id::TerraformObjectId;
+use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::removal_outcome::claim_says_left_running;
 use crate::host::ScriptOutput;
 

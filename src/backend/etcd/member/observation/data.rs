@@ -3,7 +3,8 @@
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState};
 use crate::etcd::{restore, wal};
 use crate::fleet::servers::mounts;
-use crate::host::{ScriptOutput, missing_mount};
+use crate::host::ScriptOutput;
+use crate::host::file_system::missing_mount;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedData {

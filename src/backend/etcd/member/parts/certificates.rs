@@ -17,7 +17,7 @@ use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{CaModel, ClusterCas};
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
     CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse, renewal_reason,
@@ -115,65 +115,13 @@ pub(crate) fn issue_certificates(
             .push(pki_file(layout, &format!("{file}.crt"), certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
-        let stem = leaf.file_stem;
-        let installed_pem = observed.certificate_pems_by_name.get(stem);
-        let installed = installed_pem.and_then(|pem| parse(pem).ok());
-        let authority = leaf.issuing_ca(cas);
-        let ca = || match leaf.uses_client_ca() {
-            true => keys.client_ca(&authority.certificate),
-            false => keys.peer_ca(&authority.certificate),
-        };
-        // A different lifetime is no reason to fail if the CA's key is missing.
-        let lifetime_differs = || {
-            installed
-                .as_ref()
-                .zip(parse(&authority.certificate).ok())
-                .is_some_and(|(installed, issuer)| {
-                    was_issued_for_other_lifetime(installed, leaf.request.lifetime, &issuer)
-                })
-                && ca().is_ok()
-        };
-        // Without the old key, a rotation's first step leaves the renewal to its second.
-        let window = match authority.trusted_certificates_pem() != authority.certificate && ca().is_err() {
-            true => Duration::ZERO,
-            false => member.certificate_renewal_window(),
-        };
-        if let Ok(expiry) = leaf.expiry_or_drift(layout, authority, observed, now, window)?
-            && !lifetime_differs()
-        {
-            certificates
-                .expiry_by_certificate_kind
-                .insert(leaf.expiry_attribute_key, expiry);
-            certificates
-                .leaf_pems_by_file_name
-                .extend(installed_pem.map(|pem| (stem.to_owned(), pem.clone())));
-            continue;
-        }
-        let issued = ca()?.issue(&leaf.request, now)?;
-        let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
-        certificates
-            .expiry_by_certificate_kind
-            .insert(leaf.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
-        certificates
-            .leaf_pems_by_file_name
-            .insert(stem.to_owned(), issued.cert_pem.clone());
-        // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
-        // in that moment is tried again.
-        for (extension, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
-            let file = DesiredFile {
-                mode: leaf.file_mode,
-                ..pki_file(layout, &format!("{stem}.{extension}"), contents)
-            };
-            certificates
-                .files_replacing_expired_certs
-                .extend(has_expired.then(|| file.clone()));
-            certificates.files.push(file);
-        }
+        leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, observed, &mut certificates)?;
     }
     Ok(certificates)
 }
 
-/// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing.
+/// The drift of the certificate files on the server, by path. Needs no keys, and issues nothing. A certificate
+/// that can't be compared has no drift: the apply reports why.
 fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Drift {
     let DecodedMember {
         member,
@@ -199,8 +147,8 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     }
     for leaf in leaves {
         let ca = leaf.issuing_ca(cas);
-        if let Ok(Err((path, difference))) =
-            leaf.expiry_or_drift(layout, ca, observed, now, member.certificate_renewal_window())
+        if let Ok(LeafState::Drifted(path, difference)) =
+            leaf.state_on_server(layout, ca, observed, now, member.certificate_renewal_window())
         {
             drift.insert(path, difference);
         }
@@ -213,6 +161,12 @@ fn ca_file_stems_and_pems(cas: &ClusterCas) -> [(&'static str, &str); 2] {
         ("peer-ca", cas.peer.trusted_certificates_pem()),
         ("client-ca", cas.client.trusted_certificates_pem()),
     ]
+}
+
+enum LeafState {
+    ValidUntil(OffsetDateTime),
+    /// The certificate has to be issued, because of the file at this path.
+    Drifted(String, DriftEntry),
 }
 
 struct DesiredLeafCertificate {
@@ -289,6 +243,78 @@ pub(crate) fn leaf_requests_with_issuers(
 }
 
 impl DesiredLeafCertificate {
+    /// Adds this certificate to `certificates`: the server's if it is still good, and else a new one.
+    fn keep_or_issue(
+        &self,
+        decoded: &DecodedMember,
+        ca: &CaModel,
+        keys: &CaKeys,
+        observed: &ObservedMemberServer,
+        certificates: &mut CertificateFiles,
+    ) -> Result<(), DesiredFilesError> {
+        let DecodedMember { member, layout, .. } = decoded;
+        let now = clock::now();
+        let stem = self.file_stem;
+        let installed_pem = observed.certificate_pems_by_name.get(stem);
+        let installed = installed_pem.and_then(|pem| parse(pem).ok());
+
+        let signer = || match self.uses_client_ca() {
+            true => keys.client_ca(&ca.certificate),
+            false => keys.peer_ca(&ca.certificate),
+        };
+
+        // A different lifetime is no reason to fail if the CA's key is missing.
+        let lifetime_differs = || {
+            installed
+                .as_ref()
+                .zip(parse(&ca.certificate).ok())
+                .is_some_and(|(installed, issuer)| {
+                    was_issued_for_other_lifetime(installed, self.request.lifetime, &issuer)
+                })
+                && signer().is_ok()
+        };
+        // Without the old key, a rotation's first step leaves the renewal to its second.
+        let is_rotating = ca.trusted_certificates_pem() != ca.certificate;
+        let window = if is_rotating && signer().is_err() {
+            Duration::ZERO
+        } else {
+            member.certificate_renewal_window()
+        };
+        if let LeafState::ValidUntil(expiry) = self.state_on_server(layout, ca, observed, now, window)?
+            && !lifetime_differs()
+        {
+            certificates
+                .expiry_by_certificate_kind
+                .insert(self.expiry_attribute_key, expiry);
+            certificates
+                .leaf_pems_by_file_name
+                .extend(installed_pem.map(|pem| (stem.to_owned(), pem.clone())));
+            return Ok(());
+        }
+
+        let issued = signer()?.issue(&self.request, now)?;
+        let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
+        certificates
+            .expiry_by_certificate_kind
+            .insert(self.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
+        certificates
+            .leaf_pems_by_file_name
+            .insert(stem.to_owned(), issued.cert_pem.clone());
+        // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
+        // in that moment is tried again.
+        for (extension, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
+            let file = DesiredFile {
+                mode: self.file_mode,
+                ..pki_file(layout, &format!("{stem}.{extension}"), contents)
+            };
+            certificates
+                .files_replacing_expired_certs
+                .extend(has_expired.then(|| file.clone()));
+            certificates.files.push(file);
+        }
+        Ok(())
+    }
+
     fn uses_client_ca(&self) -> bool {
         [
             CERTIFICATES.client().attribute_name(),
@@ -301,38 +327,40 @@ impl DesiredLeafCertificate {
         if self.uses_client_ca() { &cas.client } else { &cas.peer }
     }
 
-    /// Returns when this certificate on the server expires, or, if it has to be issued, the path of its file and the
-    /// reason.
-    fn expiry_or_drift(
+    /// Compares this certificate with the one on the server.
+    fn state_on_server(
         &self,
         layout: &Layout,
         ca: &CaModel,
         observed: &ObservedMemberServer,
         now: OffsetDateTime,
         window: Duration,
-    ) -> Result<Result<OffsetDateTime, (String, DriftEntry)>, CertificateError> {
+    ) -> Result<LeafState, CertificateError> {
         let issuer = parse(&ca.certificate)?;
         let key_path = pki_path(layout, &format!("{}.key", self.file_stem));
         let certificate_path = pki_path(layout, &format!("{}.crt", self.file_stem));
         let Some(pem) = observed.certificate_pems_by_name.get(self.file_stem) else {
-            return Ok(Err((certificate_path, DriftKind::CertificateMissing.into())));
+            return Ok(LeafState::Drifted(
+                certificate_path,
+                DriftKind::CertificateMissing.into(),
+            ));
         };
         if !observed.file_checksums.contains_key(&key_path) {
-            return Ok(Err((key_path, DriftKind::CertificateMissing.into())));
+            return Ok(LeafState::Drifted(key_path, DriftKind::CertificateMissing.into()));
         }
         let Ok(info) = parse(pem) else {
             let difference = DriftEntry::with_detail(
                 DriftKind::CertificateNeedsRenewal,
                 "the file is not a valid certificate",
             );
-            return Ok(Err((certificate_path, difference)));
+            return Ok(LeafState::Drifted(certificate_path, difference));
         };
         Ok(match renewal_reason(&info, &self.request, &issuer, now, window) {
-            None => Ok(info.not_after),
-            Some(reason) => Err((
+            None => LeafState::ValidUntil(info.not_after),
+            Some(reason) => LeafState::Drifted(
                 certificate_path,
                 DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, reason.to_string()),
-            )),
+            ),
         })
     }
 }

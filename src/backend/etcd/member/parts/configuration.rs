@@ -12,7 +12,7 @@ use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Server, ServerName, Topology, raft_timing};
 use crate::etcd::config::{GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig, needs_restart, render};
 use crate::etcd::layout::Layout;

@@ -7,7 +7,7 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::MemberServiceState;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::layout::Layout;
 
 pub(super) struct BinaryPart;

@@ -23,7 +23,7 @@ use super::desired_file::DesiredFile;
 use super::drift_entry::{Drift, DriftKind};
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::restore::snapshot_upload_dir;

@@ -8,7 +8,7 @@ use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::layout::Layout;
 use crate::etcd::other_installation::{old_service_blocker_path, old_service_blocker_text};
 use crate::host::{FileToWrite, Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError, Script, ShellFragment};

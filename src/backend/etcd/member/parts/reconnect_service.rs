@@ -58,10 +58,10 @@ pub(crate) fn desired_reconnect_service(decoded: &DecodedMember) -> DesiredRecon
     } = decoded;
     let is_needed = member.cluster.closes_silent_connections() && version.nearest_known_minor() != MinorVersion::V3_4;
     let watched_connections = member.server_model().filter(|_| is_needed).map(|server| {
-        let own_ports = [server.peer_port, server.client_port];
         WatchedConnections::from_user_to_peer_ports(
             &topology.peer_ports(),
-            own_ports,
+            server.peer_port,
+            server.client_port,
             layout.system_user_name(),
             member.cluster.silent_connection_timeout_ms(),
         )

@@ -10,7 +10,7 @@ use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::certificates::build_crl_der;
 use crate::etcd::layout::Layout;
 

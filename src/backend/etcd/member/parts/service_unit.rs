@@ -10,7 +10,7 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::MEMBER;
-use crate::core::membership::restart_reason::RestartReason;
+use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::etcdctl_wrapper;
 use crate::etcd::layout::Layout;
 use crate::etcd::layout::ServerPath;

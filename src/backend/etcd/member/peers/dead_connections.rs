@@ -4,7 +4,6 @@
 //! heartbeats too (etcd `rafthttp/peer.go`, `stop`). A full stream to a silent peer closes only when a write times out
 //! (`rafthttp`, `ConnWriteTimeout`). For those 5 s or more, the leader sends nothing, and the cluster stalls.
 
-use crate::fleet::servers::connections::ConnectMode;
 use futures::future::join_all;
 
 use crate::backend::etcd::member::derived_settings::MemberModel;
@@ -45,7 +44,7 @@ pub(crate) async fn close_connections_to_dead_member(
     };
     let closings = servers.map(|(name, server)| async move {
         let dead_endpoint = topology.peer_endpoint_dialed_from(name, &member.server).ok();
-        let outcome = match connections.connect(server, QUERY_TIMEOUT, ConnectMode::FailFast).await {
+        let outcome = match connections.connect(server, QUERY_TIMEOUT).await {
             Ok(host) => closer
                 .close_on_server(&host, dead_endpoint, &[])
                 .await

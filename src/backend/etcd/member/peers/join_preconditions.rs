@@ -1,6 +1,6 @@
 //! Collects the database sizes and quotas that decide whether another member can join.
 
-use crate::core::membership::join_checks::JoinPreconditions;
+use crate::core::membership::member::join_checks::JoinPreconditions;
 use crate::etcd::api::{MemberApi, Status};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::QUERY_TIMEOUT;

@@ -11,14 +11,14 @@ use tokio::time::{Instant, timeout};
 use super::join_preconditions;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::errors::MemberApplyError;
-use crate::core::membership::join_checks;
+use crate::core::membership::member::join_checks;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::connections::{ConnectMode, ConnectionError, Connections};
+use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::Script;
 use crate::host::hosts_file::{GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age};
@@ -124,19 +124,13 @@ impl MemberListEditor<'_> {
     /// this waits the full time.
     async fn wait_for_hosts_cache_expiry(&self) -> Result<(), ConnectionError> {
         let others = self.member.other_servers();
-        let ages = run_on_each_server(
-            self.connections,
-            &others,
-            QUERY_TIMEOUT,
-            ConnectMode::FailFast,
-            |_, host| async move {
-                let script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
-                match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
-                    Ok(output) => Ok(parse_hosts_file_age(&output?)),
-                    Err(_) => Ok(Duration::ZERO),
-                }
-            },
-        );
+        let ages = run_on_each_server(self.connections, &others, QUERY_TIMEOUT, |_, host| async move {
+            let script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
+            match timeout(QUERY_TIMEOUT, host.run_checked(&script)).await {
+                Ok(output) => Ok(parse_hosts_file_age(&output?)),
+                Err(_) => Ok(Duration::ZERO),
+            }
+        });
         let youngest = ages.await.into_values().map(Result::unwrap_or_default).min();
         let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(youngest.unwrap_or_default());
         self.connections.sleep_unless_stopped(wait).await

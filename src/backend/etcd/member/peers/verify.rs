@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::ambient::clock;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::core::membership::health::{FsyncStats, HealthWarning, health_warnings};
-use crate::core::membership::peer_connectivity::{self, ConnectedPeers};
+use crate::core::membership::peers::connectivity::{self, ConnectedPeers};
 use crate::core::reconcile::member::PeerConnectivity;
 use crate::core::topology::{DialResult, Topology, raft_timing};
 use crate::etcd::api::Member;
@@ -16,7 +16,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
-use crate::fleet::servers::connections::{ConnectMode, Connections};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
 use crate::fleet::servers::round_trips;
 use crate::host::{ClockOffset, Host, PRIVILEGE_FUNCTIONS, Script, ScriptOutput};
@@ -119,7 +119,7 @@ impl PeerVerifier<'_> {
             .values()
             .cloned()
             .partition(|name| in_scope(name) && !self.was_server_recently_unreachable(name));
-        let connected = peer_connectivity::connected_peers_by_name(&active_peers_by_member(&metrics), &names);
+        let connected = connectivity::peer_names(&active_peers_by_member(&metrics), &names);
         let at_old_port = self.servers_listed_at_old_port(&members, &names);
         let problems = self
             .describe_missing_connections(&to_verify, &connected, &at_old_port)
@@ -145,7 +145,7 @@ impl PeerVerifier<'_> {
         connected: &BTreeMap<String, ConnectedPeers>,
         at_old_port: &BTreeSet<String>,
     ) -> Vec<String> {
-        let mut pairs = peer_connectivity::disconnected_pairs(servers, connected);
+        let mut pairs = connectivity::disconnected_pairs(servers, connected);
         pairs.retain(|(from, to)| !at_old_port.contains(to) || !connected.contains_key(from));
         if pairs.is_empty() && !self.is_new_member {
             let own_server = &self.member.server;
@@ -174,7 +174,7 @@ impl PeerVerifier<'_> {
                 .topology
                 .stable_peer_url(self.topology.find_server(name).ok()?.0)
                 .ok()?;
-            peer_connectivity::is_listed_at_old_peer_port(&member.peer_urls, &desired).then(|| name.clone())
+            connectivity::is_listed_at_old_peer_port(&member.peer_urls, &desired).then(|| name.clone())
         });
         moving.collect()
     }
@@ -198,16 +198,10 @@ impl PeerVerifier<'_> {
         let session = self.connections.cluster_session(token);
         targets
             .retain(|name, _| servers.contains(name) && session.once_per_run.reserve_writing_bootstrapped_marker(name));
-        let writes = run_on_each_server(
-            self.connections,
-            &targets,
-            HEALTH_CHECK_TIMEOUT,
-            ConnectMode::FailFast,
-            |_, host| {
-                let script = &script;
-                async move { host.run_checked(script).await }
-            },
-        );
+        let writes = run_on_each_server(self.connections, &targets, HEALTH_CHECK_TIMEOUT, |_, host| {
+            let script = &script;
+            async move { host.run_checked(script).await }
+        });
         // A missing marker matters only if few of the initial members are left.
         match timeout(HEALTH_CHECK_TIMEOUT, writes).await {
             Ok(outcomes) => {

@@ -12,14 +12,13 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
-use crate::core::membership::data_damage::DataDamage;
-use crate::core::membership::initial_etcd_ids::{ClusterId, MemberId};
+use crate::core::membership::bootstrap::initial_etcd_ids::{ClusterId, MemberId};
+use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::{self, DesiredMemberOnServer, ReconcileMemberError};
 use crate::etcd::release::Arch;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::host::Host;
 
 impl MemberApplyContext<'_> {
@@ -40,10 +39,7 @@ impl MemberApplyContext<'_> {
         let member = &self.decoded.member;
         let model = member.cluster.server(&member.server)?;
         tracing::debug!(server = member.server, "bringing the member up");
-        Ok(self
-            .connections
-            .connect(model, self.time_remaining(), ConnectMode::FailFast)
-            .await?)
+        Ok(self.connections.connect(model, self.time_remaining()).await?)
     }
 
     /// Runs the member loop, which observes, decides, and calls the operations of [`MemberBackend`] until the member

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT;
 use crate::config::model::cluster::ClusterModel;
-use crate::core::membership::reboot::MachineRebootInfo;
+use crate::core::membership::maintenance::reboot::MachineRebootInfo;
 use crate::host::{Host, RunError, Script, server_text_sanitizing};
 
 fn new_script_with_token_check(title: &str, cluster: &ClusterModel) -> Script {

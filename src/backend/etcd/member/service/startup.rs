@@ -17,7 +17,6 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
-use crate::fleet::servers::connections::ConnectMode;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::shell_fragments::AWAIT_FIRST_START_FUNCTIONS;
 use crate::host::{Host, Script, ShellFragment};
@@ -50,22 +49,16 @@ impl MemberApplyContext<'_> {
         let initial_members = member.remaining_initial_members();
         let mut others = member.cluster.servers.clone();
         others.retain(|name, _| initial_members.contains(name) && *name != member.server);
-        let started = run_on_each_server(
-            self.connections,
-            &others,
-            HEALTH_CHECK_TIMEOUT,
-            ConnectMode::FailFast,
-            |_, host| async move {
-                let script = Script::new("checking whether the initial member has started")
-                    .set("cluster", &member.cluster.name)
-                    .set("unit", layout.unit_name())
-                    .include(CHECK_MEMBER_STARTED_SCRIPT);
-                match timeout(MEMBER_STARTED_CHECK_TIMEOUT, host.run_checked(&script)).await {
-                    Ok(output) => Ok(output?.value("started").is_some()),
-                    Err(_) => Ok(false),
-                }
-            },
-        )
+        let started = run_on_each_server(self.connections, &others, HEALTH_CHECK_TIMEOUT, |_, host| async move {
+            let script = Script::new("checking whether the initial member has started")
+                .set("cluster", &member.cluster.name)
+                .set("unit", layout.unit_name())
+                .include(CHECK_MEMBER_STARTED_SCRIPT);
+            match timeout(MEMBER_STARTED_CHECK_TIMEOUT, host.run_checked(&script)).await {
+                Ok(output) => Ok(output?.value("started").is_some()),
+                Err(_) => Ok(false),
+            }
+        })
         .await;
         1 + started.values().flatten().filter(|started| **started).count()
     }

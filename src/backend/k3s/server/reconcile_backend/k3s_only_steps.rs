@@ -1,6 +1,5 @@
 //! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] decides which steps run, and when.
 
-use crate::fleet::servers::connections::ConnectMode;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
@@ -29,7 +28,6 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
             self.context.connections,
             &cluster.servers,
             QUERY_TIMEOUT * 3,
-            ConnectMode::FailFast,
             |_, host| async move { observe::observe(&host, cluster).await },
         )
         .await;
@@ -60,7 +58,6 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
             self.context.connections,
             &server.cluster.servers,
             QUERY_TIMEOUT * 3,
-            ConnectMode::FailFast,
             |_, host| async move { install::observe_installation(&host, server, "").await },
         )
         .await;

@@ -9,7 +9,7 @@ use crate::blocks::data_source::cluster_status::rounding;
 use crate::blocks::data_source::cluster_status::schema::PAIR_STATUS;
 use crate::config::declare::object;
 use crate::core::membership::health::ObservedPeerConnection;
-use crate::core::membership::peer_source_address;
+use crate::core::membership::peers::source_address;
 use crate::core::topology::{DialResult, Server, ServerName, peer_address_dialed_by};
 use crate::plugin::value::Value;
 
@@ -127,7 +127,7 @@ impl ObservedCluster<'_> {
         let configured_source = peer_address_dialed_by(peer, dialer)
             .ok()
             .and_then(|address| address.ip());
-        peer_source_address::observed_source_address(
+        source_address::observed_source_address(
             &outgoing,
             &receiver.incoming_peer_connections,
             configured_source,

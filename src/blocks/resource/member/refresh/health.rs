@@ -14,7 +14,7 @@ use crate::blocks::resource::member::warnings::Warning;
 use crate::blocks::resource::member::{ETCD_QUERY_TIMEOUT, drift};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{MEMBER, MemberModel};
-use crate::core::membership::data_damage::{DataDamage, detect_copied_data};
+use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
 use crate::etcd::api::Status;
@@ -103,7 +103,7 @@ impl HealthRefresh<'_> {
             service.set_as_service_attribute_of(state);
         }
         if !self.awaits_adoption
-            && let Some(damage) = self.checks.detect_data_damage_from_log(self.host).await
+            && let Some(damage) = self.checks.detect_copied_data_from_wal(self.host).await
         {
             warnings.push(self.record_damage(state, &damage).await);
         }

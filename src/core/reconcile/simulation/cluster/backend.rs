@@ -11,10 +11,10 @@ use super::{
 use crate::membership::k3s::ObservedServer;
 use crate::membership::k3s::data_ownership::servers_identified_by_etcd_ca;
 use crate::membership::member_list::MemberList;
-use crate::membership::peer_address_change::NewPeerAddressTest;
+use crate::membership::peers::address_change::NewPeerAddressTest;
 use crate::membership::preflight::{self, DialOutcome, PeerPortDialTest, PreflightMeasurements};
-use crate::membership::server_location::{self, WrongMachineError};
-use crate::reconcile::backend_traits::EtcdAdmin;
+use crate::membership::servers::location::{self, WrongMachineError};
+use crate::reconcile::backend_traits::{Cause, EtcdAdmin};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cleanup::{CleanupBackend, CleanupReport, FailureCause, LeftoverMemberPolicy, ServerFailure};
 use crate::reconcile::cluster::{
@@ -55,9 +55,9 @@ impl CleanupBackend for SimulatedClusterBackend<'_> {
 impl EtcdAdmin for SimulatedClusterBackend<'_> {
     type MemberSurvey = MemberSurvey;
     type Lock = HeldClusterLock;
-    type Error = String;
+    type Error = Cause;
 
-    async fn survey_members(&self, _: Option<&str>) -> Result<Option<MemberSurvey>, String> {
+    async fn survey_members(&self, _: Option<&str>) -> Result<Option<MemberSurvey>, Cause> {
         self.cluster.simulation.simulate_latency().await;
         if !self.has_borrowed_client_certificate.load(Ordering::Relaxed) {
             return Ok(None);
@@ -77,13 +77,13 @@ impl EtcdAdmin for SimulatedClusterBackend<'_> {
         &self,
         survey: &MemberSurvey,
         limits: &DeadlineAndCancellation,
-    ) -> Result<HeldClusterLock, String> {
+    ) -> Result<HeldClusterLock, Cause> {
         let lock = self
             .cluster
             .simulation
             .acquire_cluster_lock(self.cluster.process, survey, limits)
             .await;
-        lock.map_err(|error| format!("{error:?}"))
+        lock.map_err(|error| format!("{error:?}").into())
     }
 }
 
@@ -104,7 +104,7 @@ impl SimulatedClusterBackend<'_> {
             Ok(ObservedClusterServer {
                 cluster_files,
                 member_is_running: machine.is_running(),
-                machine: server_location::MachineIdentity {
+                machine: location::MachineIdentity {
                     system_id: Some(format!("machine {server}")),
                     installed_member_name: machine.installed_settings.map(|_| server_name(server)),
                     other_cluster_token: None,
@@ -251,7 +251,7 @@ impl Backend for SimulatedClusterBackend<'_> {
     type RawServerObservations = ObservedClusterServers;
     type Snapshot = ();
 
-    async fn read_snapshot(&self) -> Result<Option<()>, String> {
+    async fn read_snapshot(&self) -> Result<Option<()>, Cause> {
         Ok(self.cluster.simulation.lock().bootstraps_from_snapshot.then_some(()))
     }
 
@@ -352,7 +352,7 @@ impl Backend for SimulatedClusterBackend<'_> {
         }
     }
 
-    async fn remove_replaced_machines_member(&self, survey: &MemberSurvey, id: u64) -> Result<(), String> {
+    async fn remove_replaced_machines_member(&self, survey: &MemberSurvey, id: u64) -> Result<(), Cause> {
         self.cluster.simulation.simulate_latency().await;
         let mut simulation = self.cluster.simulation.lock();
         let id = u32::try_from(id).unwrap_or(u32::MAX);
@@ -362,7 +362,7 @@ impl Backend for SimulatedClusterBackend<'_> {
         }
         simulation.count_event("previous member retired");
         if !simulation.remove_member(survey.cluster_index, id) {
-            return Err(String::new());
+            return Err("".into());
         }
         Ok(())
     }

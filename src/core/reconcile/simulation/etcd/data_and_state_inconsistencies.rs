@@ -4,10 +4,10 @@ use super::super::cluster_history::voters;
 use super::super::machine::{ServerId, ServerSet};
 use super::super::provider_process::server_name;
 use super::{MemberSurvey, Simulation};
-use crate::membership::data_consistency::{
+use crate::membership::data::consistency::{
     ClusterUnderDataComparison, DataDivergence, KeyValueHash, VoterDataSample, find_divergence,
 };
-use crate::membership::outdated_state::{
+use crate::membership::terraform::outdated_state::{
     ServerTokenAndCas, TokensAndCasInStateOrConfig, find_outdated_state_evidence, keeps_unknown_servers_hosts_entry,
 };
 

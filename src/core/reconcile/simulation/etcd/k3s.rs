@@ -57,7 +57,7 @@ impl Simulation {
             .map(|(id, _)| (cluster_index, *id))
     }
 
-    /// Simulates `k3s_server/stop_joining.sh`: removes the server's join permit, and stops k3s if it has no data yet.
+    /// Simulates `k3s/server/stop_joining.sh`: removes the server's join permit, and stops k3s if it has no data yet.
     pub(crate) fn cancel_k3s_join(&mut self, server: ServerId) {
         let machine = &mut self.machines[server];
         if self.is_k3s && machine.is_up && machine.member_list_in_join_permit.take().is_some() && machine.data.is_none()

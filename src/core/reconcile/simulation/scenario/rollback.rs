@@ -1,7 +1,7 @@
 //! Scenarios that roll a healthy cluster back to a snapshot. The first attempt meets faults, and may be killed.
 
 use super::*;
-use crate::membership::snapshot_rollback::RollbackRequest;
+use crate::membership::recovery::snapshot_rollback::RollbackRequest;
 use crate::reconcile::simulation::cluster::server_names;
 use crate::reconcile::simulation::quorum_loss_recovery::RecoveryBackend;
 use crate::reconcile::simulation::snapshot_rollback::{RollbackBackend, restoring_server_id};

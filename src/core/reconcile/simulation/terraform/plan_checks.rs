@@ -1,8 +1,8 @@
 //! The checks of a plan that compare the state with the configuration and with the servers.
 
 use super::{Config, PlanRefusal, TerraformState};
-use crate::membership::join_and_restart_order::too_few_servers_stay_for_safe_restart;
 use crate::membership::member::can_join_before_others_restart;
+use crate::membership::member::join_and_restart_order::too_few_servers_stay_for_safe_restart;
 use crate::reconcile::simulation::cluster::server_names;
 use crate::reconcile::simulation::etcd::Simulation;
 use crate::reconcile::simulation::machine::ServerSet;

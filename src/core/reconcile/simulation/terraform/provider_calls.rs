@@ -11,7 +11,7 @@ use super::super::shared_simulation::SharedSimulation;
 use super::{ActiveCall, CompletedCall, MemberDelete, PlannedCall, TerraformRun};
 use crate::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::membership::member_state::ServersWithOtherClusterToken;
-use crate::membership::terraform_object_id::is_superseded_by_newer_object;
+use crate::membership::terraform::object_id::is_superseded_by_newer_object;
 
 /// The lowest `-parallelism` at which Terraform always plans the cluster while the plans of its members are still
 /// waiting for that.

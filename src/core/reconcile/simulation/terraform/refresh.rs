@@ -1,7 +1,7 @@
 //! The simulated refresh.
 
 use super::state::{MemberResourceState, TerraformState};
-use crate::membership::terraform_object_id::is_superseded_by_newer_object;
+use crate::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::reconcile::simulation::cluster::bootstrap_phase_after_refresh;
 use crate::reconcile::simulation::cluster_history::{initial_member_id, peer_port_bit};
 use crate::reconcile::simulation::etcd::Simulation;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{MemberDelete, PlannedCall};
-use crate::membership::bootstrap_phase::BootstrapPhase;
+use crate::membership::bootstrap::phase::BootstrapPhase;
 use crate::membership::leaving::DeleteReason;
-use crate::membership::terraform_object_id::TerraformObjectId;
+use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::simulation::cluster::ClusterCallResult;
 use crate::reconcile::simulation::cluster::PriorCluster;
 use crate::reconcile::simulation::machine::{AddressesByServer, MemberSettings, PeerPorts, ServerId, ServerSet};

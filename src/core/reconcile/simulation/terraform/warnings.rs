@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::TerraformState;
 use crate::membership::member_state::MemberState;
+use crate::membership::recovery::voters_without_leader;
 use crate::membership::remedy::Remedy;
-use crate::membership::voters_without_leader;
 use crate::reconcile::simulation::cluster_history::MemberId;
 use crate::reconcile::simulation::etcd::Simulation;
 use crate::reconcile::simulation::machine::{ServerId, ServerSet};

@@ -1,0 +1,8 @@
+//! The members' data: whether it is consistent, damaged or lost, and the disks that hold it.
+
+pub mod consistency;
+pub mod damage;
+pub mod inner_mount;
+pub mod loss_acknowledgement;
+pub mod loss_advice;
+pub mod unmounted_disk;

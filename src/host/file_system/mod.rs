@@ -1,0 +1,6 @@
+//! Mounts and permissions on a server.
+
+pub mod missing_mount;
+pub(super) mod mounts;
+pub(super) mod privilege_safety;
+pub mod tmpfiles_lockout;
