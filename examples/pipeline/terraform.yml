@@ -52,8 +52,9 @@ jobs:
       - run: terraform plan -out=tfplan
         env:
           ETCD_SSH_PRIVATE_KEY: ${{ secrets.SSH_PRIVATE_KEY }}
+      - run: git rev-parse HEAD >tfplan.commit && tar -cf tfplan.tar tfplan tfplan.commit
       # The plan has the CAs' private keys, and every reader of the repository can download an artifact.
-      - run: gpg --batch --passphrase-fd 0 --output tfplan.gpg --symmetric tfplan <<<"${PLAN_PASSPHRASE:?}"
+      - run: gpg --batch --passphrase-fd 0 --output tfplan.gpg --symmetric tfplan.tar <<<"${PLAN_PASSPHRASE:?}"
         env:
           PLAN_PASSPHRASE: ${{ secrets.PLAN_PASSPHRASE }}
       - uses: actions/upload-artifact@v7
@@ -81,10 +82,23 @@ jobs:
           name: plan
           run-id: ${{ inputs.plan_run }}
           github-token: ${{ github.token }}
-      - run: gpg --batch --passphrase-fd 0 --output tfplan --decrypt tfplan.gpg <<<"${PLAN_PASSPHRASE:?}"
+      - run: gpg --batch --passphrase-fd 0 --output tfplan.tar --decrypt tfplan.gpg <<<"${PLAN_PASSPHRASE:?}"
         env:
           PLAN_PASSPHRASE: ${{ secrets.PLAN_PASSPHRASE }}
       - run: terraform init -lockfile=readonly
+      - run: tar -xf tfplan.tar tfplan tfplan.commit
+      # Terraform refuses a saved plan if the state has changed, but not if the plan's commit was reverted. A job that was queued, waited for an approval
+      # or is re-run checks out the commit at which its run began, so only the repository knows the newest one.
+      - name: Refuse a plan of another commit
+        run: |
+          planned=$(cat tfplan.commit)
+          checkout=$(git rev-parse HEAD)
+          git fetch --quiet --depth=1 origin refs/heads/main
+          newest=$(git rev-parse FETCH_HEAD)
+          if [ "$planned" != "$checkout" ] || [ "$planned" != "$newest" ]; then
+            echo "::error::The plan is of commit $planned, this job has $checkout, and main is at $newest. Nothing was applied. Plan again on main."
+            exit 1
+          fi
       - run: terraform apply tfplan
         env:
           ETCD_SSH_PRIVATE_KEY: ${{ secrets.SSH_PRIVATE_KEY }}

@@ -14,3 +14,27 @@ provider "etcd" {
     private_key_file = "~/.ssh/id_ed25519"
   }
 }
+
+resource "etcd_server" "this" {
+  for_each = {
+    a1 = { network = "site-a", private = "10.0.0.11", public = "203.0.113.11" }
+    b1 = { network = "site-b", private = "10.0.0.11", public = "203.0.113.21" }
+    c1 = { network = "site-c", private = "192.168.7.31", public = "203.0.113.30" }
+  }
+  name            = each.key
+  network         = each.value.network
+  private_address = each.value.private
+  public_address  = each.value.public
+}
+
+resource "etcd_cluster" "main" {
+  name    = "main"
+  servers = etcd_server.this
+}
+
+resource "etcd_member" "this" {
+  for_each = etcd_server.this
+  cluster  = etcd_cluster.main
+  server   = each.key
+  version  = "3.6.16"
+}

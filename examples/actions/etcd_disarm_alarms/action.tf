@@ -1,23 +1,8 @@
-# The database is full: compact the history, free the space, disarm the alarm. In this order.
-action "etcd_compact" "main" {
-  config {
-    cluster = etcd_cluster.main
-    keep    = 1000
-  }
-}
-
-action "etcd_defragment" "main" {
-  config {
-    cluster = etcd_cluster.main
-  }
-}
-
+# If the database is full, invoke etcd_compact and then etcd_defragment first.
 action "etcd_disarm_alarms" "main" {
   config {
     cluster = etcd_cluster.main
   }
 }
 
-# terraform apply -invoke=action.etcd_compact.main
-# terraform apply -invoke=action.etcd_defragment.main
 # terraform apply -invoke=action.etcd_disarm_alarms.main

@@ -1,10 +1,5 @@
-# The cluster, the server, and all servers by name with the arguments of etcd_server, in JSON.
 terraform import 'etcd_k3s_server.this["a1"]' '{
   "cluster": "main",
   "server": "a1",
-  "servers": {
-    "a1": { "network": "site-a", "private_address": "10.0.0.11", "public_address": "203.0.113.11" },
-    "b1": { "network": "site-b", "private_address": "10.0.0.11", "public_address": "203.0.113.21" },
-    "c1": { "network": "site-c", "private_address": "192.168.7.31", "public_address": "203.0.113.30" }
-  }
+  "servers": '"$(cat servers.json)"'
 }'

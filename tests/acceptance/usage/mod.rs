@@ -12,5 +12,7 @@ pub(crate) mod patroni;
 pub(crate) mod pipelines;
 mod plans;
 pub(crate) mod production;
+mod recipes;
 mod teams;
 mod test_runs;
+mod workflow;
