@@ -99,6 +99,7 @@ async fn the_schema_has_all_that_a_release_had() {
         "exact-values",
         "advertised-addresses",
         "leader-networks",
+        "rollbacks",
     ] {
         let file = format!(
             "{}/tests/protocol/states/{release}/schema.json",

@@ -180,6 +180,12 @@ fn a_kept_cluster_with_leader_networks_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("leader-networks")
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_of_the_release_with_rollbacks_is_upgraded() -> Result<()> {
+    check_upgrade_from_fixture("rollbacks")
+}
+
 pub(super) fn fixture_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/protocol/states")
