@@ -27,6 +27,7 @@ jobs:
           - many-keys
           - comparison
           - kube-proxy
+          - real-k3s
           - survivors-log
           - rare-cases
           - saved-plans

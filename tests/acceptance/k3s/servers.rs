@@ -51,6 +51,28 @@ fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
     check_servers_join_and_leave("k3s-go-whole", TestExtent::Full)
 }
 
+/// `tests/slow real-k3s` runs this, so it may use nothing that only the stand-in has.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_server_joins_across_nat_and_the_first_one_leaves() -> Result<()> {
+    let hosts = ["a1", "b1", "c1"];
+    let lab = k3s_lab("k3s-nat-join", &hosts)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write_config_and_init(&K3sConfiguration::new(&lab, &["a1", "b1"])?.render())?;
+    terraform.apply()?;
+    assert_one_cluster(&lab, &["a1", "b1"])?;
+    k3s_etcdctl(&lab, "a1", "put /first kept")?;
+
+    let three = K3sConfiguration::new(&lab, &hosts)?;
+    terraform.converge(&three.render())?;
+    assert_one_cluster(&lab, &hosts)?;
+
+    remove_k3s_from_host(&lab, &terraform, three, "a1", &["b1", "c1"])?;
+    terraform.assert_empty_plan()?;
+    ensure!(k3s_etcdctl(&lab, "c1", "get --print-value-only /first")?.trim() == "kept");
+    destroy_and_assert_clean(&lab, &terraform, &hosts)
+}
+
 fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     let lab = k3s_lab(name, extent.pick(&HOSTS[..3], &HOSTS[..]))?;
     let mut terraform = Terraform::new(&lab, "1.11")?;

@@ -6,6 +6,7 @@ use crate::harness::diagnostic::ErrorDiagnostic;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
+/// `tests/slow real-k3s` runs this, so it may use nothing that only the stand-in has.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() -> Result<()> {
