@@ -68,17 +68,19 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     if spec.version.nearest_known_minor() == MinorVersion::V3_4 && spec.arch != Arch::Amd64 {
         unit = unit.environment("ETCD_UNSUPPORTED_ARCH", spec.arch);
     }
+    let writable_dirs = [data_dir.as_str()];
+    let no_exec_dirs = [data_dir.as_str(), run_dir.as_str()];
     let sandbox = Sandbox {
         capabilities,
         inaccessible_dir: None,
-        writable_paths: WritablePaths::Dirs(&[data_dir.as_str()]),
+        writable_paths: WritablePaths::Dirs(&writable_dirs),
         allowed_programs: Some(AllowedPrograms {
             unit_file_comment: Some(
                 "# The shell becomes etcd, which may need libraries: nothing else is run here, and above all nothing that etcd wrote itself.",
             ),
             allows_system_programs: false,
             extra_program_or_dir: Some(binary.as_str()),
-            no_exec_dirs: &[data_dir.as_str(), run_dir.as_str()],
+            no_exec_dirs: &no_exec_dirs,
         }),
         removes_ipc_objects_on_stop: true,
         address_families: "AF_INET AF_INET6 AF_UNIX AF_NETLINK",
