@@ -130,9 +130,8 @@ impl Simulation {
             ));
         }
         // etcd's check at the start would end it.
-        if let (damaged, voters) = self.corrupt_voters_and_total()
-            && (1..voters).contains(&damaged.len())
-        {
+        let (damaged, voters) = self.corrupt_voters_and_total();
+        if (1..voters).contains(&damaged.len()) {
             return Err(format!("s{server} is restarted, and the data of {damaged:?} differs"));
         }
         if self.cluster_histories[cluster_index].leader == Some(id) && healthy > 0 {
