@@ -451,7 +451,10 @@ fn advice_for_miscellaneous_refusals_works() -> Result<()> {
     let role = "resource \"etcd_role\" \"app\" {\n  cluster = etcd_cluster.main\n  name = \"app\"\n  \
                 permissions = [{ access = \"read\", prefix = \"app/\" }]\n  depends_on = [etcd_member.this]\n}\n";
     user.terraform.write_file("role.tf", role)?;
-    user.assert_refused(&usual, &["The role \"app\" already exists", "Import the existing role"])?;
+    user.assert_refused(
+        &usual,
+        &["The role \"app\" already exists", "import it (`terraform import`)"],
+    )?;
     let servers = servers_for_import(&lab)?;
     let import = format!(
         "import {{\n  to = etcd_role.app\n  id = jsonencode({{ cluster = \"main\", name = \"app\", servers = {servers} }})\n}}\n"
