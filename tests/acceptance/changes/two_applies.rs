@@ -52,7 +52,13 @@ fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
     let rolls = fixture.terraform.start_in_background(&APPLY_ARGUMENTS)?;
     let adds = other.terraform.start_in_background(&APPLY_ARGUMENTS)?;
     let (rolled, added) = (rolls.wait()?, adds.wait()?);
-    added.ok().context("the one that adds")?;
+    // Its plan showed no restart, so it has to refuse a member that the other apply has restarted with the option since.
+    // The new member has to join in either case.
+    let errors = added.stderr.matches("Error: ").count();
+    let refusals = added.stderr.matches("Code: member-changed-since-plan").count();
+    if errors == 0 || errors != refusals {
+        added.ok().context("the one that adds")?;
+    }
     // Its state does not know the member that was added. Where that one votes before it has its turn, it can't see it
     // well, and has to refuse.
     if !rolled.success() {
