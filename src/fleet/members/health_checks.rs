@@ -151,8 +151,12 @@ impl ClusterHealthChecks<'_> {
         warnings
     }
 
+    async fn survey(&self) -> Option<Survey> {
+        survey_cluster_for_member(self.etcd_client, "", None, self.etcd_client.topology()).await
+    }
+
     async fn survey_with_cuts(&self) -> Option<Survey> {
-        let mut survey = survey_cluster_for_member(self.etcd_client, "", None, self.etcd_client.topology()).await?;
+        let mut survey = self.survey().await?;
         cuts::observe(self.etcd_client, &mut survey).await;
         Some(survey)
     }
@@ -177,6 +181,12 @@ impl ClusterHealthChecks<'_> {
         })
     }
 
+    /// Sends a write probe through the member on `server`. `None` if it succeeds, or the member is not reached.
+    async fn write_probe_error(&self, server: &str) -> Option<WriteProbeError> {
+        let api = self.etcd_client.member_api(server, QUERY_TIMEOUT).await.ok()?;
+        probe_write(&api, QUERY_TIMEOUT).await.err()
+    }
+
     /// A warning if reads succeed and writes stall. `status` and `members` come from the member that the write probe
     /// goes through.
     pub async fn stalled_writes_warning(
@@ -185,17 +195,22 @@ impl ClusterHealthChecks<'_> {
         status: &Status,
         members: &[Member],
     ) -> Option<Diagnostic> {
-        let mut failure = probe.filter(|_| status.has_leader())?.wait_for_error().await?;
-        let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
-        if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
-            // A follower that is behind can't tell.
-            let api = self
-                .etcd_client
-                .member_api(leader_server.as_ref()?, QUERY_TIMEOUT)
-                .await
-                .ok()?;
-            failure = probe_write(&api, QUERY_TIMEOUT).await.err()?;
-        }
+        let probe = probe?;
+        let (leader_server, failure) = if status.has_leader() {
+            let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
+            let mut failure = probe.wait_for_error().await?;
+            if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
+                // A follower that is behind can't tell.
+                failure = self.write_probe_error(leader_server.as_ref()?).await?;
+            }
+            (leader_server, failure)
+        } else {
+            // The other members may have a leader, and their refreshes send no probe.
+            let mut survey = self.survey().await?;
+            let leader_server = survey.servers_by_member_id.remove(&survey.leader_id)?;
+            let failure = self.write_probe_error(&leader_server).await?;
+            (Some(leader_server), failure)
+        };
         if !matches!(failure, WriteProbeError::WritesStalled) {
             return None;
         }

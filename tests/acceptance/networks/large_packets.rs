@@ -1,7 +1,7 @@
 //! The leader's path drops large packets: heartbeats and reads pass, and no write does.
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::LabSpec;
+use etcd_lab::{Lab, LabSpec};
 use serde_json::{Value, json};
 
 use crate::harness::configuration::{Configuration, STATUS_HCL};
@@ -11,6 +11,21 @@ use crate::harness::observe::{eventually, leader_host, member_status, move_leade
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+
+/// Bootstraps a cluster in which a stall lasts as long as the test needs. Once a stalled stream is closed, etcd sends
+/// its entries on the stream of the heartbeats. That stream stalls too, and the follower loses its leader.
+fn bootstrap_with_leader_a1(lab: &Lab) -> Result<ClusterFixture<'_>> {
+    // etcd closes a stream whose send buffer is full. With the default size, that takes about a minute.
+    run_on(lab, "a1", "echo 4096 4194304 4194304 >/proc/sys/net/ipv4/tcp_wmem")?;
+    let stock = Configuration::new(lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("close_silent_connections", "false");
+    let fixture = ClusterFixture::bootstrap_with_config(lab, &HOSTS, &stock)?;
+    move_leader_to(lab, &HOSTS, "a1")?;
+    Ok(fixture)
+}
+
+fn large_write() -> String {
+    format!("--command-timeout=2s put large {}", "x".repeat(8000))
+}
 
 /// Reads the status, and refreshes no member.
 fn read_status(fixture: &ClusterFixture<'_>) -> Result<Value> {
@@ -30,14 +45,10 @@ fn reports_stalled_writes(observed: &Value) -> bool {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stalled")).only_hosts(&HOSTS).start()?;
-    // Closing the stalled streams would hold up the heartbeats too, and an election would end the stall.
-    let stock =
-        Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("close_silent_connections", "false");
-    let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &stock)?;
+    let fixture = bootstrap_with_leader_a1(&lab)?;
     let terraform = &fixture.terraform;
     terraform.write_file("status.tf", STATUS_HCL)?;
-    move_leader_to(&lab, &HOSTS, "a1")?;
-    let large = format!("--command-timeout=2s put large {}", "x".repeat(8000));
+    let large = large_write();
 
     // One follower that gets no entries is that member's problem.
     lab.drop_large_packets("a1", "c1", 1300)?;
@@ -95,4 +106,35 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
         "the status is healthy",
         || Ok(read_status(&fixture)?["healthy"] == true),
     )
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_without_a_leader_does_not_hide_stalled_writes() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("stall-cut")).only_hosts(&HOSTS).start()?;
+    let fixture = bootstrap_with_leader_a1(&lab)?;
+    for site in ["A", "B"] {
+        lab.cut_link(site, "C")?;
+    }
+    eventually("c1 has no leader", || {
+        Ok(run_etcdctl(&lab, "c1", "endpoint status -w json")?.contains("no leader"))
+    })?;
+    // The member that is refreshed first sends the run's only probe.
+    let plan_c1 = || {
+        fixture
+            .terraform
+            .run_with_codes("plan", &[r#"-target=etcd_member.this["c1"]"#])
+    };
+    let plan = plan_c1()?.expect_warning("member-cut-off", &[])?;
+    ensure!(!plan.warning_codes.contains("writes-stalled"), "{plan}");
+
+    lab.drop_large_packets("a1", "b1", 1300)?;
+    ensure!(
+        run_etcdctl(&lab, "a1", &large_write()).is_err(),
+        "the large write passed"
+    );
+    let plan = plan_c1()?.expect_warning("writes-stalled", &["from a1"])?;
+    // b1 alone is no quorum.
+    ensure!(!plan.flat_text().contains("systemctl stop"), "{plan}");
+    Ok(())
 }
