@@ -21,6 +21,9 @@ pub(crate) fn install_package(lab: &Lab, host: &str, package: &str) -> Result<()
     let mut pack = pack.stdout(Stdio::piped()).spawn()?;
     let mut unpack = lab.command_on(host, "tar")?;
     unpack.args(["x", "-C", "/", "--skip-old-files", "--keep-directory-symlink"]);
+    // Without this, tar creates some links last, and fails if the inode number of their directory has changed. On an
+    // overlay it changes whenever the kernel drops the directory from its cache.
+    unpack.arg("--absolute-names");
     let unpacked = unpack.stdin(pack.stdout.take().context("no pipe")?).output()?;
     drop(unpack);
     ensure!(pack.wait()?.success() && unpacked.status.success(), "{unpacked:?}");
