@@ -84,9 +84,11 @@ fn swapped_public_addresses_and_a_new_ssh_port_are_no_lost_quorum() -> Result<()
     for (host, last) in [("a1", 19), ("a2", 11), ("a1", 12)] {
         same.set_public_address(host, [203, 0, 113, last].into())?;
     }
+    // The others can still dial b1, so it would have a leader again as soon as the silent connections are closed.
+    lab.cut_link("A", "B")?;
     lab.forget_connections("A")?;
     eventually("b1 has lost its leader", || {
-        Ok(run_etcdctl(&lab, "b1", "--command-timeout=1s get any").is_err())
+        Ok(run_etcdctl(&lab, "b1", "endpoint status -w json")?.contains("no leader"))
     })?;
     let output = terraform.run_with_codes("plan", &[])?;
     let output = output
@@ -104,10 +106,13 @@ fn swapped_public_addresses_and_a_new_ssh_port_are_no_lost_quorum() -> Result<()
         .with_server("a2", "public_address", hcl_string("203.0.113.11"));
     terraform.write_file("main.tf", &swapped.render())?;
     let output = terraform
-        .run_with_codes("apply", &[])?
+        .run_with_codes("plan", &["-out=swap"])?
         .expect_warning("no-quorum", &["may have no quorum"])?
         .flat_text();
     ensure!(!output.contains("accepts no writes"), "{output}");
+    lab.heal_link("A", "B")?;
+    let output = terraform.run_with_codes("apply", &["swap"])?.expect_success()?;
+    ensure!(!output.flat_text().contains("accepts no writes"), "{output}");
     assert_one_cluster(&lab, &hosts)?;
 
     for host in hosts {
