@@ -22,6 +22,7 @@ jobs:
           - interruptions
           - power-cuts
           - life
+          - regroupings
           - vms
           - ten-clusters
           - many-keys

@@ -8,6 +8,7 @@ mod file;
 use std::sync::atomic::Ordering;
 use std::sync::{LazyLock, OnceLock};
 
+use crate::core::access::regrouping::{PlannedKeys, Regrouping};
 use file::RunNotesFile;
 pub(crate) use file::{RunNoteEvent, RunNoteSubject};
 
@@ -43,6 +44,17 @@ pub(crate) fn append_note_and_find_opposite_plan(
         .find_other_processes_opposite_plans(subject, event)
         .into_iter()
         .next()
+}
+
+/// Notes the keys that a block gains or gives up, and returns the first conflict with a block of another process.
+pub(crate) fn note_planned_keys(cluster: &str, keys: &PlannedKeys) -> Option<Regrouping> {
+    let subject = RunNoteSubject::Keys {
+        cluster: cluster.to_owned(),
+        planned: keys.clone(),
+    };
+    append_note(&subject, RunNoteEvent::from_is_delete(!keys.is_gain()));
+    let opposite_plans = notes_file()?.keys_of_other_processes(cluster, RunNoteEvent::from_is_delete(keys.is_gain()));
+    opposite_plans.iter().find_map(|other| keys.conflict(other))
 }
 
 /// Notes that this process refreshes resources, so its plan is not that of `terraform destroy` alone.

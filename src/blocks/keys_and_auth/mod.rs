@@ -8,6 +8,7 @@ pub mod manual_commands;
 pub mod ownership_claims;
 mod planning;
 pub mod prefix_records;
+pub mod regrouping;
 mod terraform_responses;
 pub(crate) mod warnings;
 
@@ -17,6 +18,7 @@ use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::access::AUTH;
+use crate::config::schema::server::SERVER;
 use crate::core::access::{AccessRefusal, AuthApiRequest};
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiError, MemberApi};
@@ -64,11 +66,21 @@ pub enum AccessError {
     RefusedByProvider(#[from] AccessRefusal),
     #[error(transparent)]
     EtcdApiFailed(#[from] ApiError),
+    /// A later step failed, after the user's password had been set or removed.
+    #[error(
+        "the change of the password is in effect, and the old password no longer logs in. A later step failed: {0}. Correct that, and run \
+         `terraform apply` again, which repeats the change with that run's `password_wo`"
+    )]
+    AfterPasswordChange(Box<Self>),
     #[error("stopped on request; apply again")]
     Interrupted,
 }
 
 impl AccessError {
+    pub fn after_password_change(error: impl Into<Self>) -> Self {
+        Self::AfterPasswordChange(Box::new(error.into()))
+    }
+
     fn code(&self) -> Option<&'static str> {
         match self {
             Self::RefusedByProvider(refusal) => Some(refusal.into()),
@@ -92,6 +104,27 @@ pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: 
         reason: flaw.to_string(),
         advice,
     }
+}
+
+/// Returns a text that identifies the block's cluster: its token, or else its name and its servers' addresses. A new
+/// cluster has no token yet, and two clusters may have one name.
+fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
+    if let Some(token) = block.known(AUTH.cluster().token()) {
+        return Some(token.to_owned());
+    }
+    let mut parts = vec![block.known(AUTH.cluster().name())?];
+    for server in block.known(AUTH.cluster().servers())?.values() {
+        let public_address = server.get(SERVER.public_address());
+        if public_address.is_unknown() {
+            return None;
+        }
+        parts.extend([
+            server.known(SERVER.network())?,
+            server.known(SERVER.private_address())?,
+            public_address.as_str().unwrap_or_default(),
+        ]);
+    }
+    Some(parts.join(" "))
 }
 
 /// The members that run etcd 3.4. They store an empty password if a 3.5 member receives the request.

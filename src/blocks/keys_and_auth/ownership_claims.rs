@@ -11,6 +11,7 @@ use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalO
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
 use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
+use crate::etcd::api::keys::LATEST_REVISION;
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
@@ -158,7 +159,13 @@ impl KeyOrAuthEntity {
     ///
     /// If etcd does not respond.
     pub async fn read_owner_record(&self, api: &MemberApi) -> Result<Option<OwnerRecord>, ApiError> {
-        let entry = api.get_key_entry(&self.owner_record_etcd_key, QUERY_TIMEOUT).await?;
+        self.read_owner_record_at(api, LATEST_REVISION).await
+    }
+
+    pub async fn read_owner_record_at(&self, api: &MemberApi, revision: i64) -> Result<Option<OwnerRecord>, ApiError> {
+        let entry = api
+            .get_key_entry(&self.owner_record_etcd_key, revision, QUERY_TIMEOUT)
+            .await?;
         Ok(entry.map(|entry| self.parse_record(&entry.value.unwrap_or_default(), entry.mod_revision)))
     }
 
@@ -183,23 +190,7 @@ impl KeyOrAuthEntity {
     ///
     /// If etcd does not respond.
     pub async fn refreshed_private_state(&self, api: &MemberApi, private: &[u8]) -> Result<Vec<u8>, ApiError> {
-        let record = self.read_owner_record(api).await?;
-        let is_from_snapshot = record.as_ref().is_some_and(|record| record.was_restored_from_snapshot);
-        let owner = record.and_then(|record| record.owner);
-        let prior_private = PrivateState::decode(private);
-        let from_import = prior_private.has_flag(PrivateFlag::JustImported)
-            || prior_private.has_flag(PrivateFlag::UnchangedSinceImport);
-        let own_id = if prior_private.has_flag(PrivateFlag::JustImported) {
-            owner.clone()
-        } else {
-            prior_private.terraform_object_id
-        };
-        let is_owned_by_other = is_from_snapshot || is_superseded_by_newer_object(own_id.as_ref(), owner.as_ref());
-        let private = PrivateState::with_only_object_id(own_id)
-            .with_flag_set_to(is_owned_by_other, PrivateFlag::OwnedByOtherTerraformObject);
-        Ok(private
-            .with_flag_set_to(from_import, PrivateFlag::UnchangedSinceImport)
-            .encode())
+        Ok(private_state_for_record(self.read_owner_record(api).await?, private).encode())
     }
 
     /// Records that the plan keeps the object with this private state. Returns whether another object owns the entity,
@@ -260,6 +251,23 @@ impl KeyOrAuthEntity {
             None => Ok(()),
         }
     }
+}
+
+/// The private state after a refresh that has read this record.
+pub fn private_state_for_record(record: Option<OwnerRecord>, private: &[u8]) -> PrivateState {
+    let is_from_snapshot = record.as_ref().is_some_and(|record| record.was_restored_from_snapshot);
+    let owner = record.and_then(|record| record.owner);
+    let prior_private = PrivateState::decode(private);
+    let is_imported = prior_private.is_imported();
+    let own_id = if prior_private.has_flag(PrivateFlag::JustImported) {
+        owner.clone()
+    } else {
+        prior_private.terraform_object_id
+    };
+    let is_owned_by_other = is_from_snapshot || is_superseded_by_newer_object(own_id.as_ref(), owner.as_ref());
+    PrivateState::with_only_object_id(own_id)
+        .with_flag_set_to(is_owned_by_other, PrivateFlag::OwnedByOtherTerraformObject)
+        .with_flag_set_to(is_imported, PrivateFlag::UnchangedSinceImport)
 }
 
 /// The record of an entity that the next create may change: a delete left it, or a create has not finished it. No

@@ -1,17 +1,14 @@
 //! The plans of keys, users, roles and access control.
 
-use std::collections::BTreeSet;
-
 use super::ownership_claims::{KeyOrAuthEntity, record_directory, record_object_event_in_run_notes};
-use super::prefix_records;
 use super::terraform_responses::{error_diagnostic, private_state_after_failed_delete};
 use super::warnings::AccessWarning;
+use super::{cluster_token_or_name_and_addresses, prefix_records, regrouping};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::blocks::ownership::terraform_objects::ObjectPlan;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
-use crate::config::schema::server::SERVER;
 use crate::core::access::AccessRefusal;
 use crate::core::reconcile::cluster_session::SharedPlanInfo;
 use crate::fleet::run_notes::RunNoteEvent;
@@ -104,6 +101,8 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
             &mut diagnostics,
         );
     }
+    let regrouped = regrouping::check(connections, &prior, &planned, &request.private);
+    diagnostics.extend(regrouped.filter(|_| !diagnostics.has_errors()));
 
     let changes_cluster = !prior.is_null() && prior.get(AUTH.cluster().name()) != planned.get(AUTH.cluster().name());
     PlanResponse {
@@ -153,11 +152,9 @@ fn declare_prefix(plan_info: &SharedPlanInfo, prefix: &str, planned: &Value) -> 
         return Err(AccessRefusal::DuplicatePrefix(other_prefix, prefix.to_owned()));
     }
     let directory = record_directory("key", planned);
-    let maps = [KEY_PREFIX.values(), KEY_PREFIX.values_base64()].map(|map| planned.known(map));
-    let names: BTreeSet<&String> = maps.into_iter().flatten().flat_map(|map| map.keys()).collect();
-    for name in names {
-        if !plan_info.try_declare_key_user_or_role(&format!("{directory}{prefix}{name}")) {
-            return Err(AccessRefusal::DuplicateKey(format!("{prefix}{name}")));
+    for key in regrouping::full_keys(planned) {
+        if !plan_info.try_declare_key_user_or_role(&format!("{directory}{key}")) {
+            return Err(AccessRefusal::DuplicateKey(key));
         }
     }
     Ok(())
@@ -190,27 +187,6 @@ fn detect_duplicate_block(connections: &Connections, entity: &KeyOrAuthEntity, p
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
     Some(error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
-}
-
-/// Returns a text that identifies the block's cluster: its token, or else its name and its servers' addresses. A new
-/// cluster has no token yet, and two clusters may have one name.
-fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
-    if let Some(token) = block.known(AUTH.cluster().token()) {
-        return Some(token.to_owned());
-    }
-    let mut parts = vec![block.known(AUTH.cluster().name())?];
-    for server in block.known(AUTH.cluster().servers())?.values() {
-        let public_address = server.get(SERVER.public_address());
-        if public_address.is_unknown() {
-            return None;
-        }
-        parts.extend([
-            server.known(SERVER.network())?,
-            server.known(SERVER.private_address())?,
-            public_address.as_str().unwrap_or_default(),
-        ]);
-    }
-    Some(parts.join(" "))
 }
 
 /// Refuses a plan that deletes an entity and creates it again because its block has another Terraform address. The
@@ -256,5 +232,7 @@ pub async fn plan_destroy(
     let entity = KeyOrAuthEntity::from_block(kind, prior);
     let mut refusals = refuse_moved_block(connections, &entity, ObjectPlan::Delete, &delete_private);
     refusals.append(entity.refuse_if_at_two_terraform_addresses(connections, private, ObjectPlan::Delete));
+    let regrouped = regrouping::check(connections, prior, &Value::Null, private);
+    refusals.extend(regrouped.filter(|_| !refusals.has_errors()));
     (delete_private.encode(), refusals)
 }

@@ -4,21 +4,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 
 use super::ownership_claims::{KeyOrAuthEntity, record_directory};
 use super::{AccessError, REFRESH_TIMEOUT, manual_commands};
 use crate::config::schema::access::AUTH;
-use crate::core::access::prefix::{self, KeyRecord, PrefixRecord};
+use crate::core::access::prefix::{self, KeyRecord, PrefixRecord, Records};
 use crate::core::access::{AccessRefusal, KeyRange, Owner};
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::api::MemberApi;
-use crate::etcd::api::keys::KeyListing;
+use crate::etcd::api::keys::{KeyListing, NamePage};
 use crate::plugin::value::Value;
 
 pub const KIND: &str = "key_prefix";
 const MAX_RECORDS: u16 = 10_000;
 /// The limit for one read of keys or records. It leaves room for drift, and for an interrupted change.
 pub const MAX_READ_BYTES: usize = 4 * prefix::MAX_BYTES;
+
+/// This process writes the records one at a time, since each write makes the transactions of the others fail.
+pub static TURN: Mutex<()> = Mutex::const_new(());
 
 /// The value of a record, in JSON.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -40,8 +44,37 @@ pub fn location(block: &Value, id: &TerraformObjectId, prefix: &str) -> String {
     format!("{}{id}/{prefix}", record_directory(KIND, block))
 }
 
-/// Reads the record of the object `own_id`, and the records whose prefix is wanted. Also returns the cluster's
-/// revision.
+/// Lists the records of all prefixes. Keys move between records, so all further reads use the listing's revision.
+pub async fn list(api: &MemberApi, block: &Value) -> Result<NamePage, AccessError> {
+    let range = KeyRange::from_prefix(&record_directory(KIND, block));
+    Ok(api.list_names(&range, MAX_RECORDS, REFRESH_TIMEOUT).await?)
+}
+
+/// Reads the record of the object `own_id`, and those of the prefixes and keys that overlap one of `prefixes`.
+pub async fn read_around(
+    api: &MemberApi,
+    block: &Value,
+    page: &NamePage,
+    own_id: Option<&TerraformObjectId>,
+    prefixes: &BTreeSet<&str>,
+) -> Result<Records, AccessError> {
+    let overlaps = |other: &str| prefixes.iter().any(|own| prefix::overlap(own, other));
+    let key_reads: Vec<_> = prefixes
+        .iter()
+        .map(|prefix| read_key_records(api, block, prefix, page.revision))
+        .collect();
+    let (prefixes, keys) = tokio::try_join!(
+        read(api, block, page, own_id, overlaps),
+        futures::future::try_join_all(key_reads)
+    )?;
+    Ok(Records {
+        prefixes,
+        keys: keys.into_iter().flatten().collect(),
+        revision: page.revision,
+    })
+}
+
+/// Reads the record of the object `own_id`, and the records whose prefix is wanted.
 ///
 /// # Errors
 ///
@@ -49,25 +82,25 @@ pub fn location(block: &Value, id: &TerraformObjectId, prefix: &str) -> String {
 pub async fn read(
     api: &MemberApi,
     block: &Value,
+    page: &NamePage,
     own_id: Option<&TerraformObjectId>,
     is_wanted: impl Fn(&str) -> bool,
-) -> Result<(Vec<PrefixRecord>, i64), AccessError> {
+) -> Result<Vec<PrefixRecord>, AccessError> {
     let directory = record_directory(KIND, block);
-    let page = api
-        .list_names(&KeyRange::from_prefix(&directory), MAX_RECORDS, REFRESH_TIMEOUT)
-        .await?;
     let is_own = |id: &str| own_id.is_some_and(|own_id| own_id.to_string() == id);
     let candidates: Vec<(&str, &str, &str)> = page
         .keys
         .iter()
-        .filter_map(|(location, _)| {
+        .filter_map(|location| {
             let location = std::str::from_utf8(location).ok()?;
             let (id, prefix) = location.strip_prefix(&directory)?.split_once('/')?;
             (is_own(id) || is_wanted(prefix)).then_some((location, id, prefix))
         })
         .collect();
     let locations = candidates.iter().map(|(location, ..)| (*location, true)).collect();
-    let stored = api.get_many(&locations, MAX_READ_BYTES, REFRESH_TIMEOUT).await?;
+    let stored = api
+        .get_many(&locations, page.revision, MAX_READ_BYTES, REFRESH_TIMEOUT)
+        .await?;
 
     let stored = stored
         .filter(|_| page.rest.is_none())
@@ -89,10 +122,11 @@ pub async fn read(
             prefix: prefix.to_owned(),
             is_own: is_own(id),
             owner,
+            is_left: contents.left || matches!(owner, Owner::Snapshot { .. }),
             keys: contents.keys,
         })
     });
-    Ok((records.collect(), page.revision))
+    Ok(records.collect())
 }
 
 /// Reads the records of the `etcd_key`s under a prefix, by key.
@@ -100,14 +134,18 @@ pub async fn read(
 /// # Errors
 ///
 /// If etcd does not respond, or there are too many.
-pub async fn read_key_records(
+async fn read_key_records(
     api: &MemberApi,
     block: &Value,
     prefix: &str,
+    revision: i64,
 ) -> Result<BTreeMap<String, KeyRecord>, AccessError> {
     let directory = record_directory("key", block);
     let range = KeyRange::from_prefix(&format!("{directory}{prefix}"));
-    let KeyListing::Complete { keys, .. } = api.list_keys(range.key(), range.end(), REFRESH_TIMEOUT).await? else {
+    let KeyListing::Complete { keys, .. } = api
+        .list_keys_at(range.key(), range.end(), revision, REFRESH_TIMEOUT)
+        .await?
+    else {
         return Err(too_large(&directory).into());
     };
 
@@ -133,15 +171,21 @@ fn too_large(directory: &str) -> AccessRefusal {
     AccessRefusal::KeysTooLargeForState(format!("the prefix {directory:?}"))
 }
 
-/// Finds the prefix that owns a key. A record from a snapshot does not count until its owner has renewed it.
-///
-/// # Errors
-///
-/// As [`read`].
-pub async fn find_owner_of_key(api: &MemberApi, block: &Value, key: &str) -> Result<Option<PrefixRecord>, AccessError> {
-    let (records, _) = read(api, block, None, |prefix| key.starts_with(prefix)).await?;
-    let owns_key = |record: &PrefixRecord| record.keys.contains(key) && !matches!(record.owner, Owner::Snapshot { .. });
-    Ok(records.into_iter().find(owns_key))
+/// Finds the record of the prefix that has a key.
+pub async fn find_record_with_key(
+    api: &MemberApi,
+    block: &Value,
+    page: &NamePage,
+    key: &str,
+) -> Result<Option<PrefixRecord>, AccessError> {
+    let records = read(api, block, page, None, |prefix| key.starts_with(prefix)).await?;
+    Ok(records.into_iter().find(|record| record.keys.contains(key)))
+}
+
+/// Whether a prefix owns a key. A record from a snapshot does not count until its owner has renewed it.
+pub async fn is_key_of_prefix(api: &MemberApi, block: &Value, key: &str) -> Result<bool, AccessError> {
+    let record = find_record_with_key(api, block, &list(api, block).await?, key).await?;
+    Ok(record.is_some_and(|record| !matches!(record.owner, Owner::Snapshot { .. })))
 }
 
 pub fn overlap_refusal(block: &Value, record: &PrefixRecord) -> AccessRefusal {
@@ -152,21 +196,11 @@ pub fn overlap_refusal(block: &Value, record: &PrefixRecord) -> AccessRefusal {
     }
 }
 
-/// The value of a prefix's record once an `etcd_key` has taken one of its keys. A plan refuses a key that two blocks
-/// have, so a prefix of this configuration is giving the key up.
-///
-/// # Errors
-///
-/// If the prefix is another state's.
-pub fn without_key(block: &Value, record: &PrefixRecord, key: &str) -> Result<Vec<u8>, AccessRefusal> {
-    if record.owner == Owner::OtherTerraformObject {
-        return Err(overlap_refusal(block, record));
-    }
-    let mut keys = record.keys.clone();
-    keys.remove(key);
-    Ok(Contents {
-        left: record.owner == Owner::Predecessor,
-        keys,
-    }
-    .encode())
+/// The value of a record from which another resource has taken keys. `None` if it has no key left, and is deleted.
+pub fn encode_rest(record: &PrefixRecord) -> Option<Vec<u8>> {
+    let contents = Contents {
+        left: record.is_left,
+        keys: record.keys.clone(),
+    };
+    (!contents.keys.is_empty()).then(|| contents.encode())
 }

@@ -94,7 +94,11 @@ async fn refuse_if_no_server_reachable(connections: &Connections, block: &Value)
 
 /// Builds the error of a failed create or update. It points at `cluster` if that is the cause, and else at `path`.
 pub(super) fn apply_error(description: &str, path: Path, is_create: bool, error: &AccessError) -> Diagnostic {
-    let mut diagnostic = error_diagnostic(&format!("{description} could not be created or changed"), error);
+    let outcome = match error {
+        AccessError::AfterPasswordChange(_) => "was changed only in part",
+        _ => "could not be created or changed",
+    };
+    let mut diagnostic = error_diagnostic(&format!("{description} {outcome}"), error);
     match error {
         AccessError::NoQuorum(_) => {
             diagnostic.detail += RESTORE_QUORUM_ADVICE;

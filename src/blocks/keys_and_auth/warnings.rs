@@ -1,5 +1,6 @@
 //! The warnings of keys, users, roles and access control. `docs/guides/codes.md` lists their codes.
 
+use crate::core::access::sample;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -56,6 +57,9 @@ pub(crate) enum AccessWarning<'a> {
     PasswordNotSet {
         user: &'a str,
     },
+    PasswordRevived {
+        user: &'a str,
+    },
     UserTaken {
         user: &'a str,
     },
@@ -78,6 +82,14 @@ pub(crate) enum AccessWarning<'a> {
         prefix: &'a str,
         keys: &'a [String],
     },
+    KeysImported {
+        from_prefix: &'a str,
+        keys: &'a [String],
+    },
+    PrefixDeletesNeighbors {
+        prefix: &'a str,
+        keys: &'a [String],
+    },
     KeysSpared {
         prefix: &'a str,
         keys: &'a [String],
@@ -89,18 +101,8 @@ pub(crate) enum AccessWarning<'a> {
     },
 }
 
-const MAX_NAMED_KEYS: usize = 5;
 const NEW_PASSWORD_ADVICE: &str = "raise `password_wo_version`, and the version of each resource that passes the password to clients. Then run \
     `terraform apply`.";
-
-/// Names the first few keys, and counts the others.
-fn sample(keys: &[String]) -> String {
-    let names: Vec<String> = keys.iter().take(MAX_NAMED_KEYS).map(|key| format!("{key:?}")).collect();
-    match keys.len() - names.len() {
-        0 => names.join(", "),
-        omitted_count => format!("{} and {omitted_count} more", names.join(", ")),
-    }
-}
 
 impl From<AccessWarning<'_>> for Diagnostic {
     fn from(warning: AccessWarning<'_>) -> Self {
@@ -185,6 +187,29 @@ impl From<AccessWarning<'_>> for Diagnostic {
                     "The cluster was restored or recovered. This run's value of `password_wo` does not log in, or can't be tested while \
                      authentication is disabled. Clients may have the existing password, so it was not changed. If they can't log in, \
                      {NEW_PASSWORD_ADVICE}"
+                ),
+            ),
+            AccessWarning::PasswordRevived { user } => (
+                format!("The user {user:?} has an old password again"),
+                "The configuration gives this user no password, but the restored data has one, and it logs in. To remove the password, run \
+                 `terraform apply -replace=<address of this etcd_user>`. The user root can't lose its password while authentication is enabled: \
+                 give it a new one with `password_wo`."
+                    .to_owned(),
+            ),
+            AccessWarning::KeysImported { from_prefix, keys } => (
+                format!("An import took keys from the prefix {from_prefix:?}"),
+                format!(
+                    "These keys now belong to this resource: {}. The other keys of that prefix keep their owner. If a different configuration \
+                     still has these keys, remove them there, which deletes none of them. After `removed` or `terraform state rm`, there is nothing to do.",
+                    sample(keys)
+                ),
+            ),
+            AccessWarning::PrefixDeletesNeighbors { prefix, keys } => (
+                format!("The prefix {prefix:?} deletes keys that only begin with the same text"),
+                format!(
+                    "`delete_other_keys` deletes these keys, which `other_keys` shows without the prefix: {}. To keep them, end `prefix` with a \
+                     separator such as \"/\", and remove that separator from the names in `values`. Or set `delete_other_keys = false`.",
+                    sample(keys)
                 ),
             ),
             AccessWarning::UserTaken { user } => (

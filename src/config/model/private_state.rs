@@ -58,10 +58,12 @@ pub enum PrivateFlag {
     CertificateRenewalDue,
     /// The member's last refresh could not observe its server.
     RefreshCouldNotObserveServer,
+    /// The last refresh found no ownership record for the `etcd_key`.
+    KeyLacksRecord,
 }
 
 impl PrivateFlag {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::CreateStoppedBeforeVerification,
         Self::PlanCreatesResource,
         Self::PlanKeepsCluster,
@@ -79,6 +81,7 @@ impl PrivateFlag {
         Self::DeletePlanAllowedUnreachable,
         Self::CertificateRenewalDue,
         Self::RefreshCouldNotObserveServer,
+        Self::KeyLacksRecord,
     ];
 
     /// The text that represents the flag in private state, in JSON and in the legacy format. It must never change: it
@@ -102,6 +105,7 @@ impl PrivateFlag {
             Self::DeletePlanAllowedUnreachable => "allows-unreachable",
             Self::CertificateRenewalDue => "due",
             Self::RefreshCouldNotObserveServer => "unobserved",
+            Self::KeyLacksRecord => "no-record",
         }
     }
 
@@ -206,6 +210,11 @@ impl PrivateState {
 
     pub fn has_flag(&self, flag: PrivateFlag) -> bool {
         self.flags.contains(&flag)
+    }
+
+    /// Whether an import created the object, and no apply has changed it since.
+    pub fn is_imported(&self) -> bool {
+        self.has_flag(PrivateFlag::JustImported) || self.has_flag(PrivateFlag::UnchangedSinceImport)
     }
 
     pub fn with_flag(mut self, flag: PrivateFlag) -> Self {

@@ -18,7 +18,7 @@ pub enum KeyWriteReason {
     ValueChanged,
     /// The cluster was replaced, restored or recovered.
     ClusterDataReplaced,
-    /// The ownership claim names another owner, or came with a snapshot.
+    /// The ownership claim is missing, names another owner, or came with a snapshot.
     RecordedOwnerDiffers,
 }
 
@@ -58,10 +58,8 @@ pub fn decide_key_step(reason: KeyWriteReason, value: ObservedKeyValue, owner: O
         (Create, _, Owner::Unclaimed) | (Create, DifferentValue, Owner::OtherTerraformObject) => {
             KeyStep::RefuseForeignKey
         }
-        (Create, ..) | (_, _, Owner::Predecessor | Owner::Snapshot { .. } | Owner::OtherTerraformObject) => {
-            KeyStep::WriteOwnerRecordOnly
-        }
-        (_, _, Owner::ThisResource | Owner::Unclaimed) => KeyStep::NoChange,
+        (ValueChanged | ClusterDataReplaced | RecordedOwnerDiffers, _, Owner::ThisResource) => KeyStep::NoChange,
+        _ => KeyStep::WriteOwnerRecordOnly,
     }
 }
 

@@ -7,6 +7,7 @@ pub mod key_ownership;
 pub mod prefix;
 mod range;
 mod refusal;
+pub mod regrouping;
 #[cfg(test)]
 mod tests;
 pub mod user;
@@ -14,7 +15,7 @@ pub mod user;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use range::{KeyRange, RangeError};
-pub use refusal::AccessRefusal;
+pub use refusal::{AccessRefusal, sample};
 
 /// The prefix of the provider's own keys in etcd.
 pub const RESERVED_PREFIX: &str = "terraform-provider-etcd/";

@@ -2,6 +2,9 @@
 //!
 //! One record lists the keys that the resource owns. It changes in the same transaction as they do, so it is true
 //! wherever an apply is interrupted. Keys are full names here, which lets one record span a change of the prefix.
+//!
+//! Ownership is by key. An import takes single keys from other records, so records may overlap. An overlap refuses only
+//! a resource that newly enters it.
 
 #[cfg(test)]
 mod tests;
@@ -67,7 +70,10 @@ pub enum Operation {
 pub struct Plan {
     pub operation: Operation,
     pub prefix: String,
-    pub changes_prefix: bool,
+    /// The prefix in the state. `None` for a create.
+    pub old_prefix: Option<String>,
+    /// Whether the state lacks the object's ID, as after a killed apply.
+    pub has_lost_id: bool,
     pub is_data_replaced: bool,
     pub before: Values,
     pub after: Values,
@@ -86,7 +92,25 @@ pub struct PrefixRecord {
     /// Whether the record names this Terraform object, even if it came with a snapshot.
     pub is_own: bool,
     pub owner: Owner,
+    /// Whether any create may take the keys: they were left to a successor, or the record came with a snapshot.
+    pub is_left: bool,
     pub keys: BTreeSet<String>,
+}
+
+impl PrefixRecord {
+    /// Who the record's owner is to another resource that has one of its keys. A plan refuses a key that two blocks
+    /// have, so a prefix of this configuration is giving the key up.
+    #[must_use]
+    pub fn owner_of_shared_key(&self) -> Owner {
+        match self.owner {
+            Owner::OtherBlockInThisConfig => Owner::Predecessor,
+            owner => owner,
+        }
+    }
+
+    fn shares_key(&self, values: &Values) -> bool {
+        self.keys.iter().any(|key| values.contains_key(key))
+    }
 }
 
 /// The ownership record of an `etcd_key`.
@@ -111,6 +135,8 @@ pub struct Records {
     /// The resource's own record, and those that overlap its old or new prefix.
     pub prefixes: Vec<PrefixRecord>,
     pub keys: BTreeMap<String, KeyRecord>,
+    /// The revision at which all of them were read.
+    pub revision: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +153,10 @@ pub enum Action {
     Put(Vec<u8>),
     /// Adds the key to the record, without a write.
     Claim,
+    /// Deletes a key of the record, unless it has a lease.
     Delete,
+    /// Deletes a key that is in no record, unless it has a lease or has got a record.
+    DeleteUnowned,
     /// Removes the key from the record, without a delete.
     Release,
 }
@@ -140,6 +169,8 @@ pub struct Change {
     pub expected_revision: Option<i64>,
     /// The record of the `etcd_key` that the key is taken from.
     pub taken_from: Option<KeyRecord>,
+    /// Whether the key is taken from one of [`Claim::donors`].
+    pub has_donor: bool,
 }
 
 #[derive(Debug, Default)]
@@ -159,6 +190,8 @@ pub struct Claim<'a> {
     records: &'a Records,
     /// The records that the resource's new record replaces.
     pub sources: Vec<&'a PrefixRecord>,
+    /// The other records that have a configured key. They lose only those keys.
+    pub donors: Vec<&'a PrefixRecord>,
     pub keys: BTreeSet<String>,
 }
 
@@ -167,27 +200,22 @@ impl<'a> Claim<'a> {
     ///
     /// If the prefix overlaps one that the resource may not take.
     pub fn new(plan: &'a Plan, records: &'a Records) -> Result<Self, Conflict> {
-        let mut sources = Vec::new();
-        for record in &records.prefixes {
-            if !record.is_own {
-                if plan.operation == Operation::Delete || !overlap(&record.prefix, &plan.prefix) {
-                    continue;
-                }
-                if !may_take(plan, record) {
-                    return Err(Conflict::Prefix(record.clone()));
-                }
-            }
-            sources.push(record);
+        let has_own_record = records.prefixes.iter().any(|record| record.is_own);
+        let (sources, mut others): (Vec<_>, Vec<_>) = records
+            .prefixes
+            .iter()
+            .partition(|record| record.is_own || (!has_own_record && may_replace(plan, record)));
+        let has_entered = sources.iter().any(|record| record.prefix == plan.prefix);
+        if !has_entered && let Some(record) = others.iter().find(|record| bars_entry(plan, record)) {
+            return Err(Conflict::Prefix((*record).clone()));
         }
-        let mut keys: BTreeSet<String> = sources.iter().flat_map(|record| record.keys.clone()).collect();
-        if plan.operation == Operation::Adopt {
-            keys.retain(|key| plan.after.contains_key(key));
-        }
+        others.retain(|record| record.shares_key(&plan.after));
         Ok(Self {
             plan,
             records,
+            keys: sources.iter().flat_map(|record| record.keys.clone()).collect(),
             sources,
-            keys,
+            donors: others,
         })
     }
 
@@ -201,8 +229,13 @@ impl<'a> Claim<'a> {
             ..
         } = self.plan;
         let keys = after.keys().chain(before.keys()).chain(&self.keys).chain(other_keys);
-        keys.map(|key| (key.as_str(), after.contains_key(key) && self.may_own(key)))
-            .collect()
+        keys.map(|key| {
+            (
+                key.as_str(),
+                after.contains_key(key) && (self.may_own(key) || other_keys.contains(key)),
+            )
+        })
+        .collect()
     }
 
     /// The record of another state that this claim takes without an import.
@@ -244,11 +277,23 @@ impl<'a> Claim<'a> {
         }
     }
 
+    fn donor_of(&self, key: &str) -> Option<&'a PrefixRecord> {
+        self.donors.iter().copied().find(|record| record.keys.contains(key))
+    }
+
     fn key_owner(&self, key: &str) -> Owner {
-        self.records
-            .keys
-            .get(key)
-            .map_or(Owner::Unclaimed, |record| record.owner)
+        match self.records.keys.get(key) {
+            Some(record) => record.owner,
+            None => self
+                .donor_of(key)
+                .map_or(Owner::Unclaimed, PrefixRecord::owner_of_shared_key),
+        }
+    }
+
+    /// Whether the plan showed this key in `other_keys`, and the key has not changed since.
+    fn is_as_listed(&self, key: &str, stored: &StoredKey) -> bool {
+        let plan = self.plan;
+        plan.other_keys.contains(key) && !plan.is_data_replaced && stored.revision <= plan.listed_at
     }
 
     fn may_own(&self, key: &str) -> bool {
@@ -267,7 +312,9 @@ impl<'a> Claim<'a> {
             if self.key_owner(key) == Owner::OtherBlockInThisConfig {
                 return Err(Conflict::DuplicateKey(key.clone()));
             }
-            if stored.contains_key(key) {
+            // A key that the apply could have deleted may as well be taken.
+            let is_free = |stored| self.key_owner(key) == Owner::Unclaimed && self.is_as_listed(key, stored);
+            if !stored.get(key).is_none_or(is_free) {
                 foreign_keys.push(key.clone());
             }
         }
@@ -311,13 +358,20 @@ impl<'a> Claim<'a> {
         };
 
         let taken_from = self.records.keys.get(key).cloned();
-        if action != Action::Claim || taken_from.is_some() || !self.keys.contains(key) {
+        let has_donor = self.donor_of(key).is_some();
+        if action != Action::Claim || taken_from.is_some() || has_donor || !self.keys.contains(key) {
+            let expected_revision = match stored {
+                None => Some(0),
+                // A planned change overwrites an own key, however often an application writes it.
+                Some(_) if self.may_own(key) => None,
+                Some(stored) => Some(stored.revision),
+            };
             decision.changes.push(Change {
                 key: key.to_owned(),
                 action,
-                // A planned change overwrites an own key, however often an application writes it.
-                expected_revision: stored.is_none().then_some(0),
+                expected_revision,
                 taken_from,
+                has_donor,
             });
         }
     }
@@ -329,10 +383,11 @@ impl<'a> Claim<'a> {
         let has_warned = self.sources.iter().all(|record| record.owner == Owner::ThisResource);
         let is_stray = plan.operation == Operation::Update && has_warned && !key.starts_with(&plan.prefix);
         let is_planned = plan.operation == Operation::Delete || plan.before.contains_key(key) || is_other || is_stray;
-        let has_changed = |stored: &StoredKey| is_other && (plan.is_data_replaced || stored.revision > plan.listed_at);
+        let has_changed = |stored: &StoredKey| is_other && !self.is_as_listed(key, stored);
 
         let action = match stored {
             None => Action::Release,
+            Some(_) if !is_planned && self.has_other_owner(key) => Action::Release,
             Some(_) if !is_planned => {
                 decision.differing.push(key.to_owned());
                 return;
@@ -341,22 +396,25 @@ impl<'a> Claim<'a> {
                 decision.spared.push(key.to_owned());
                 Action::Release
             }
-            Some(_) => Action::Delete,
+            Some(_) if self.keys.contains(key) => Action::Delete,
+            Some(_) => Action::DeleteUnowned,
         };
+        let must_be_unchanged = is_other && action != Action::Release;
         decision.changes.push(Change {
             key: key.to_owned(),
             action,
-            expected_revision: stored.filter(|_| is_other).map(|stored| stored.revision),
+            expected_revision: stored.filter(|_| must_be_unchanged).map(|stored| stored.revision),
             taken_from: None,
+            has_donor: false,
         });
     }
 
     fn has_other_owner(&self, key: &str) -> bool {
         let is_source = |record: &PrefixRecord| self.sources.iter().any(|source| source.location == record.location);
         // If another resource has taken the prefix, the state alone is no proof that a key is still this one's.
-        let covers = |record: &PrefixRecord| {
-            record.keys.contains(key) || (key.starts_with(&record.prefix) && !self.keys.contains(key))
-        };
+        let is_only_in_state = !self.keys.contains(key) && !self.plan.other_keys.contains(key);
+        let covers =
+            |record: &PrefixRecord| record.keys.contains(key) || (is_only_in_state && key.starts_with(&record.prefix));
         self.records.keys.contains_key(key)
             || self
                 .records
@@ -366,14 +424,32 @@ impl<'a> Claim<'a> {
     }
 }
 
-fn may_take(plan: &Plan, record: &PrefixRecord) -> bool {
+/// Whether a resource without a record takes all of this one.
+fn may_replace(plan: &Plan, record: &PrefixRecord) -> bool {
     if record.prefix != plan.prefix {
         return false;
     }
-    match record.owner {
-        Owner::OtherBlockInThisConfig => false,
-        Owner::OtherTerraformObject if plan.operation == Operation::Create => record.keys.iter().eq(plan.after.keys()),
-        Owner::OtherTerraformObject => !plan.changes_prefix,
-        Owner::Unclaimed | Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => true,
+    match (plan.operation, record.owner) {
+        (Operation::Delete, _) | (_, Owner::OtherBlockInThisConfig) => false,
+        (Operation::Adopt, _) => record.keys.is_empty(),
+        (Operation::Create, Owner::OtherTerraformObject) => record.keys.iter().eq(plan.after.keys()),
+        (Operation::Update, Owner::OtherTerraformObject) => {
+            let was_own = plan.has_lost_id && record.shares_key(&plan.before);
+            plan.old_prefix.as_ref() == Some(&plan.prefix)
+                && (was_own || record.keys.is_empty() || record.shares_key(&plan.after))
+        }
+        _ => true,
     }
+}
+
+/// Whether the plan makes the prefix overlap that of a resource that stays.
+fn bars_entry(plan: &Plan, record: &PrefixRecord) -> bool {
+    let overlaps = |prefix: &String| overlap(&record.prefix, prefix);
+    let stays = match record.owner {
+        Owner::OtherTerraformObject => true,
+        // Two blocks that swap their prefixes would bar each other for ever.
+        Owner::OtherBlockInThisConfig => plan.operation == Operation::Create,
+        Owner::Unclaimed | Owner::ThisResource | Owner::Predecessor | Owner::Snapshot { .. } => false,
+    };
+    stays && overlaps(&plan.prefix) && !plan.old_prefix.as_ref().is_some_and(overlaps)
 }

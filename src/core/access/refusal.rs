@@ -1,5 +1,30 @@
 //! The refusals of keys, prefixes, users, roles and access control.
 
+use super::regrouping::{KeyFate, Regrouping};
+
+const MAX_NAMED_KEYS: usize = 5;
+
+/// Names the first few keys, and counts the others.
+#[must_use]
+pub fn sample(keys: &[String]) -> String {
+    let names: Vec<String> = keys.iter().take(MAX_NAMED_KEYS).map(|key| format!("{key:?}")).collect();
+    match keys.len() - names.len() {
+        0 => names.join(", "),
+        omitted_count => format!("{} and {omitted_count} more", names.join(", ")),
+    }
+}
+
+fn advice_to_forget(Regrouping { from, fate, .. }: &Regrouping) -> String {
+    if *fate != KeyFate::DeletedWithBlock {
+        return format!("Run `terraform state rm` with the address that {from} has in the state.");
+    }
+    format!(
+        "Make Terraform forget {from} with this block. For one instance of `count` or `for_each`, run `terraform state rm` with its address \
+         instead.\n\n  removed {{\n    from = {}.<old>\n    lifecycle {{\n      destroy = false\n    }}\n  }}",
+        from.resource_type()
+    )
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(prefix = "access-")]
 pub enum AccessRefusal {
@@ -33,8 +58,9 @@ pub enum AccessRefusal {
     /// `release` is the command that deletes the other prefix's ownership record.
     #[error(
         "the etcd_key_prefix {prefix:?} owns this key, or overlaps this prefix. This resource changed none of its keys. Choose a different key or \
-         prefix. If this apply has changed or removed the other resource, apply again. If no state has it anymore, delete its ownership record on a \
-         server:\n\n  {release}\n\nThen import this resource (`terraform import`), unless it is in the state, and apply again"
+         prefix. If this apply has changed or removed the other resource, apply again. To take the configured keys from it, import this resource \
+         (`terraform import`), after `terraform state rm` if it is in the state. If no state has the other prefix anymore, you can delete its \
+         ownership record on a server:\n\n  {release}\n\nIts keys then have no owner"
     )]
     #[strum(serialize = "prefix-overlaps")]
     PrefixOverlaps { prefix: String, release: String },
@@ -79,6 +105,30 @@ pub enum AccessRefusal {
     )]
     #[strum(serialize = "key-declared-twice")]
     DuplicateKey(String),
+    #[error(
+        "the plan deletes {} from {}, although {} declares the same. Clients would miss these keys during the apply, or after it. Nothing \
+         was changed. To move the keys without deleting them:\n\n1. {}\n\n2. Import each block of the new configuration that has a key or the \
+         prefix of a forgotten resource, with an `import` block or `terraform import`. If such a block is in the state, first make Terraform forget \
+         it too, with `terraform state rm`.\n\n3. Run `terraform apply`.\n\nThese steps delete no key. If you also want to delete keys, do that in a separate apply first",
+        sample(&.0.keys), .0.from, .0.to, advice_to_forget(.0)
+    )]
+    #[strum(serialize = "keys-regrouped")]
+    KeysRegrouped(Regrouping),
+    #[error(
+        "{} has `delete_other_keys`, and would delete {}, because {} is not recorded as the owner yet. Nothing was changed. Import that \
+         resource, unless you have done so. Then run `terraform apply` once with `delete_other_keys = false`, which records the owner",
+        .0.from, sample(&.0.keys), .0.to
+    )]
+    #[strum(serialize = "key-not-recorded")]
+    ConfiguredKeyListedAsOther(Regrouping),
+    #[error(
+        "the values of these keys are not text, so Terraform has no copy that it could write under the new prefix: {}. Nothing was changed. \
+         On a server, `sudo etcdctl-{cluster} get -w json <key>` prints a value in base64. Move each of these names from `values` to \
+         `values_base64`, with that value, and apply again",
+        sample(keys)
+    )]
+    #[strum(serialize = "prefix-loses-values")]
+    NewPrefixLosesValues { cluster: String, keys: Vec<String> },
     #[error("other writers kept changing the key, so this resource did not change it. Apply again")]
     #[strum(serialize = "key-contended")]
     KeyChangedConcurrently,

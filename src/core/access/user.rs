@@ -70,6 +70,8 @@ pub enum PasswordStep {
     Keep,
     /// Keeps a password that may not be the configured one.
     KeepAndWarn,
+    /// Keeps a password that came back with old data, although the configuration has none.
+    KeepRevived,
     /// Records the version of a password that logs in.
     Record,
     /// Sets or removes the password.
@@ -163,6 +165,7 @@ fn take_over(
 
 fn step_for_old_data(desired: &DesiredUser, observed: &ObservedUser) -> PasswordStep {
     match observed.password {
+        Some(Password::Version(_)) if desired.password == Password::Absent => PasswordStep::KeepRevived,
         // An imported user may have a password that Terraform does not manage.
         _ if desired.password == Password::Absent => PasswordStep::Keep,
         _ if observed.login == Login::Works => PasswordStep::Record,

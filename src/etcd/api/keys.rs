@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Client, Compare, CompareOp, GetOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
 use futures::stream::{self, StreamExt as _};
 
 use super::{ApiError, MemberApi, response_limits};
@@ -23,6 +23,9 @@ const PAGE_GROWTH_FACTOR: i64 = 4;
 const LISTING_OVERHEAD_BYTES: usize = 256 << 10;
 const MAX_PAGE_KEYS: i64 = 1024;
 const CONCURRENT_READS: usize = 10;
+/// The revision at which a read sees the newest data.
+pub const LATEST_REVISION: i64 = 0;
+const NO_LEASE: i64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
@@ -51,7 +54,7 @@ pub enum KeyListing {
 
 /// The first keys of a range, without their values.
 pub struct NamePage {
-    pub keys: Vec<(Vec<u8>, StoredKey)>,
+    pub keys: Vec<Vec<u8>>,
     /// The cluster's revision.
     pub revision: i64,
     /// The part of the range that follows these keys, if it has more.
@@ -63,6 +66,10 @@ pub struct NamePage {
 pub struct Transaction<'a> {
     /// Keys, each with the revision of its last change. A missing key has the revision 0.
     pub unchanged: Vec<(&'a str, i64)>,
+    /// Keys that must not exist.
+    pub absent: Vec<String>,
+    /// Keys that must have no lease.
+    pub unleased: Vec<&'a str>,
     /// A prefix, and the revision after which no key may have been created under it.
     pub nothing_new: Option<(&'a str, i64)>,
     /// Keys, each with its new value. A key without a value is deleted.
@@ -86,7 +93,7 @@ fn key_value(pair: etcd_client::KeyValue) -> KeyValue {
 
 fn stored_key(pair: etcd_client::KeyValue) -> (Vec<u8>, StoredKey) {
     let revision = pair.mod_revision();
-    let has_lease = pair.lease() != 0;
+    let has_lease = pair.lease() != NO_LEASE;
     let (key, value) = pair.into_key_value();
     (
         key,
@@ -119,10 +126,20 @@ impl MemberApi {
     ///
     /// [`ApiError`].
     pub async fn list_keys(&self, key: &[u8], end: &[u8], timeout: Duration) -> Result<KeyListing, ApiError> {
+        self.list_keys_at(key, end, LATEST_REVISION, timeout).await
+    }
+
+    /// Like [`Self::list_keys`], at a revision.
+    pub async fn list_keys_at(
+        &self,
+        key: &[u8],
+        end: &[u8],
+        mut revision: i64,
+        timeout: Duration,
+    ) -> Result<KeyListing, ApiError> {
         let mut client = self.client_for_large_values().await?;
         let mut keys = Vec::new();
         let mut total_bytes = 0;
-        let mut revision = 0;
         let mut start_key = key.to_vec();
         let mut limit = FIRST_PAGE_KEYS;
         loop {
@@ -137,7 +154,7 @@ impl MemberApi {
                 Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
                 page => page?,
             };
-            if revision == 0 {
+            if revision == LATEST_REVISION {
                 revision = page.header().map_or(0, etcd_client::ResponseHeader::revision);
             }
 
@@ -166,15 +183,21 @@ impl MemberApi {
     /// # Errors
     ///
     /// [`ApiError`].
-    pub async fn get_key_entry(&self, key: &str, timeout: Duration) -> Result<Option<ValueAndRevision>, ApiError> {
-        if let KeyListing::Complete { mut keys, .. } = self.list_keys(key.as_bytes(), &[], timeout).await? {
+    pub async fn get_key_entry(
+        &self,
+        key: &str,
+        revision: i64,
+        timeout: Duration,
+    ) -> Result<Option<ValueAndRevision>, ApiError> {
+        if let KeyListing::Complete { mut keys, .. } = self.list_keys_at(key.as_bytes(), &[], revision, timeout).await?
+        {
             return Ok(keys.pop().map(|entry| ValueAndRevision {
                 value: Some(entry.value),
                 mod_revision: entry.mod_revision,
             }));
         }
         let mut client = self.client_for_large_values().await?;
-        let request = client.get(key, Some(GetOptions::new().with_keys_only()));
+        let request = client.get(key, Some(GetOptions::new().with_revision(revision).with_keys_only()));
         let response = self.call_with_timeout("get", timeout, request).await?;
         Ok(response.kvs().first().map(|pair| ValueAndRevision {
             value: None,
@@ -200,7 +223,12 @@ impl MemberApi {
         Ok(NamePage {
             rest: last.map(|last| KeyRange::from_bytes(&key_after(last.key()), range.end())),
             revision: page.header().map_or(0, etcd_client::ResponseHeader::revision),
-            keys: page.take_kvs().into_iter().take(limit.into()).map(stored_key).collect(),
+            keys: page
+                .take_kvs()
+                .into_iter()
+                .take(limit.into())
+                .map(|pair| pair.into_key_value().0)
+                .collect(),
         })
     }
 
@@ -213,11 +241,17 @@ impl MemberApi {
     pub async fn get_many(
         &self,
         keys: &BTreeMap<&str, bool>,
+        revision: i64,
         max_bytes: usize,
         timeout: Duration,
     ) -> Result<Option<BTreeMap<String, StoredKey>>, ApiError> {
         let to_operation = |(key, with_value): (&&str, &bool)| {
-            TxnOp::get(*key, (!with_value).then(|| GetOptions::new().with_keys_only()))
+            let mut options = GetOptions::new().with_revision(revision);
+            if !with_value {
+                // Unless it has to sort by value, etcd 3.7 answers from its index, which has no leases.
+                options = options.with_keys_only().with_sort(SortTarget::Value, SortOrder::Ascend);
+            }
+            TxnOp::get(*key, Some(options))
         };
         let gets: Vec<TxnOp> = keys.iter().map(to_operation).collect();
         let mut batch_size = DEFAULT_MAX_OPERATIONS;
@@ -281,8 +315,8 @@ impl MemberApi {
     ) -> Result<Option<i64>, ApiError> {
         let transaction = Transaction {
             unchanged: unchanged.to_vec(),
-            nothing_new: None,
             changes: changes.to_vec(),
+            ..Transaction::default()
         };
         self.commit(&transaction, timeout).await
     }
@@ -295,6 +329,18 @@ impl MemberApi {
     pub async fn commit(&self, transaction: &Transaction<'_>, timeout: Duration) -> Result<Option<i64>, ApiError> {
         let to_condition = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
         let mut conditions: Vec<Compare> = transaction.unchanged.iter().map(to_condition).collect();
+        conditions.extend(
+            transaction
+                .absent
+                .iter()
+                .map(|key| Compare::version(key.as_str(), CompareOp::Equal, 0)),
+        );
+        conditions.extend(
+            transaction
+                .unleased
+                .iter()
+                .map(|key| Compare::lease(*key, CompareOp::Equal, NO_LEASE)),
+        );
         if let Some((prefix, revision)) = transaction.nothing_new {
             conditions
                 .push(Compare::create_revision(prefix, CompareOp::Less, revision.saturating_add(1)).with_prefix());

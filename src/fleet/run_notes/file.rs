@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::ambient::clock;
+use crate::core::access::regrouping::PlannedKeys;
 use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 use crate::host::platform;
 
@@ -64,6 +65,13 @@ pub(crate) enum RunNoteSubject {
         #[serde(rename = "imported_stays")]
         imported_object_is_kept: bool,
     },
+    /// The keys that a block gains or gives up in a cluster.
+    Keys {
+        cluster: String,
+        planned: PlannedKeys,
+    },
+    /// A block whose keys are not known until the apply.
+    UnknownKeys,
     /// A Terraform object, by its ID.
     Object(String),
     NewServer(String),
@@ -163,6 +171,22 @@ impl RunNotesFile {
         notes_about(&self.read_to_string(), subject).any(|note| note.process_id != self.process_id)
     }
 
+    /// The keys that other processes plan to gain or to give up in a cluster.
+    pub(super) fn keys_of_other_processes(&self, wanted_cluster: &str, event: RunNoteEvent) -> Vec<PlannedKeys> {
+        let text = self.read_to_string();
+        // Only the wanted notes are parsed, since a plan may have thousands of blocks.
+        let line_end = format!(
+            "]}}}}}},\"event\":{}}}",
+            serde_json::to_string(&event).unwrap_or_default()
+        );
+        let others = notes_containing(&text, line_end).filter(|note| note.process_id != self.process_id);
+        let keys = others.filter_map(|note| match note.subject {
+            RunNoteSubject::Keys { cluster, planned } if cluster == wanted_cluster => Some(planned),
+            _ => None,
+        });
+        keys.collect()
+    }
+
     fn read_to_string(&self) -> String {
         fs::read_to_string(&self.path).unwrap_or_default()
     }
@@ -214,13 +238,15 @@ impl RunNotesFile {
 /// Parses the notes on `subject` in a file's text. Only lines that may match are parsed, since a run has several notes
 /// for each key, user and role.
 fn notes_about<'a>(text: &'a str, subject: &'a RunNoteSubject) -> impl Iterator<Item = RunNote> + 'a {
-    let needle = subject.line_prefilter_text();
+    notes_containing(text, subject.line_prefilter_text()).filter(move |note| note.subject.is_same_subject(subject))
+}
+
+fn notes_containing(text: &str, needle: String) -> impl Iterator<Item = RunNote> + '_ {
     memchr::memmem::find_iter(text.as_bytes(), &needle)
         .into_owned()
         .map(|offset| text[..offset].rfind('\n').map_or(0, |end| end + 1))
         .filter_map(|start| text[start..].lines().next())
         .filter_map(|line| serde_json::from_str::<RunNote>(line).ok())
-        .filter(move |note| note.subject.is_same_subject(subject))
 }
 
 fn delete_expired_files(dir: &Path) {
@@ -244,6 +270,26 @@ mod tests {
             process_id,
             this_process_has_refreshed: AtomicBool::new(refreshed),
         }
+    }
+
+    #[test]
+    fn a_process_finds_the_keys_that_another_gives_up() {
+        use crate::core::access::regrouping::{KeyBlock, KeyFate};
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = [1, 2].map(|id| notes_file_in(dir.path(), id, true));
+        let planned = PlannedKeys {
+            block: KeyBlock::Prefix("/".into()),
+            fate: KeyFate::Dropped,
+            keys: ["/a".to_owned()].into(),
+        };
+        let subject = RunNoteSubject::Keys {
+            cluster: "t".into(),
+            planned: planned.clone(),
+        };
+        first.append(&subject, RunNoteEvent::Goes).unwrap();
+        assert_eq!(second.keys_of_other_processes("t", RunNoteEvent::Goes), [planned]);
+        assert_eq!(second.keys_of_other_processes("u", RunNoteEvent::Goes), []);
+        assert_eq!(second.keys_of_other_processes("t", RunNoteEvent::Comes), []);
     }
 
     fn cluster_subject(block: &str, name: &str, place: &str) -> RunNoteSubject {

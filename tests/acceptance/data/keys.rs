@@ -1,10 +1,14 @@
 //! Keys, prefixes and logins.
 
 mod bytes;
+mod delete_watch;
 mod deletes;
 mod logins;
+mod other_keys;
 mod owners;
 mod prefix;
+mod random_regrouping;
+mod regrouping;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -32,6 +36,19 @@ fn key_hcl(name: &str, value: &str) -> String {
         name,
         &format!("key = \"/app/{name}\"\n{value}"),
     )
+}
+
+fn import_hcl(address: &str, name: &str) -> String {
+    let id = format!(r#"{{"cluster":"main","name":{name:?},"servers":{SERVERS_JSON}}}"#);
+    format!("import {{\nto = {address}\nid = {id:?}\n}}\n")
+}
+
+fn removed_hcl(address: &str) -> String {
+    format!("removed {{\nfrom = {address}\nlifecycle {{ destroy = false }}\n}}\n")
+}
+
+fn moved_hcl(from: &str, to: &str) -> String {
+    format!("moved {{\nfrom = {from}\nto = {to}\n}}\n")
 }
 
 fn auth_hcl() -> String {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
-use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity, private_state_for_record};
 use crate::blocks::keys_and_auth::{
     ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
@@ -18,6 +18,7 @@ use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_priv
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::etcd::api::MemberApi;
+use crate::etcd::api::keys::LATEST_REVISION;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -46,13 +47,22 @@ impl KeyResource {
             .connect_for_refresh()
             .await?;
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
-        let (entry, private) = tokio::try_join!(
-            api.get_key_entry(key_name(state), REFRESH_TIMEOUT),
-            entity.refreshed_private_state(&api, &request.private)
+        let (entry, record) = tokio::try_join!(
+            api.get_key_entry(key_name(state), LATEST_REVISION, REFRESH_TIMEOUT),
+            entity.read_owner_record(&api)
         )?;
         let Some(entry) = entry else { return Ok(None) };
         let prior_private = PrivateState::decode(&request.private);
-        let private = PrivateState::decode(&private).with_flag(PrivateFlag::StateHasExactKeyValue);
+        // Only a record protects the key from `delete_other_keys`, so the next apply writes one.
+        let needs_record = record.is_none()
+            && (prior_private.is_imported() || !prefix_records::is_key_of_prefix(&api, state, key_name(state)).await?);
+        let mut private =
+            private_state_for_record(record, &request.private).with_flag(PrivateFlag::StateHasExactKeyValue);
+        if needs_record {
+            private = private
+                .with_flag(PrivateFlag::KeyLacksRecord)
+                .with_flag(PrivateFlag::OwnedByOtherTerraformObject);
+        }
         let private = private.with_flag_set_to(
             prior_private.has_flag(PrivateFlag::KeyValueIsConfiguredAsBase64),
             PrivateFlag::KeyValueIsConfiguredAsBase64,
@@ -116,9 +126,7 @@ impl KeyResource {
             }
             // A prefix that takes a key deletes the key's record.
             if record_revision == ABSENT_REVISION
-                && prefix_records::find_owner_of_key(api, prior, key_name(prior))
-                    .await?
-                    .is_some()
+                && prefix_records::is_key_of_prefix(api, prior, key_name(prior)).await?
             {
                 return Ok(());
             }

@@ -8,6 +8,7 @@ use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_w
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
 use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, manual_commands, prefix_records};
+use crate::config::model::private_state::PrivateState;
 use crate::config::schema::access::KEY;
 use crate::core::access::key_ownership::{KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
 use crate::core::access::prefix::PrefixRecord;
@@ -36,22 +37,31 @@ pub(super) async fn write_key_and_owner_record(
         .or_else(|| value::non_secret_value(&request.planned).filter(|_| value::planned_value_is_byte_exact(request)));
     let record_key = claim.entity().owner_record_etcd_key().to_owned();
     let object_id = claim.terraform_object_id().to_string();
+    let is_imported = PrivateState::decode(&request.private).is_imported();
 
-    for attempt in 0..MAX_WRITE_ATTEMPTS {
-        let observed = observe(api, request, claim, desired_value.as_deref()).await?;
+    let mut turn = None;
+    for _ in 0..MAX_WRITE_ATTEMPTS {
+        let mut observed = observe(api, request, claim, desired_value.as_deref()).await?;
+        if observed.owning_prefix.is_some() && turn.is_none() {
+            turn = Some(prefix_records::TURN.lock().await);
+            observed = observe(api, request, claim, desired_value.as_deref()).await?;
+        }
         let mut conditions = vec![(record_key.as_str(), observed.record_revision.unwrap_or(ABSENT_REVISION))];
         let mut changes = vec![(record_key.as_str(), Some(object_id.as_bytes()))];
         let rest_of_prefix;
         if let Some(record) = &observed.owning_prefix {
-            rest_of_prefix = prefix_records::without_key(&request.planned, record, key)?;
+            if record.owner == Owner::OtherTerraformObject && !is_imported {
+                return Err(prefix_records::overlap_refusal(&request.planned, record).into());
+            }
+            let mut rest = record.clone();
+            rest.keys.remove(key);
+            rest_of_prefix = prefix_records::encode_rest(&rest);
             conditions.push((&record.location, record.revision));
-            changes.push((&record.location, Some(&rest_of_prefix)));
+            changes.push((&record.location, rest_of_prefix.as_deref()));
         }
 
         let step = decide_key_step(reason, observed.value, observed.owner);
         match (step, &desired_value) {
-            // Its owner may have deleted the key and the record between the reads.
-            (KeyStep::RefuseForeignKey, _) if attempt == 0 => continue,
             (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
             (KeyStep::WriteValueAndOwnerRecord, Some(desired_value)) => {
@@ -81,9 +91,19 @@ pub(super) async fn write_key_and_owner_record(
                 revision_to_store = Some(new_revision);
             }
         }
+        let mut warnings = warnings(key, reason, step, &observed, desired_value.as_deref());
+        if let Some(record) = observed.owning_prefix.as_ref().filter(|_| is_imported) {
+            warnings.push(
+                AccessWarning::KeysImported {
+                    from_prefix: &record.prefix,
+                    keys: &[key.to_owned()],
+                }
+                .into(),
+            );
+        }
         return Ok(WriteOutcome {
             revision_to_store,
-            warnings: warnings(key, reason, step, &observed, desired_value.as_deref()),
+            warnings,
         });
     }
     Err(AccessRefusal::KeyChangedConcurrently.into())
@@ -105,10 +125,11 @@ async fn observe(
     desired_value: Option<&[u8]>,
 ) -> Result<ObservedKey, AccessError> {
     let key = key_name(&request.planned);
+    let page = prefix_records::list(api, &request.planned).await?;
     let (entry, record, owning_prefix) = tokio::try_join!(
-        api.get_key_entry(key, REFRESH_TIMEOUT).err_into(),
-        claim.entity().read_owner_record(api).err_into(),
-        prefix_records::find_owner_of_key(api, &request.planned, key)
+        api.get_key_entry(key, page.revision, REFRESH_TIMEOUT).err_into(),
+        claim.entity().read_owner_record_at(api, page.revision).err_into(),
+        prefix_records::find_record_with_key(api, &request.planned, &page, key)
     )?;
     let revision = entry.as_ref().map(|entry| entry.mod_revision);
 
@@ -126,8 +147,9 @@ async fn observe(
     };
     let owner = match &record {
         Some(record) => record.classify(Some(claim.terraform_object_id()), revision),
-        None if owning_prefix.is_some() => Owner::Predecessor,
-        None => Owner::Unclaimed,
+        None => owning_prefix
+            .as_ref()
+            .map_or(Owner::Unclaimed, PrefixRecord::owner_of_shared_key),
     };
     Ok(ObservedKey {
         value,
@@ -159,6 +181,7 @@ fn warnings(
         warn(AccessWarning::KeyValueDiffers { key });
     }
     if observed.owner == Owner::OtherTerraformObject
+        && observed.record_revision.is_some()
         && observed.value != ObservedKeyValue::Missing
         && reason != KeyWriteReason::ClusterDataReplaced
     {

@@ -1,5 +1,6 @@
 //! `etcd_key_prefix`: many keys under one prefix.
 
+mod plan_checks;
 mod refresh;
 mod values;
 mod write;
@@ -8,16 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::sync::Mutex;
 
 use crate::blocks::keys_and_auth::create_or_update::create_or_update;
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
-use crate::blocks::keys_and_auth::prefix_records::{KIND, MAX_READ_BYTES};
+use crate::blocks::keys_and_auth::prefix_records::{KIND, MAX_READ_BYTES, TURN};
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, plan_destroy, plan_id_and_replacement,
     refresh_response,
 };
-use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::private_state::PrivateState;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::KEY_PREFIX;
 use crate::core::access::AccessRefusal;
@@ -35,22 +35,17 @@ use write::Writer;
 
 pub struct KeyPrefixResource {
     connections: Arc<Connections>,
-    /// Prefixes are written one at a time, since each new record makes the first transaction of the others fail.
-    turn: Mutex<()>,
 }
 
 impl KeyPrefixResource {
     pub fn new(connections: Arc<Connections>) -> Self {
-        Self {
-            connections,
-            turn: Mutex::default(),
-        }
+        Self { connections }
     }
 
     async fn write(&self, request: ApplyRequest) -> ApplyResponse {
         let mut warnings = Diagnostics::new();
         let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            let _turn = self.turn.lock().await;
+            let _turn = TURN.lock().await;
             warnings = Writer::new(api, &request, Some(claim.terraform_object_id()))
                 .apply()
                 .await?;
@@ -75,8 +70,8 @@ impl KeyPrefixResource {
         entity.mark_applied_in_run_notes();
         let id = PrivateState::decode(&request.private).terraform_object_id;
         let writer = Writer::new(&api, request, id.as_ref());
-        if entity.is_being_replaced(&request.private) {
-            writer.leave_to_successor().await?;
+        let _turn = TURN.lock().await;
+        if writer.leave_to_successor().await? {
             return Ok(Diagnostics::new());
         }
         writer.apply().await
@@ -91,19 +86,19 @@ fn describe(block: &Value) -> String {
     format!("The prefix {}", prefix_of(block))
 }
 
-fn is_imported(private: &PrivateState) -> bool {
-    private.has_flag(PrivateFlag::JustImported) || private.has_flag(PrivateFlag::UnchangedSinceImport)
-}
-
 /// Reads keys as [`MemberApi::get_many`] does, up to [`MAX_READ_BYTES`].
-async fn read_keys(api: &MemberApi, keys: &BTreeMap<&str, bool>) -> Result<BTreeMap<String, StoredKey>, AccessError> {
+async fn read_keys(
+    api: &MemberApi,
+    keys: &BTreeMap<&str, bool>,
+    revision: i64,
+) -> Result<BTreeMap<String, StoredKey>, AccessError> {
     let too_large = || {
         AccessRefusal::PrefixTooLarge(format!(
             "other writers have grown the values in etcd beyond {MAX_READ_BYTES} bytes"
         ))
     };
     Ok(api
-        .get_many(keys, MAX_READ_BYTES, REFRESH_TIMEOUT)
+        .get_many(keys, revision, MAX_READ_BYTES, REFRESH_TIMEOUT)
         .await?
         .ok_or_else(too_large)?)
 }
@@ -145,7 +140,13 @@ impl Resource for KeyPrefixResource {
             _ => Value::Null,
         };
         request.planned.set(KEY_PREFIX.other_keys(), other_keys);
-        plan_id_and_replacement(&self.connections, KIND, request)
+        let findings = [
+            plan_checks::refuse_lost_values(&request),
+            plan_checks::warn_of_neighbors(&request),
+        ];
+        let mut response = plan_id_and_replacement(&self.connections, KIND, request);
+        response.diagnostics.extend(findings.into_iter().flatten());
+        response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

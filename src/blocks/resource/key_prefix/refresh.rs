@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{is_imported, prefix_of, read_keys, values};
+use super::{prefix_of, read_keys, values};
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
 use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, prefix_records};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::KEY_PREFIX;
-use crate::core::access::prefix::{MAX_BYTES, MAX_KEYS, overlap};
+use crate::core::access::prefix::{MAX_BYTES, MAX_KEYS, Records};
 use crate::core::access::{KeyRange, Owner};
 use crate::etcd::api::MemberApi;
 use crate::plugin::block::ReadRequest;
@@ -26,7 +26,7 @@ pub(super) async fn refresh(
 ) -> Result<(Value, PrivateState), AccessError> {
     let state = &request.state;
     let private = PrivateState::decode(&request.private);
-    if is_imported(&private) {
+    if private.is_imported() {
         let private = PrivateState::default()
             .with_flag(PrivateFlag::UnchangedSinceImport)
             .with_flag(PrivateFlag::OwnedByOtherTerraformObject);
@@ -35,10 +35,12 @@ pub(super) async fn refresh(
 
     let prefix = prefix_of(state);
     let id = private.terraform_object_id;
-    let ((records, revision), key_records) = tokio::try_join!(
-        prefix_records::read(api, state, id.as_ref(), |other| overlap(other, prefix)),
-        prefix_records::read_key_records(api, state, prefix)
-    )?;
+    let page = prefix_records::list(api, state).await?;
+    let Records {
+        prefixes: records,
+        keys: key_records,
+        revision,
+    } = prefix_records::read_around(api, state, &page, id.as_ref(), &[prefix].into()).await?;
     let record = records.iter().find(|record| record.is_own);
     let recorded_keys = record.into_iter().flat_map(|record| record.keys.iter().cloned());
     let (keys_in_prefix, strays): (Vec<String>, Vec<String>) = recorded_keys.partition(|key| key.starts_with(prefix));
@@ -48,7 +50,7 @@ pub(super) async fn refresh(
     let own_keys: BTreeSet<String> = values::decode(state).into_keys().chain(keys_in_prefix).collect();
     // The value of an `etcd_key` may be a secret.
     let readable_keys = own_keys.iter().filter(|key| !key_records.contains_key(*key));
-    let stored_keys = read_keys(api, &readable_keys.map(|key| (key.as_str(), true)).collect()).await?;
+    let stored_keys = read_keys(api, &readable_keys.map(|key| (key.as_str(), true)).collect(), revision).await?;
 
     let mut new_state = values::refreshed(state, &stored_keys);
     let is_record_current = record.is_some_and(|record| {
@@ -81,9 +83,14 @@ async fn other_names(
     let mut range = KeyRange::from_prefix(prefix);
     for _ in 0..MAX_PAGES {
         let page = api.list_names(&range, PAGE_KEYS, REFRESH_TIMEOUT).await?;
-        for (key, entry) in &page.keys {
-            let key = as_safe_text(key).ok().filter(|key| !entry.has_lease && !has_owner(key));
-            let Some(name) = key.and_then(|key| key.strip_prefix(prefix)) else {
+        let text_keys = page.keys.iter().filter_map(|key| as_safe_text(key).ok());
+        let unowned_keys = text_keys
+            .filter(|key| !has_owner(key))
+            .map(|key| (key, false))
+            .collect();
+        // A listing has no leases on etcd 3.7.
+        for (key, stored) in read_keys(api, &unowned_keys, page.revision).await? {
+            let Some(name) = key.strip_prefix(prefix).filter(|_| !stored.has_lease) else {
                 continue;
             };
             names.push(name.into());

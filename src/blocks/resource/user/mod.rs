@@ -63,11 +63,12 @@ impl UserResource {
         let mut warnings = Diagnostics::new();
         let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
             let owner = claim.find_owner(api).await?;
-            if ApplyReason::from_plan(&request.prior, &request.planned, &request.private) != ApplyReason::OwnershipLost
+            if ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost
             {
-                warnings.extend(write::write_user(cluster, api, &request, claim, owner).await?);
+                return Ok(claim.take_ownership(api).await?);
             }
-            Ok(claim.take_ownership(api).await?)
+            warnings.extend(write::write_user(cluster, api, &request, claim, owner).await?);
+            Ok(())
         };
         let path = USER.name().to_path();
         let mut response =

@@ -24,10 +24,11 @@ pub(super) async fn read(api: &MemberApi, user: &Value) -> Result<Option<Passwor
     })
 }
 
-pub(super) async fn write(api: &MemberApi, user: &Value, password: Password) -> Result<(), ApiError> {
+pub(super) async fn write(api: &MemberApi, user: &Value, password: Option<Password>) -> Result<(), ApiError> {
     let value = match password {
-        Password::Absent => NO_PASSWORD.to_owned(),
-        Password::Version(version) => version.to_string(),
+        None => String::new(),
+        Some(Password::Absent) => NO_PASSWORD.to_owned(),
+        Some(Password::Version(version)) => version.to_string(),
     };
     api.put(&key(user), value.as_bytes(), REFRESH_TIMEOUT).await
 }

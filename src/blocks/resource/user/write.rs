@@ -17,12 +17,12 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
 
-/// Creates or updates the user, and returns the warning about its password, if there is one.
+/// Creates or updates the user, records its owner, and returns the warning about its password, if there is one.
 pub(super) async fn write_user(
     cluster: &TargetCluster<'_>,
     api: &MemberApi,
     request: &ApplyRequest,
-    claim: &EntityOwnershipClaim<'_>,
+    claim: &mut EntityOwnershipClaim<'_>,
     owner: Owner,
 ) -> Result<Option<Diagnostic>, AccessError> {
     let plan = user_plan(request, owner);
@@ -39,22 +39,35 @@ pub(super) async fn write_user(
         return Err(AccessRefusal::PasswordWithEtcd34And35Members.into());
     }
 
-    if observed.is_none() {
-        claim.mark_unfinished(api).await?;
+    match &observed {
+        None => claim.mark_unfinished(api).await?,
+        // A full database refuses keys but accepts passwords, so this fails while the old password still works.
+        Some(observed) if sets_password => password_record::write(api, &request.planned, observed.password).await?,
+        Some(_) => {}
     }
     // The roles come first, so that a missing role fails before the old password has stopped working.
     send_auth_calls(api, desired.calls(observed.as_ref().map(|user| &user.roles)), password).await?;
     if sets_password && observed.is_some() {
         change_password(api, &request.planned, &desired, password).await?;
     }
-    if sets_password || step == PasswordStep::Record {
-        password_record::write(api, &request.planned, desired.password).await?;
+    let write_records = async {
+        if sets_password || step == PasswordStep::Record {
+            password_record::write(api, &request.planned, Some(desired.password)).await?;
+        }
+        claim.take_ownership(api).await
+    };
+    match write_records.await {
+        Err(error) if sets_password && (observed.is_some() || password.is_some()) => {
+            return Err(AccessError::after_password_change(error));
+        }
+        outcome => outcome?,
     }
 
     let user = &desired.name;
     Ok(match step {
         PasswordStep::SetAndWarn => Some(AccessWarning::PasswordSetAgain { user }.into()),
         PasswordStep::KeepAndWarn => Some(AccessWarning::PasswordNotSet { user }.into()),
+        PasswordStep::KeepRevived => Some(AccessWarning::PasswordRevived { user }.into()),
         PasswordStep::Keep if owner == Owner::OtherTerraformObject => Some(AccessWarning::UserTaken { user }.into()),
         PasswordStep::Keep | PasswordStep::Record | PasswordStep::Set => None,
     })
@@ -141,7 +154,8 @@ async fn change_password(
 ) -> Result<(), AccessError> {
     if let Some(secret) = password {
         send_auth_calls(api, vec![AuthApiRequest::ChangePassword(user.name.clone())], password).await?;
-        match api.try_login(&user.name, secret, REFRESH_TIMEOUT).await? {
+        let login = api.try_login(&user.name, secret, REFRESH_TIMEOUT).await;
+        match login.map_err(AccessError::after_password_change)? {
             Login::Works => return Ok(()),
             Login::Fails if user.name == ROOT => {
                 let cluster = block.known(USER.cluster().name()).unwrap_or_default().to_owned();

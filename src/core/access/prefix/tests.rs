@@ -23,7 +23,8 @@ fn plan(operation: Operation, before: &Values, after: &Values) -> Plan {
     Plan {
         operation,
         prefix: "/".into(),
-        changes_prefix: false,
+        old_prefix: (operation != Operation::Create).then(|| "/".into()),
+        has_lost_id: false,
         is_data_replaced: false,
         before: before.clone(),
         after: after.clone(),
@@ -39,16 +40,17 @@ fn records(owner: Owner, owned: &Values) -> Records {
         prefix: "/".into(),
         is_own: owner == Owner::ThisResource,
         owner,
+        is_left: false,
         keys: owned.keys().cloned().collect(),
     };
     Records {
         prefixes: vec![record],
-        keys: BTreeMap::new(),
+        ..Records::default()
     }
 }
 
 fn touched(decision: &Decision) -> Vec<&str> {
-    let touches = |change: &&Change| matches!(change.action, Action::Put(_) | Action::Delete);
+    let touches = |change: &&Change| matches!(change.action, Action::Put(_) | Action::Delete | Action::DeleteUnowned);
     decision
         .changes
         .iter()
@@ -113,6 +115,17 @@ fn other_keys_are_deleted_only_as_they_were_listed() {
     assert_eq!(touched(&decide(&plan)), ["/plain"]);
     plan.is_data_replaced = true;
     assert_eq!(decide(&plan).spared.len(), 4);
+}
+
+#[test]
+fn a_state_that_drops_the_keys_that_another_has_imported_deletes_none() {
+    let keys = values(&[("/a", "1")]);
+    let records = records(Owner::OtherTerraformObject, &keys);
+    let mut plan = plan(Operation::Update, &keys, &Values::new());
+    let decide = |plan: &Plan| Claim::new(plan, &records).unwrap().decide(&stored(&keys)).unwrap();
+    assert_eq!(decide(&plan).spared, ["/a"]);
+    plan.has_lost_id = true;
+    assert_eq!(touched(&decide(&plan)), ["/a"]);
 }
 
 #[test]

@@ -10,6 +10,8 @@ pub const DEFAULT_MAX_OPERATIONS: usize = 128;
 const DEFAULT_MAX_BYTES: usize = (1536 - 16) << 10;
 /// An upper bound for the encoding of one operation and its comparison.
 const OPERATION_BYTES: usize = 48;
+/// The key's revision, its lease, and the absence of its record.
+const UNOWNED_DELETE_COMPARISONS: usize = 3;
 
 /// The size of a transaction, or its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,21 +28,20 @@ impl Size {
     };
 
     fn of(change: &Change) -> Self {
-        let record_bytes = change
-            .taken_from
-            .as_ref()
-            .map(|record_bytes| record_bytes.location.len());
-        let value_bytes = match &change.action {
-            Action::Put(value_bytes) => Some(value_bytes.len()),
-            Action::Delete => Some(0),
-            Action::Claim | Action::Release => None,
+        // etcd limits comparisons like operations, so the larger number counts.
+        let (key_operations, value_bytes) = match &change.action {
+            Action::Put(value) => (1, value.len()),
+            Action::Delete => (1, 0),
+            Action::DeleteUnowned => (UNOWNED_DELETE_COMPARISONS, 0),
+            Action::Claim | Action::Release => (usize::from(change.expected_revision.is_some()), 0),
         };
-        let operations = usize::from(value_bytes.is_some()) + usize::from(record_bytes.is_some());
+        let record_bytes = change.taken_from.as_ref().map(|record| record.location.len());
+        let operations = key_operations + usize::from(record_bytes.is_some()) + usize::from(change.has_donor);
         Self {
             operations,
             // The key is in its operation, in its comparison, and in the prefix's record.
             bytes: 3 * (change.key.len() + 1)
-                + value_bytes.unwrap_or(0)
+                + value_bytes
                 + 2 * record_bytes.unwrap_or(0)
                 + operations * OPERATION_BYTES,
         }
@@ -80,7 +81,7 @@ pub fn keys_after(mut keys: BTreeSet<String>, changes: &[Change]) -> BTreeSet<St
     for change in changes {
         match change.action {
             Action::Put(_) | Action::Claim => keys.insert(change.key.clone()),
-            Action::Delete | Action::Release => keys.remove(&change.key),
+            Action::Delete | Action::DeleteUnowned | Action::Release => keys.remove(&change.key),
         };
     }
     keys

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use super::lock_ignoring_poison;
 use crate::access::prefix::overlap;
+use crate::access::regrouping::{PlannedKeys, Regrouping};
 use crate::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::membership::leaving::PlannedClusterOutcome;
 
@@ -32,6 +33,7 @@ struct SharedPlanState {
     /// The keys, users and roles that a block of this plan creates or keeps.
     declared_keys_users_and_roles: BTreeSet<String>,
     declared_prefixes: Vec<String>,
+    planned_keys: Vec<PlannedKeys>,
     /// The shared options that this process has planned for each k3s server, by its name.
     k3s_cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
     /// The servers that a plan in this process declares permanently lost.
@@ -145,6 +147,14 @@ impl SharedPlanInfo {
         let overlapping = prefixes.iter().find(|other| overlap(prefix, other)).cloned();
         prefixes.push(prefix.to_owned());
         overlapping
+    }
+
+    /// Records the keys that a block gains or gives up, and returns the first conflict with another block.
+    pub fn record_planned_keys(&self, keys: &PlannedKeys) -> Option<Regrouping> {
+        let planned_keys = &mut lock_ignoring_poison(&self.state).planned_keys;
+        let conflict = planned_keys.iter().find_map(|other| keys.conflict(other));
+        planned_keys.push(keys.clone());
+        conflict
     }
 
     /// Records the shared options that are planned for a k3s server, and returns those of the other servers planned so

@@ -180,3 +180,50 @@ fn a_renamed_role_or_user_takes_two_applies() -> Result<()> {
     terraform.apply()?;
     write_as(&lab, "app:next")
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_full_database_changes_no_password() -> Result<()> {
+    let lab = single_host_lab("login-full")?;
+    let terraform = cluster_with_app(&lab)?;
+    let small = single_member_config(&lab)?.with_member("config", "{ quota-backend-bytes = 8000000 }");
+    terraform.write_file("main.tf", &small.render())?;
+    terraform.apply()?;
+    run_on(
+        &lab,
+        "a1",
+        "while head -c 1000000 /dev/zero | etcdctl-main put /filler; do :; done",
+    )?;
+    terraform.write_file("app.tf", &app_hcl("second", 2))?;
+    terraform.assert_apply_fails_with(&["The user app could not be created or changed"])?;
+    run_etcdctl(&lab, "a1", "--user app:first get /app/x")?;
+    run_on(
+        &lab,
+        "a1",
+        "etcdctl-main compact --physical $(etcdctl-main del -w fields /filler | sed -n 's/.*\"Revision\" : //p')
+        etcdctl-main defrag; etcdctl-main alarm disarm",
+    )?;
+    terraform.apply()?;
+    write_as(&lab, "app:second")?;
+    terraform.assert_empty_plan()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_rollback_warns_of_a_password_that_it_revives() -> Result<()> {
+    let lab = single_host_lab("login-revived")?;
+    let terraform = cluster_with_app(&lab)?;
+    save_snapshot(&lab, &terraform, "old.db")?;
+    terraform.write_file("app.tf", &app_hcl("first", 1).replace("password_wo", "# "))?;
+    terraform.apply()?;
+    request_rollback(&lab, &terraform, "old.db")?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_warning("access-password-revived", &["\"app\"", "-replace"])?;
+    write_as(&lab, "app:first")?;
+    terraform
+        .run_with_codes("apply", &["-replace=etcd_user.app"])?
+        .expect_success()?;
+    ensure!(write_as(&lab, "app:first").is_err(), "the removed password logs in");
+    terraform.assert_empty_plan()
+}

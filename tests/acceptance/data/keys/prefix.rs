@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Delay, Lab};
 
 use super::{
-    SERVERS_JSON, auth_hcl, block_hcl, key_hcl, key_records, request_rollback, single_host_lab, single_member_config,
-    stored_value,
+    SERVERS_JSON, auth_hcl, block_hcl, import_hcl, key_hcl, key_records, request_rollback, single_host_lab,
+    single_member_config, stored_value,
 };
 use crate::disasters::rollback::save_snapshot;
 use crate::harness::codes::CommandResult;
@@ -13,9 +13,9 @@ use crate::harness::doc_page::PageSection;
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
 
-const RECORDS: &str = "terraform-provider-etcd/main/objects/key";
+pub(super) const RECORDS: &str = "terraform-provider-etcd/main/objects/key";
 
-fn prefix_hcl(label: &str, prefix: &str, arguments: &str) -> String {
+pub(super) fn prefix_hcl(label: &str, prefix: &str, arguments: &str) -> String {
     block_hcl(
         "resource \"etcd_key_prefix\"",
         label,
@@ -23,23 +23,23 @@ fn prefix_hcl(label: &str, prefix: &str, arguments: &str) -> String {
     )
 }
 
-fn app_hcl(arguments: &str) -> String {
+pub(super) fn app_hcl(arguments: &str) -> String {
     prefix_hcl("app", "/app/", arguments)
 }
 
-fn init<'a>(lab: &'a Lab, cli: &str) -> Result<Terraform<'a>> {
+pub(super) fn init<'a>(lab: &'a Lab, cli: &str) -> Result<Terraform<'a>> {
     let terraform = Terraform::new(lab, cli)?;
     terraform.write_file("auth.tf", &auth_hcl())?;
     terraform.write_config_and_init(&single_member_config(lab)?.render())?;
     Ok(terraform)
 }
 
-fn apply(terraform: &Terraform<'_>, blocks: &str) -> Result<CommandResult> {
+pub(super) fn apply(terraform: &Terraform<'_>, blocks: &str) -> Result<CommandResult> {
     terraform.write_file("keys.tf", blocks)?;
     terraform.run_with_codes("apply", &[])
 }
 
-fn assert_names(lab: &Lab, expected: &str) -> Result<()> {
+pub(super) fn assert_names(lab: &Lab, expected: &str) -> Result<()> {
     let listed = run_etcdctl(lab, "a1", "get --prefix --keys-only /app/")?.replace("/app/", "");
     ensure!(listed.split_whitespace().eq(expected.split_whitespace()), "{listed}");
     Ok(())
@@ -205,7 +205,14 @@ fn single_keys_move_into_a_prefix_as_the_page_says() -> Result<()> {
     terraform.assert_empty_plan()?;
 
     let single = key_hcl("hand", "value = 3");
-    apply(&terraform, &(app_hcl("values = { a = 1, b = 2 }") + &single))?.expect_success()?;
+    let regrouped = app_hcl("values = { a = 1, b = 2 }") + &single;
+    apply(&terraform, &regrouped)?.expect_refusal("access-keys-regrouped", &["terraform state rm"])?;
+    terraform.run(&["state", "rm", "etcd_key_prefix.app"])?.ok()?;
+    apply(
+        &terraform,
+        &(regrouped + &import + &import_hcl("etcd_key.hand", "/app/hand")),
+    )?
+    .expect_success()?;
     terraform.assert_empty_plan()?;
     let nested = nested + &single;
 
