@@ -87,6 +87,9 @@ pub(crate) enum SharedRefusal<'a> {
         old_server: &'a str,
         new_server: &'a str,
     },
+    /// The plan changes the cluster, and deletes a member that it creates at another Terraform address.
+    #[strum(serialize = "member-block-moved")]
+    MemberWouldLeaveWithoutMovedBlock { resource_type: &'a str, server: &'a str },
     #[strum(serialize = "authority-swapped")]
     PeerAndClientCaSwapped { ca_subject: &'a str },
     /// The address of a user, role or key resource changed without a `moved` block. `resource_type` lacks the prefix
@@ -210,6 +213,20 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                      in the next."
                 );
                 Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
+            }
+            SharedRefusal::MemberWouldLeaveWithoutMovedBlock { resource_type, server } => {
+                let detail = format!(
+                    "The plan deletes the {resource_type} for server {server} at one Terraform address, and creates it at another one. The plan also \
+                     changes the cluster, so Terraform would finish all deletes before the first create, and the server would leave the cluster. This \
+                     step changed nothing.\n\nWrite this block with the old and the new address, including any module, and apply again:\n\n  moved \
+                     {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}\n\nWrite one for each etcd_server whose address has \
+                     changed, too.\n\nIf no address has changed, an interrupted apply has left a deposed object. In that case, run `terraform state rm` \
+                     with the address of the {resource_type}, and apply again: the new object takes over what runs on the server."
+                );
+                Diagnostic::error(
+                    format!("Server {server} would leave its cluster because a `moved` block is missing"),
+                    detail,
+                )
             }
             SharedRefusal::PeerAndClientCaSwapped { ca_subject } => {
                 let detail = format!(

@@ -81,6 +81,12 @@ pub(crate) enum SharedWarning<'a> {
         server: &'a str,
         cluster: &'a str,
     },
+    /// The plan deletes a member that it creates at another Terraform address.
+    #[strum(serialize = "member-block-renamed")]
+    MemberLacksMovedBlock {
+        resource_type: &'a str,
+        server: &'a str,
+    },
     #[strum(serialize = "owned-by-another-resource")]
     DeleteSkippedMemberOfOtherOwner {
         member_noun: &'a str,
@@ -353,6 +359,15 @@ impl From<SharedWarning<'_>> for Diagnostic {
                      destroy the cluster to stop the member."
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.server())
+            }
+            SharedWarning::MemberLacksMovedBlock { resource_type, server } => {
+                let summary = format!("The plan deletes the {resource_type} for server {server} and creates it again");
+                let detail = format!(
+                    "If the delete runs first, server {server} leaves the cluster and joins it again, and `on_destroy` applies to its data. If only the \
+                     Terraform address of the resource has changed, write this block with the old and the new address, including any module, before you \
+                     apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
+                );
+                Diagnostic::warning(code, summary, detail)
             }
             SharedWarning::DeleteSkippedMemberOfOtherOwner { member_noun, server } => {
                 let summary = format!("The {member_noun} on server {server} was not removed");

@@ -8,6 +8,7 @@ pub(crate) mod cluster_shrink_warnings;
 pub mod earlier_cluster_advice;
 pub mod machine_replacement;
 pub mod member_apply_request;
+pub mod missing_moved_block;
 pub(crate) mod outdated_state;
 pub mod rebootstrap_protection;
 pub mod terraform_objects;

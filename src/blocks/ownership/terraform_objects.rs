@@ -1,11 +1,13 @@
 //! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
 //! has created or planned. The decisions are in [`crate::core::membership::terraform::object_id`].
 
+use super::missing_moved_block;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
+use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
@@ -27,14 +29,17 @@ pub struct MemberResourceType {
     pub cluster_token_or_id_attribute: Field<String>,
     /// Returns the key that identifies a member within this process, from its cluster's token and its server.
     pub make_key_in_process: fn(&str, &str) -> String,
+    /// Returns whether the refresh of this state found that another Terraform object owns the member.
+    pub has_other_owner: fn(&Value) -> bool,
 }
 
 impl MemberResourceType {
-    /// Returns the private state and the refusals for a plan that creates or keeps a member.
+    /// Returns the private state and the diagnostics for a plan that creates or keeps a member.
     pub fn check_ownership_for_create_or_keep(
         &self,
         connections: &Connections,
         prior: &Value,
+        planned: &Value,
         private: Vec<u8>,
     ) -> (Vec<u8>, Diagnostics) {
         if prior.is_null() {
@@ -42,11 +47,15 @@ impl MemberResourceType {
                 connections.allows_unreachable(),
                 PrivateFlag::DeletePlanAllowedUnreachable,
             );
-            return (private.encode(), Diagnostics::new());
+            return (
+                private.encode(),
+                self.check_moved_block(connections, planned, MemberObjectPlan::Create),
+            );
         }
 
-        let refusals =
+        let mut diagnostics =
             self.refuse_if_at_two_terraform_addresses(connections, prior, &private, ObjectPlan::CreateOrKeep);
+        diagnostics.append(self.check_moved_block(connections, prior, MemberObjectPlan::Keep));
         // Only an object that stays is planned this way: a deposed object never is.
         if let (Some(token), Some(server), Some(newest_objects)) = (
             self.cluster_token(prior),
@@ -58,18 +67,22 @@ impl MemberResourceType {
                 PrivateState::decode(&private).terraform_object_id,
             );
         }
-        (private, refusals)
+        (private, diagnostics)
     }
 
-    /// Returns the private state and the refusals for a plan that deletes a member. The private state tells the delete
-    /// whether the cluster stays.
+    /// Returns the private state and the diagnostics for a plan that deletes a member. The private state tells the
+    /// delete whether the cluster stays.
     pub async fn check_ownership_for_delete(
         &self,
         connections: &Connections,
         prior: &Value,
         private: &[u8],
     ) -> (PrivateState, Diagnostics) {
-        let refusals = self.refuse_if_at_two_terraform_addresses(connections, prior, private, ObjectPlan::Delete);
+        let mut diagnostics =
+            self.refuse_if_at_two_terraform_addresses(connections, prior, private, ObjectPlan::Delete);
+        if !self.is_superseded(connections, prior, private) {
+            diagnostics.append(self.check_moved_block(connections, prior, MemberObjectPlan::Delete));
+        }
         let plan = match self.cluster_token(prior) {
             Some(token) => {
                 connections
@@ -84,7 +97,28 @@ impl MemberResourceType {
             connections.allows_unreachable(),
             PrivateFlag::DeletePlanAllowedUnreachable,
         );
-        (private.with_cluster_plan_flags(plan), refusals)
+        (private.with_cluster_plan_flags(plan), diagnostics)
+    }
+
+    fn check_moved_block(&self, connections: &Connections, member: &Value, plan: MemberObjectPlan) -> Diagnostics {
+        let Some((token, server)) = self.cluster_token(member).zip(member.known(MEMBER.server())) else {
+            return Diagnostics::new();
+        };
+        missing_moved_block::record_and_check_member_plan(connections, self.type_name, token, server, plan)
+            .into_iter()
+            .collect()
+    }
+
+    /// Whether a newer object is known to own the member, so that the delete of this one removes nothing.
+    fn is_superseded(&self, connections: &Connections, prior: &Value, private: &[u8]) -> bool {
+        let in_this_process = || {
+            let key = (self.make_key_in_process)(self.cluster_token(prior)?, prior.known(MEMBER.server())?);
+            let object_id = PrivateState::decode(private).terraform_object_id;
+            connections
+                .newest_terraform_objects()?
+                .has_newer_owner(&key, object_id.as_ref())
+        };
+        in_this_process().unwrap_or_else(|| (self.has_other_owner)(prior))
     }
 
     fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a str> {

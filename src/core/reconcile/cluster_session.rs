@@ -3,6 +3,7 @@
 
 mod member_changes;
 mod member_failures;
+mod member_plans;
 mod observations;
 mod once_per_run;
 mod pending_joins;
@@ -16,6 +17,7 @@ use tokio::sync::OwnedMutexGuard;
 
 pub use member_changes::{MemberChangesOfRun, RemovalInProgressGuard};
 pub use member_failures::MemberFailures;
+pub use member_plans::MemberPlansOfRun;
 pub use observations::ClusterObservationsOfRun;
 pub use once_per_run::OncePerRunTracker;
 pub use pending_joins::{PendingJoinGuard, PendingJoins};
@@ -28,6 +30,7 @@ pub use shared_plan_info::{PlannedRestore, SharedPlanInfo};
 #[derive(Default)]
 pub struct ClusterSession {
     cluster_change_mutex: Arc<tokio::sync::Mutex<()>>,
+    pub member_plans: MemberPlansOfRun,
     pub member_changes: MemberChangesOfRun,
     pub shared_plan_info: SharedPlanInfo,
     pub pending_restarts: Arc<PendingRestarts>,
@@ -42,6 +45,7 @@ impl ClusterSession {
     /// Resets the session for another Terraform run in this process. It forgets what the previous run announced, and
     /// keeps the measured round-trip times.
     pub fn reset_for_new_terraform_run(&self) {
+        self.member_plans.clear();
         self.member_changes.clear();
         self.shared_plan_info.clear();
         self.pending_restarts.clear_failed_restart();

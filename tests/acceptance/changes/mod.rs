@@ -8,6 +8,7 @@ mod drift;
 mod imported_twice;
 pub(crate) mod instances;
 mod join_order;
+pub(crate) mod moved_blocks;
 mod moves;
 pub(crate) mod names;
 mod older_state;

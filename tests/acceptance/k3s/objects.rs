@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::changes::deposed::{DEPENDENT_RESOURCE_HCL, apply_with_parallelism, kill_between_creates_and_deletes};
+use crate::changes::moved_blocks::check_rename_names_moved;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
@@ -229,5 +230,20 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
         let left = leftovers(&lab, host)?;
         ensure!(left.is_empty(), "{host} has {left}");
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_renamed_k3s_server_needs_moved() -> Result<()> {
+    let lab = k3s_lab("k3s-moved", &HOSTS)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let configuration = K3sConfiguration::new(&lab, &HOSTS)?;
+    let applied = configuration.render();
+    terraform.converge(&applied)?;
+    let before = k3s_processes(&lab)?;
+    let changed = configuration.with_cluster("deletion_protection", "true").render();
+    check_rename_names_moved(&terraform, "etcd_k3s_server", &applied, &changed)?;
+    ensure!(k3s_processes(&lab)? == before, "k3s was restarted");
     Ok(())
 }

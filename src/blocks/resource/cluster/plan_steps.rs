@@ -11,7 +11,7 @@ use super::{
 use crate::blocks::ownership::bootstrap_status::{refresh_found_all_data_lost, with_known_bootstrap_phase};
 use crate::blocks::ownership::outdated_state::record_servers_in_state_and_plan;
 use crate::blocks::ownership::{
-    cluster_destroy_notes, cluster_shrink_warnings, machine_replacement, rebootstrap_protection,
+    cluster_destroy_notes, cluster_shrink_warnings, machine_replacement, missing_moved_block, rebootstrap_protection,
 };
 use crate::blocks::snapshot::planned_restore::record_planned_restore;
 use crate::config::model::ca_checks;
@@ -257,6 +257,11 @@ impl ClusterResource {
                 .shared_plan_info
                 .record_servers_declared_lost(&recovery.servers_declared_lost);
             session.shared_plan_info.record_plan_keeps_cluster();
+            missing_moved_block::record_cluster_plan(&session, prior_state, planned_state);
+            self.connections
+                .cluster_session(&recovery.new_token)
+                .member_plans
+                .record_token_before_recovery(&recovery.old_token);
         } else if let Some(token) = prior_state.known(CLUSTER.token()) {
             let session = self.connections.cluster_session(token);
             if !NEW_CLUSTER_INTENTS.contains(&intent) {
@@ -264,6 +269,7 @@ impl ClusterResource {
             }
             if planned_state.known(CLUSTER.token()) == Some(token) {
                 session.shared_plan_info.record_plan_keeps_cluster();
+                missing_moved_block::record_cluster_plan(&session, prior_state, planned_state);
             }
         }
         if intent != Destroy && prior_state.get(CLUSTER.name()) != planned_state.get(CLUSTER.name()) {

@@ -10,7 +10,9 @@ use super::{
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::server_queries::query_versions_and_tokens;
 use crate::blocks::ownership::bootstrap_status::with_known_bootstrap_phase;
-use crate::blocks::ownership::{cluster_shrink_warnings, machine_replacement, outdated_state, rebootstrap_protection};
+use crate::blocks::ownership::{
+    cluster_shrink_warnings, machine_replacement, missing_moved_block, outdated_state, rebootstrap_protection,
+};
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS};
 use crate::config::model::k3s;
@@ -53,6 +55,7 @@ impl K3sClusterResource {
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.cluster_session(id);
             session.shared_plan_info.record_plan_keeps_cluster();
+            missing_moved_block::record_cluster_plan(&session, prior, &planned);
             if may_be_bootstrapped && k3s::has_embedded_etcd(prior) == Some(true) {
                 outdated_state::record_servers_in_state_and_plan(&session, prior, &planned);
                 diagnostics.append(self.check_quorum(&session, prior, &planned).await);

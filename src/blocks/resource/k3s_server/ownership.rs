@@ -5,6 +5,7 @@ use crate::backend::k3s::cluster_config_dir;
 use crate::backend::k3s::server::k3s_server_key_in_process;
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
+use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
@@ -14,6 +15,7 @@ pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_k3s_server",
     cluster_token_or_id_attribute: K3S_CLUSTER.id(),
     make_key_in_process: k3s_server_key_in_process,
+    has_other_owner: |state| ServiceState::OwnedByOtherTerraformObject.is_service_attribute_of(state),
 };
 
 impl DecodedK3sServer {

@@ -40,9 +40,9 @@ impl K3sServerResource {
         diagnostics.append(self.check_options(prior, &planned, config));
         diagnostics.append(local_volume_warnings::volume_loss_warning_for_plan(prior, &planned));
 
-        let (private, refusals) =
-            RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, prior, request.private);
-        diagnostics.append(refusals);
+        let (private, ownership_diagnostics) =
+            RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, prior, &planned, request.private);
+        diagnostics.append(ownership_diagnostics);
         let private = local_volume_warnings::with_keep_data_flag(prior, &planned, private);
         PlanResponse {
             planned,

@@ -109,6 +109,11 @@ pub(super) fn needs_binary_reinstall(state: &Value) -> bool {
     )
 }
 
+/// Whether another Terraform object has claimed the member in `state`.
+pub(super) fn has_other_terraform_owner(state: &Value) -> bool {
+    has_drift_of_any_kind(state, &[DriftKind::OwnedByOtherResource])
+}
+
 /// Whether the member in `state` still has to be adopted from its old service, even if the adoption has begun.
 pub(super) fn is_adoption_pending(state: &Value) -> bool {
     has_drift_of_any_kind(state, &[DriftKind::NotYetAdopted, DriftKind::AdoptionUnfinished])

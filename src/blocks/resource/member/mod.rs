@@ -211,8 +211,12 @@ impl Resource for MemberResource {
         let mut private = PrivateState::decode(&request.private);
         restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::restart_warning(&request.prior, &planned));
-        let (private, ownership_diagnostics) =
-            RESOURCE_TYPE.check_ownership_for_create_or_keep(&self.connections, &request.prior, private.encode());
+        let (private, ownership_diagnostics) = RESOURCE_TYPE.check_ownership_for_create_or_keep(
+            &self.connections,
+            &request.prior,
+            &planned,
+            private.encode(),
+        );
         diagnostics.append(ownership_diagnostics);
         let moves_data = plan::changes_data_dir(&request.prior, &planned);
         PlanResponse {

@@ -2,7 +2,7 @@
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
-use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT};
+use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT, drift};
 use crate::backend::etcd::member::member_key_in_process;
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
@@ -16,6 +16,7 @@ pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_member",
     cluster_token_or_id_attribute: CLUSTER.token(),
     make_key_in_process: member_key_in_process,
+    has_other_owner: drift::has_other_terraform_owner,
 };
 
 impl DecodedMember {

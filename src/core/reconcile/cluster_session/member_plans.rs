@@ -1,0 +1,41 @@
+//! The plans of a cluster's members in this process, which together show a missing `moved` block.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use super::lock_ignoring_poison;
+use crate::membership::servers::machine_replacement::MachinePlan;
+use crate::membership::terraform::missing_moved_block::{MemberObjectPlan, MemberPlans, MissingMovedBlock};
+
+#[derive(Default)]
+pub struct MemberPlansOfRun {
+    plans: Mutex<MemberPlans>,
+    token_before_recovery: Mutex<Option<String>>,
+}
+
+impl MemberPlansOfRun {
+    pub(super) fn clear(&self) {
+        *lock_ignoring_poison(&self.plans) = MemberPlans::default();
+        *lock_ignoring_poison(&self.token_before_recovery) = None;
+    }
+
+    /// See [`MemberPlans::record_cluster`].
+    pub fn record_cluster(&self, machines_in_update: BTreeMap<String, MachinePlan>) {
+        lock_ignoring_poison(&self.plans).record_cluster(machines_in_update);
+    }
+
+    /// See [`MemberPlans::record_and_check`].
+    pub fn record_and_check(&self, server: &str, plan: MemberObjectPlan) -> Option<MissingMovedBlock> {
+        lock_ignoring_poison(&self.plans).record_and_check(server, plan)
+    }
+
+    /// Records that a planned recovery or rollback creates this cluster from the one with `token`.
+    pub fn record_token_before_recovery(&self, token: &str) {
+        *lock_ignoring_poison(&self.token_before_recovery) = Some(token.to_owned());
+    }
+
+    /// The token that the members have in the state, if the plan gives the cluster a new one.
+    pub fn token_before_recovery(&self) -> Option<String> {
+        lock_ignoring_poison(&self.token_before_recovery).clone()
+    }
+}
