@@ -240,11 +240,13 @@ impl From<SharedRefusal<'_>> for Diagnostic {
                 resource_description,
             } => {
                 let detail = format!(
-                    "The plan deletes {resource_description} and creates it again. Between these two steps, clients would have different permissions. If only the \
+                    "The plan deletes {resource_description} and creates it again. Between these two steps, clients would lack keys or permissions. If only the \
                      Terraform address of the block has changed, write this block with the old and the new address:\n\n  moved {{\n    from = \
                      etcd_{unprefixed_resource_type}.<old>\n    to   = etcd_{unprefixed_resource_type}.<new>\n  }}\n\nIf both addresses are the same, an earlier apply was interrupted. In \
                      that case run `terraform state rm` with the address, and apply again.\n\nWith `count`, the indexes shift when you add or remove \
-                     an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index."
+                     an element that is not the last. Use `for_each` with the names as keys, and write a `moved` block for each index.\n\nTerraform \
+                     accepts `moved` only from an address that the configuration no longer has. So if blocks swap their names or prefixes, give each \
+                     block a new address, and move each old address to the block that now has its name or prefix."
                 );
                 Diagnostic::error(
                     format!("The address of an etcd_{unprefixed_resource_type} block changed without a `moved` block"),

@@ -54,7 +54,7 @@ pub(crate) fn note_planned_keys(cluster: &str, keys: &PlannedKeys) -> Option<Reg
     };
     append_note(&subject, RunNoteEvent::from_is_delete(!keys.is_gain()));
     let opposite_plans = notes_file()?.keys_of_other_processes(cluster, RunNoteEvent::from_is_delete(keys.is_gain()));
-    opposite_plans.iter().find_map(|other| keys.conflict(other))
+    Regrouping::gravest(opposite_plans.iter().filter_map(|other| keys.conflict(other)))
 }
 
 /// Notes that this process refreshes resources, so its plan is not that of `terraform destroy` alone.

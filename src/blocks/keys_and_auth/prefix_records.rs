@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::ownership_claims::{KeyOrAuthEntity, record_directory};
+use super::warnings::AccessWarning;
 use super::{AccessError, REFRESH_TIMEOUT, manual_commands};
 use crate::config::schema::access::AUTH;
 use crate::core::access::prefix::{self, KeyRecord, PrefixRecord, Records};
@@ -14,6 +15,7 @@ use crate::core::access::{AccessRefusal, KeyRange, Owner};
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::api::MemberApi;
 use crate::etcd::api::keys::{KeyListing, NamePage};
+use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 pub const KIND: &str = "key_prefix";
@@ -188,12 +190,27 @@ pub async fn is_key_of_prefix(api: &MemberApi, block: &Value, key: &str) -> Resu
     Ok(record.is_some_and(|record| !matches!(record.owner, Owner::Snapshot { .. })))
 }
 
-pub fn overlap_refusal(block: &Value, record: &PrefixRecord) -> AccessRefusal {
+fn release_command(block: &Value, record: &PrefixRecord) -> String {
     let cluster = block.known(AUTH.cluster().name()).unwrap_or_default();
+    manual_commands::removal_command(cluster, "key", &record.location)
+}
+
+pub fn overlap_refusal(block: &Value, record: &PrefixRecord) -> AccessRefusal {
     AccessRefusal::PrefixOverlaps {
         prefix: record.prefix.clone(),
-        release: manual_commands::removal_command(cluster, "key", &record.location),
+        release: release_command(block, record),
     }
+}
+
+/// The warning after an import has taken `keys` from a record, which may be another state's.
+pub fn import_warning(block: &Value, record: &PrefixRecord, keys: &[String]) -> Diagnostic {
+    let release = (keys.len() < record.keys.len()).then(|| release_command(block, record));
+    AccessWarning::KeysImported {
+        from_prefix: &record.prefix,
+        keys,
+        release,
+    }
+    .into()
 }
 
 /// The value of a record from which another resource has taken keys. `None` if it has no key left, and is deleted.

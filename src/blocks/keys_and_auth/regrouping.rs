@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::cluster_token_or_name_and_addresses;
 use super::terraform_responses::error_diagnostic;
+use super::warnings::AccessWarning;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX};
@@ -87,24 +88,22 @@ pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value, p
             },
         )
     };
-    let mut conflicts = vec![
+    let fate = match planned {
+        Value::Null => KeyFate::DeletedWithBlock,
+        _ if are_names_known => KeyFate::Dropped,
+        _ => KeyFate::Unknown,
+    };
+    let conflicts = [
         record(planned, KeyFate::Gained, gained),
         record(
             prior,
             KeyFate::DeletedAsUnowned,
             &deletable_other_keys(prior, planned) - &after,
         ),
+        record(prior, fate, &before - &kept),
     ];
-    if are_names_known {
-        let fate = if planned.is_null() {
-            KeyFate::DeletedWithBlock
-        } else {
-            KeyFate::Dropped
-        };
-        conflicts.push(record(prior, fate, &before - &kept));
-    }
-    let conflict = conflicts.into_iter().flatten().next()?;
-    (planned.is_null() || !is_repeated_in_apply()).then(|| refusal(conflict))
+    let conflict = Regrouping::gravest(conflicts.into_iter().flatten())?;
+    (planned.is_null() || !is_repeated_in_apply()).then(|| diagnostic(conflict))
 }
 
 fn key_block(block: &Value) -> Option<KeyBlock> {
@@ -123,7 +122,7 @@ fn record_keys(connections: &Connections, cluster: &str, planned: &PlannedKeys) 
         .shared_plan_info
         .record_planned_keys(planned);
     let with_alias = run_notes::note_planned_keys(cluster, planned);
-    in_process.or(with_alias)
+    Regrouping::gravest(in_process.into_iter().chain(with_alias))
 }
 
 /// Whether Terraform plans the block again during the apply, with names that the plan may not have known. The other
@@ -136,8 +135,9 @@ fn is_repeated_in_apply() -> bool {
             && run_notes::is_noted_by_other_process(&RunNoteSubject::UnknownKeys))
 }
 
-fn refusal(regrouping: Regrouping) -> Diagnostic {
+fn diagnostic(regrouping: Regrouping) -> Diagnostic {
     let refusal = match (regrouping.fate, &regrouping.from) {
+        (KeyFate::Unknown, _) => return AccessWarning::KeysMayMove(&regrouping).into(),
         (KeyFate::DeletedAsUnowned, _) => AccessRefusal::ConfiguredKeyListedAsOther(regrouping),
         (_, KeyBlock::Prefix(prefix)) if regrouping.from == regrouping.to => {
             return Diagnostic::from(SharedRefusal::AccessResourceLacksMovedBlock {

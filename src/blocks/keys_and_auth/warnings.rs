@@ -1,5 +1,6 @@
 //! The warnings of keys, users, roles and access control. `docs/guides/codes.md` lists their codes.
 
+use crate::core::access::regrouping::Regrouping;
 use crate::core::access::sample;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -82,7 +83,10 @@ pub(crate) enum AccessWarning<'a> {
         prefix: &'a str,
         keys: &'a [String],
     },
+    KeysMayMove(&'a Regrouping),
     KeysImported {
+        /// The command that deletes the other prefix's record, if that has keys left.
+        release: Option<String>,
         from_prefix: &'a str,
         keys: &'a [String],
     },
@@ -196,12 +200,24 @@ impl From<AccessWarning<'_>> for Diagnostic {
                  give it a new one with `password_wo`."
                     .to_owned(),
             ),
-            AccessWarning::KeysImported { from_prefix, keys } => (
+            AccessWarning::KeysMayMove(Regrouping { from, to, keys, .. }) => (
+                "This apply may delete keys that stay configured".to_owned(),
+                format!(
+                    "The new names of {from} are not known until the apply, and {to} declares these of its keys: {}. Clients may miss them for \
+                     a moment. To avoid that, apply what the names come from first, with `-target`, and then plan again.",
+                    sample(keys)
+                ),
+            ),
+            AccessWarning::KeysImported { from_prefix, keys, release } => (
                 format!("An import took keys from the prefix {from_prefix:?}"),
                 format!(
-                    "These keys now belong to this resource: {}. The other keys of that prefix keep their owner. If a different configuration \
-                     still has these keys, remove them there, which deletes none of them. After `removed` or `terraform state rm`, there is nothing to do.",
-                    sample(keys)
+                    "These keys now belong to this resource: {}. If a different configuration still has them, remove them there, which deletes \
+                     none of them.{}",
+                    sample(keys),
+                    release.map_or_else(String::new, |command| format!(
+                        " The keys of that prefix that no block imports keep their owner, so `delete_other_keys` does not list them. If no state has \
+                         that prefix anymore, release them on a server after this apply:\n\n  {command}"
+                    ))
                 ),
             ),
             AccessWarning::PrefixDeletesNeighbors { prefix, keys } => (

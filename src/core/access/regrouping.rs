@@ -39,6 +39,8 @@ pub enum KeyFate {
     Dropped,
     /// The keys are in the `other_keys` of a prefix.
     DeletedAsUnowned,
+    /// The block has the keys, and its new names are not known until the apply.
+    Unknown,
 }
 
 /// What the plan of one block does with some keys, by their full names.
@@ -57,6 +59,15 @@ pub struct Regrouping {
     /// How `from` gives the keys up.
     pub fate: KeyFate,
     pub keys: Vec<String>,
+}
+
+impl Regrouping {
+    /// The first conflict that is certain, or else the first one.
+    pub fn gravest(conflicts: impl IntoIterator<Item = Self>) -> Option<Self> {
+        conflicts
+            .into_iter()
+            .min_by_key(|conflict| conflict.fate == KeyFate::Unknown)
+    }
 }
 
 impl PlannedKeys {

@@ -93,13 +93,11 @@ pub(super) async fn write_key_and_owner_record(
         }
         let mut warnings = warnings(key, reason, step, &observed, desired_value.as_deref());
         if let Some(record) = observed.owning_prefix.as_ref().filter(|_| is_imported) {
-            warnings.push(
-                AccessWarning::KeysImported {
-                    from_prefix: &record.prefix,
-                    keys: &[key.to_owned()],
-                }
-                .into(),
-            );
+            warnings.push(prefix_records::import_warning(
+                &request.planned,
+                record,
+                &[key.to_owned()],
+            ));
         }
         return Ok(WriteOutcome {
             revision_to_store,

@@ -293,13 +293,7 @@ impl<'a> Writer<'a> {
                     .filter(|key| donor.keys.contains(*key))
                     .cloned()
                     .collect();
-                warnings.push(
-                    AccessWarning::KeysImported {
-                        from_prefix: &donor.prefix,
-                        keys: &keys,
-                    }
-                    .into(),
-                );
+                warnings.push(prefix_records::import_warning(self.block, donor, &keys));
             }
         }
         warnings

@@ -152,7 +152,7 @@ impl SharedPlanInfo {
     /// Records the keys that a block gains or gives up, and returns the first conflict with another block.
     pub fn record_planned_keys(&self, keys: &PlannedKeys) -> Option<Regrouping> {
         let planned_keys = &mut lock_ignoring_poison(&self.state).planned_keys;
-        let conflict = planned_keys.iter().find_map(|other| keys.conflict(other));
+        let conflict = Regrouping::gravest(planned_keys.iter().filter_map(|other| keys.conflict(other)));
         planned_keys.push(keys.clone());
         conflict
     }

@@ -231,7 +231,7 @@ fn random_regroupings_delete_no_key() -> Result<()> {
             .context(story)?;
         layout = user.layout;
     }
-    println!("{rounds} regroupings, {refusals} refusals, and no delete");
+    eprintln!("{rounds} regroupings, {refusals} refusals, and no delete");
     ensure!(key_records(&lab, "/app/")?.len() == KEYS.len());
     apply(&terraform, "")?.expect_success()?;
     ensure!(key_records(&lab, "/app/")?.is_empty(), "a key has lost its owner");

@@ -193,3 +193,37 @@ fn a_name_that_the_plan_does_not_know_is_not_refused() -> Result<()> {
     apply(&terraform, &(app_hcl("values = { a = 1 }") + &late))?.expect_success()?;
     terraform.assert_empty_plan()
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn swapped_prefixes_and_unknown_values_have_a_way_without_a_gap() -> Result<()> {
+    let lab = single_host_lab("regroup-swap")?;
+    let (live, next) = ("values = { a = 1, live = 1 }", "values = { a = 2 }");
+    let (terraform, mut deletes) = watched(
+        &lab,
+        &(prefix_hcl("live", "/old/", live) + &prefix_hcl("next", "/app/", next)),
+    )?;
+    apply(
+        &terraform,
+        &(prefix_hcl("live", "/app/", live) + &prefix_hcl("next", "/old/", next)),
+    )?
+    .expect_refusal("access-block-moved", &["give each block a new address"])?;
+    let old = prefix_hcl("old", "/old/", next)
+        + &moved_hcl("etcd_key_prefix.live", "etcd_key_prefix.old")
+        + &moved_hcl("etcd_key_prefix.next", "etcd_key_prefix.app");
+    apply(&terraform, &(app_hcl(live) + &old))?.expect_success()?;
+    terraform.assert_empty_plan()?;
+
+    let unknown = app_hcl("values = terraform_data.values.output")
+        + &key_hcl("live", "value = 1")
+        + "resource \"terraform_data\" \"values\" { input = { a = 1 } }\n";
+    terraform.write_file("keys.tf", &(unknown + &old))?;
+    terraform
+        .run_with_codes("plan", &[])?
+        .expect_warning("access-keys-may-move", &["/app/live", "`-target`"])?;
+    terraform
+        .run_with_codes("apply", &["-target=terraform_data.values"])?
+        .expect_success()?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal(REFUSAL, &[])?;
+    deletes.expect(&["/old/live"])
+}
