@@ -5,6 +5,7 @@ use etcd_lab::Lab;
 
 use super::{SERVERS_JSON, auth_hcl, block_hcl, request_rollback, single_host_lab, single_member_config};
 use crate::disasters::rollback::save_snapshot;
+use crate::harness::fixture::ETCD_VERSION;
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 
@@ -112,7 +113,10 @@ fn a_password_that_is_added_later_logs_in() -> Result<()> {
     let terraform = cluster_with_app(&lab)?;
     let plain = block_hcl("resource \"etcd_user\"", "late", "name = \"late\"\nroles = [\"app\"]");
     terraform.write_file("late.tf", &plain)?;
-    terraform.write_file("root.tf", &user_hcl("root", "\"root\"", "one", 1))?;
+    // On etcd 3.4, `etcd_auth` creates root without a password, which is the case below.
+    if !ETCD_VERSION.starts_with("3.4.") {
+        terraform.write_file("root.tf", &user_hcl("root", "\"root\"", "one", 1))?;
+    }
     terraform.apply()?;
 
     // As on etcd 3.4, or after an earlier provider version.
@@ -131,7 +135,7 @@ fn a_password_that_is_added_later_logs_in() -> Result<()> {
         .run_with_codes("apply", &[])?
         .expect_refusal("access-password-ignored", &["full access"])?;
     write_as(&lab, "late:new")?;
-    ensure!(run_etcdctl(&lab, "a1", "auth status")?.contains("true"));
+    ensure!(write_as(&lab, "late:wrong").is_err(), "authentication is disabled");
     for command in refused
         .output
         .stderr
