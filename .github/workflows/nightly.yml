@@ -42,6 +42,7 @@ jobs:
           - silence
           - preflight
           - gibibyte
+          - thin-line
           - clean-line
           - poor-line
           - worlds

@@ -53,6 +53,10 @@ pub(crate) enum RefusalCode {
     ServerUnreachable,
     #[strum(serialize = "snapshot-no-room")]
     SnapshotNoFreeSpace,
+    #[strum(serialize = "snapshot-fills-database")]
+    SnapshotFillsDatabase,
+    #[strum(serialize = "snapshot-timeout")]
+    SnapshotTimeout,
 }
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]

@@ -173,6 +173,11 @@ pub(crate) enum SharedWarning<'a> {
         client_ca: &'a CertificateInfo,
         peer_ca: &'a CertificateInfo,
     },
+    #[strum(serialize = "snapshot-streamed")]
+    SnapshotStreamed {
+        member: &'a str,
+        why_not_saved: &'a str,
+    },
     #[strum(serialize = "snapshot-may-be-old")]
     SnapshotFromMemberWithoutLeader {
         member: &'a str,
@@ -582,6 +587,14 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "Client certificates may chain to the peer CA", detail)
                     .at(CLUSTER.tls().peer_ca_certificate())
+            }
+            SharedWarning::SnapshotStreamed { member, why_not_saved } => {
+                let detail = format!(
+                    "The snapshot is complete, but {member} could not save it on its own disk first: {why_not_saved}. So etcd sent it at the speed of \
+                     the network. During such a stream the member's database may grow with each write, and a defragmentation would block the \
+                     member. Correct the cause before the next snapshot, or name a different server in `member`."
+                );
+                Diagnostic::warning(code, "The snapshot was streamed from etcd", detail).at(SNAPSHOT.member())
             }
             SharedWarning::SnapshotFromMemberWithoutLeader { member, revision } => {
                 let detail = format!(

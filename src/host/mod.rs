@@ -35,6 +35,7 @@ pub mod shell_quoting;
 mod ssh;
 
 pub use clock_offset::ClockOffset;
+pub use connection::download::{Download, SEND_FUNCTIONS};
 pub use connection::pool::{ConnectOptions, Host, SshConnectionPool, Tunnel};
 pub use connection::upload::{Upload, UploadOutcome};
 pub use errors::{BecomeRootError, ConnectError, RunError, TunnelError, UploadError};

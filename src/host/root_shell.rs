@@ -382,6 +382,11 @@ impl RunningRootShell {
         &mut self.remote_shell_process.stdio
     }
 
+    /// The channel of the script that [`Self::send_script_that_reads_stdin`] sent, for output that is too large to keep.
+    pub(super) fn into_command(self) -> RemoteCommand {
+        self.remote_shell_process
+    }
+
     /// Waits for the output of the script that [`Self::send_script_that_reads_stdin`] sent. The caller must have shut
     /// down the script's input.
     pub(super) async fn wait_for_final_output(

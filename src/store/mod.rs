@@ -49,6 +49,9 @@ pub struct PruneResult {
     pub earlier_cluster_snapshots_kept: usize,
 }
 
+/// Called with the bytes of an upload that have been sent, and their total.
+pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
 /// A storage backend for snapshots, such as the local disk or an S3 bucket. Its methods take full paths, as users write
 /// them.
 #[async_trait]
@@ -70,7 +73,12 @@ pub trait Store: Send + Sync {
     fn create_draft_file(&self, destination: &SnapshotDestination, cluster: &str) -> io::Result<DraftFile>;
 
     /// Stores the draft at the path `file`, atomically. Returns its [`SnapshotMetadata::write_id`].
-    async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>>;
+    async fn store_atomically(
+        &self,
+        draft: DraftFile,
+        file: &str,
+        on_progress: OnProgress<'_>,
+    ) -> io::Result<Option<TerraformObjectId>>;
 
     /// Returns the size and the write ID of a file. `None` if the file does not exist.
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>>;

@@ -26,7 +26,7 @@ pub(super) use byte_size::format_bytes;
 pub(super) use common_attributes::{COMMON, check_server_exists, validate, with_common_attributes};
 pub(super) use maintenance_backend::{MaintenanceBackend, maintenance_members_from_survey, server_name_or_id};
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) const CONNECT_TIMEOUT: Duration = QUERY_TIMEOUT.saturating_mul(3);
 
 /// One run of an action on a cluster.

@@ -1,7 +1,6 @@
 //! The action `etcd_snapshot`: takes a snapshot on request, or when another change triggers it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 
@@ -9,16 +8,14 @@ use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
 use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
 use crate::blocks::snapshot::schema::{self, SnapshotModel};
-use crate::blocks::snapshot::take::{SnapshotJob, SnapshotProgress as Step};
+use crate::blocks::snapshot::take::SnapshotJob;
 use crate::config::schema::snapshot::SNAPSHOT;
+use crate::config::schema::timeouts;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Action, Context, ProgressReporter};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
-
-/// How many bytes of a snapshot are received between two progress messages.
-const BYTES_PER_PROGRESS_MESSAGE: u64 = 256 * 1024 * 1024;
 
 pub struct SnapshotAction {
     connections: Arc<Connections>,
@@ -41,7 +38,6 @@ impl SnapshotAction {
         let destination = model
             .destination()
             .ok_or_else(|| unreadable_error("neither path nor directory is set".to_owned()))?;
-        let messages_sent = AtomicU64::new(0);
         let job = SnapshotJob {
             connections: &self.connections,
             cluster: &invocation.cluster,
@@ -50,19 +46,14 @@ impl SnapshotAction {
             destination: &destination,
             age_recipients: model.age_recipients.clone(),
             stop_token: &context.stop,
-            on_progress: &|step| report_step(progress, &messages_sent, step),
+            time_limit: timeouts::time_limit(config, COMMON.timeout(), invocation::DEFAULT_TIMEOUT),
+            time_limit_setting: "the action's `timeout`",
+            report: &|message| progress.report(message),
         };
-        let snapshot = tokio::time::timeout(invocation.remaining_time(), job.run())
+        let snapshot = job
+            .run()
             .await
-            .map_err(|_| {
-                invocation.error_at_cluster_attribute(
-                    "was not backed up in time",
-                    "The snapshot did not finish in time. Raise the action's `timeout`.",
-                )
-            })?;
-
-        let snapshot =
-            snapshot.map_err(|error| snapshot_failed_error(&error, &invocation.cluster.name, &destination))?;
+            .map_err(|error| snapshot_failed_error(&error, &invocation.cluster.name, &destination))?;
         progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
             snapshot.file,
@@ -85,19 +76,6 @@ impl SnapshotAction {
             progress.report(format!("deleted the old snapshot {file}"));
         }
         Ok(stored_snapshot_warnings(&snapshot, &prune_result))
-    }
-}
-
-/// Reports the chosen member, and the received bytes once for each [`BYTES_PER_PROGRESS_MESSAGE`].
-fn report_step(progress: &ProgressReporter, messages_sent: &AtomicU64, step: Step<'_>) {
-    match step {
-        Step::SourceMemberChosen(member) => progress.report(format!("taking the snapshot from the member on {member}")),
-        Step::BytesWrittenOfTotal(written, total) => {
-            let messages_due = written / BYTES_PER_PROGRESS_MESSAGE;
-            if messages_sent.swap(messages_due, Ordering::Relaxed) < messages_due {
-                progress.report(format!("{} of {}", format_bytes(written), format_bytes(total)));
-            }
-        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The errors and warnings of taking a snapshot.
 
-use super::take::{TakeSnapshotError, TakenSnapshot};
+use super::errors::TakeSnapshotError;
+use super::take::TakenSnapshot;
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::SharedWarning;
@@ -33,6 +34,8 @@ pub fn snapshot_failed_error(
         TakeSnapshotError::NoSuitableMember(refusal) => Some(refusal.into()),
         TakeSnapshotError::NoMemberReachable(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
         TakeSnapshotError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
+        TakeSnapshotError::WouldFillDatabase { .. } => Some(RefusalCode::SnapshotFillsDatabase.into()),
+        TakeSnapshotError::TimedOut { .. } => Some(RefusalCode::SnapshotTimeout.into()),
         _ => None,
     };
     Diagnostic::error(
@@ -55,7 +58,7 @@ fn capitalize(text: &str) -> String {
     })
 }
 
-/// The warnings after a snapshot was stored: that it may be stale, and that old snapshots were not deleted.
+/// The warnings after a snapshot was stored: that it may be stale or was streamed, and that old ones were not deleted.
 /// `prune_result` is the outcome of the retention.
 pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io::Result<PruneResult>) -> Diagnostics {
     let stale_warning = snapshot
@@ -63,6 +66,13 @@ pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io
         .then_some(SharedWarning::SnapshotFromMemberWithoutLeader {
             member: &snapshot.source_server,
             revision: snapshot.snapshot_info.revision,
+        });
+    let stream_warning = snapshot
+        .why_not_saved
+        .as_deref()
+        .map(|why_not_saved| SharedWarning::SnapshotStreamed {
+            member: &snapshot.source_server,
+            why_not_saved,
         });
     let new_snapshot_file = &snapshot.file;
     let retention_warning = match prune_result {
@@ -79,6 +89,7 @@ pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io
     };
     stale_warning
         .into_iter()
+        .chain(stream_warning)
         .chain(retention_warning)
         .map(Diagnostic::from)
         .collect()

@@ -2,6 +2,9 @@
 
 pub mod diagnostics;
 pub mod encryption_warning;
+pub mod errors;
 pub mod planned_restore;
+pub mod progress;
+mod receive;
 pub mod schema;
 pub mod take;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::durations::TIMEOUT_RANGE;
 use crate::config::declare::attributes;
 use crate::config::field::Field;
+use crate::core::reconcile::call_limits::TimeLimit;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
@@ -53,6 +54,14 @@ pub fn check_timeout(value: &Value) -> Option<Diagnostic> {
 /// The timeout of an operation, or `default` if it is not set or not valid.
 pub fn valid_timeout_or_default(block: &Value, operation: Field<String>, default: Duration) -> Duration {
     parse_timeout_or_default(block, operation, default).unwrap_or(default)
+}
+
+/// Like [`valid_timeout_or_default`], for an operation whose default begins again with each progress.
+pub fn time_limit(block: &Value, operation: Field<String>, default: Duration) -> TimeLimit {
+    match block.known(operation) {
+        Some(_) => TimeLimit::Configured(valid_timeout_or_default(block, operation, default)),
+        None => TimeLimit::Default(default),
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,25 @@ const CLOSE_STALE_CONNECTIONS_INTERVAL: Duration = Duration::from_secs(10);
 #[error("stopped on request")]
 pub struct Interrupted;
 
+/// How long a call may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeLimit {
+    /// The user's limit, which counts from the beginning of the call.
+    Configured(Duration),
+    /// A default, which counts from the last progress, since no default fits every database and line.
+    Default(Duration),
+}
+
+impl TimeLimit {
+    #[must_use]
+    pub fn deadline(self, began_at: Instant, last_progress_at: Instant) -> Instant {
+        match self {
+            Self::Configured(limit) => began_at + limit,
+            Self::Default(limit) => last_progress_at + limit,
+        }
+    }
+}
+
 /// The deadline of one Terraform call, and the token that signals its cancellation.
 #[derive(Clone, Debug)]
 pub struct DeadlineAndCancellation {

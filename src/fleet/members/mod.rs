@@ -19,6 +19,7 @@ pub mod ownership_claim;
 pub mod pre_adoption_service;
 pub mod preconnect;
 pub mod removal_outcome;
+pub mod saved_snapshot;
 pub mod stale_connections;
 pub mod survey;
 pub mod voter_majority;

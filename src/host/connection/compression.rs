@@ -7,7 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 /// The approximate throughput of gzip's default level. On a faster network, that level would slow the upload down.
-const GZIP_BYTES_PER_SECOND: u64 = 20_000_000;
+pub(super) const GZIP_BYTES_PER_SECOND: u64 = 20_000_000;
 /// About how many bytes the buffers on the way to the server accept at once, however slow the network is.
 const ASSUMED_NETWORK_BUFFER_BYTES: u64 = 8 << 20;
 

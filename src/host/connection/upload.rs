@@ -110,7 +110,9 @@ impl Host {
         encoding: Encoding,
     ) -> Result<UploadOutcome, UploadError> {
         let started = Instant::now();
-        let (ssh, shell) = self.start_upload_shell(upload).await?;
+        let (ssh, shell) = self
+            .start_transfer_shell(|error| upload.interruption(self, error))
+            .await?;
         let transfer = Transfer {
             host: self,
             upload,
@@ -140,11 +142,13 @@ impl Host {
         }
     }
 
-    /// Starts a root shell for the upload alone. It gets its own connection if the server refuses another session.
-    async fn start_upload_shell(&self, upload: &Upload) -> Result<(Arc<SshConnection>, RunningRootShell), UploadError> {
+    /// Starts a root shell for one transfer. It gets its own connection if the server refuses another session.
+    pub(super) async fn start_transfer_shell<E: From<RunError>>(
+        &self,
+        to_error: impl Fn(std::io::Error) -> E,
+    ) -> Result<(Arc<SshConnection>, RunningRootShell), E> {
         let (mut ssh, sudo) = self.connection_and_sudo_settings().await.map_err(RunError::from)?;
-        let start =
-            |ssh: &SshConnection| RunningRootShell::start(ssh, &sudo).map_err(|error| upload.interruption(self, error));
+        let start = |ssh: &SshConnection| RunningRootShell::start(ssh, &sudo).map_err(&to_error);
         let mut shell = start(&ssh)?;
         if shell.start_was_refused().await {
             ssh = self.open_extra_connection().await.map_err(RunError::from)?;

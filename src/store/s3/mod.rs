@@ -190,7 +190,7 @@ impl ObjectHandle {
     ///
     /// # Errors
     /// If the store refuses it or loses it.
-    pub async fn put(&self, mut file: File, write_id: &str) -> Result<(), S3Error> {
+    pub async fn put(&self, mut file: File, write_id: &str, on_progress: super::OnProgress<'_>) -> Result<(), S3Error> {
         let key = &self.location.key;
         let size = file.metadata().await?.len();
         let attributes = Attributes::from_iter([(WRITE_ID_METADATA_KEY, write_id.to_owned())]);
@@ -199,7 +199,7 @@ impl ObjectHandle {
             self.client.put_opts(key, contents.into(), attributes.into()).await?;
         } else {
             let mut upload = self.client.put_multipart_opts(key, attributes.into()).await?;
-            if let Err(error) = put_parts(&mut *upload, &mut file).await {
+            if let Err(error) = put_parts(&mut *upload, &mut file, |sent| on_progress(sent, size)).await {
                 upload.abort().await.ok();
                 return Err(error);
             }
@@ -275,12 +275,19 @@ async fn read_next_part(file: &mut File) -> std::io::Result<Vec<u8>> {
     Ok(part)
 }
 
-async fn put_parts(upload: &mut dyn MultipartUpload, file: &mut File) -> Result<(), S3Error> {
+async fn put_parts(
+    upload: &mut dyn MultipartUpload,
+    file: &mut File,
+    on_progress: impl Fn(u64),
+) -> Result<(), S3Error> {
+    let mut sent_bytes = 0;
     loop {
+        on_progress(sent_bytes);
         let part = read_next_part(file).await?;
         if part.is_empty() {
             return Ok(upload.complete().await.map(drop)?);
         }
+        sent_bytes += part.len() as u64;
         upload.put_part(part.into()).await?;
     }
 }

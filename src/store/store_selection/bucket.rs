@@ -11,7 +11,7 @@ use crate::host::platform::free_space;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
 use crate::store::s3::{Location, ObjectHandle, Settings};
-use crate::store::{SnapshotMetadata, Store};
+use crate::store::{OnProgress, SnapshotMetadata, Store};
 
 pub(super) struct BucketStore {
     /// The S3 settings. `None` while the provider's configuration is not known.
@@ -54,11 +54,16 @@ impl Store for BucketStore {
         DraftFile::create_in_system_temp_dir()
     }
 
-    async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
+    async fn store_atomically(
+        &self,
+        draft: DraftFile,
+        file: &str,
+        on_progress: OnProgress<'_>,
+    ) -> io::Result<Option<TerraformObjectId>> {
         let write_id = clock::now().unix_timestamp_nanos().to_string();
         let contents = tokio::fs::File::open(draft.path()).await?;
         self.open_object(file)?
-            .put(contents, &write_id)
+            .put(contents, &write_id, on_progress)
             .await
             .map_err(Error::other)?;
         Ok(TerraformObjectId::parse(&write_id))
@@ -106,7 +111,7 @@ impl Store for BucketStore {
         marker
             .writer()?
             .write_all(b"This snapshot belongs to a resource of Terraform.\n")?;
-        self.store_atomically(marker, &prune_protection_marker_path(file))
+        self.store_atomically(marker, &prune_protection_marker_path(file), &|_, _| {})
             .await
             .map(drop)
     }

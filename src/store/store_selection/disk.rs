@@ -10,7 +10,7 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::host::platform::set_read_only;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
-use crate::store::{SnapshotMetadata, Store};
+use crate::store::{OnProgress, SnapshotMetadata, Store};
 
 pub(super) struct LocalDiskStore;
 
@@ -43,7 +43,12 @@ impl Store for LocalDiskStore {
         DraftFile::create_in_destination(destination, cluster)
     }
 
-    async fn store_atomically(&self, draft: DraftFile, file: &str) -> io::Result<Option<TerraformObjectId>> {
+    async fn store_atomically(
+        &self,
+        draft: DraftFile,
+        file: &str,
+        _on_progress: OnProgress<'_>,
+    ) -> io::Result<Option<TerraformObjectId>> {
         draft.persist(Path::new(file))?;
         Ok(self.metadata(file).await?.and_then(|metadata| metadata.write_id))
     }

@@ -15,6 +15,7 @@ mod scheduled_snapshots;
 pub(crate) mod snapshots;
 mod split;
 mod successor_clusters;
+mod thin_line;
 mod voters;
 mod weak_settings;
 mod without_terraform;

@@ -253,14 +253,14 @@ resource "terraform_data" "version" {{
 }
 
 /// The most memory that a process has had, in KiB.
-fn peak_memory_kib(process: u32) -> Option<u64> {
+pub(super) fn peak_memory_kib(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 /// Measures how long `etcdctl snapshot save` takes through `ssh -L`, for comparison with the provider.
-fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path) -> Result<Duration> {
+pub(super) fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path, ssh_options: &str) -> Result<Duration> {
     for (name, file) in [
         ("ca.crt", "client-ca.crt"),
         ("client.crt", "server.crt"),
@@ -272,7 +272,7 @@ fn time_etcdctl_snapshot_over_ssh(lab: &Lab, dir: &Path) -> Result<Duration> {
         )?;
     }
     let script = format!(
-        "ssh -i {key} -o UserKnownHostsFile={known} -o StrictHostKeyChecking=yes -o ExitOnForwardFailure=yes -N -L 23790:127.0.0.1:2379 admin@{address} &
+        "ssh {ssh_options} -i {key} -o UserKnownHostsFile={known} -o StrictHostKeyChecking=yes -o ExitOnForwardFailure=yes -N -L 23790:127.0.0.1:2379 admin@{address} &
         tunnel=$!
         trap 'kill $tunnel' EXIT
         until ss -Hltn 'sport = :23790' | grep -q .; do sleep 0.05; done
@@ -329,7 +329,7 @@ fn measure_snapshot(mebibytes: u32, round_trip_ms: f64, max_memory_mib: u64) -> 
     let path = terraform.work_dir().join("large.db");
     let mut table = Vec::new();
     for round in 0..3 {
-        let theirs = time_etcdctl_snapshot_over_ssh(&lab, &terraform.work_dir())?;
+        let theirs = time_etcdctl_snapshot_over_ssh(&lab, &terraform.work_dir(), "")?;
         let arguments = format!(
             "path = {}\ntriggers = {{ round = \"{round}\" }}",
             hcl_string(&path.display().to_string())

@@ -17,6 +17,7 @@ use crate::config::model::cluster;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::schema::timeouts;
+use crate::core::reconcile::call_limits::TimeLimit;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
@@ -107,7 +108,7 @@ impl SnapshotResource {
             .await
     }
 
-    async fn take_snapshot(&self, context: &Context, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
+    async fn take_snapshot(&self, context: &Context, request: ApplyRequest, time_limit: TimeLimit) -> ApplyResponse {
         let keep_prior_state = |diagnostics| ApplyResponse {
             state: request.prior.clone(),
             private: request.private.clone(),
@@ -137,10 +138,12 @@ impl SnapshotResource {
             destination: &destination,
             age_recipients: model.age_recipients.clone(),
             stop_token: &context.stop,
-            on_progress: &|_| {},
+            time_limit,
+            time_limit_setting: "`timeouts.create` and `timeouts.update`",
+            report: &|message| tracing::info!("{}: {message}", model.cluster.name),
         };
-        match tokio::time::timeout(timeout, job.run()).await {
-            Ok(Ok(snapshot)) => {
+        match job.run().await {
+            Ok(snapshot) => {
                 let state = state_with_snapshot(request.planned, &snapshot);
                 let release_result = self.set_pruning(&request.prior, Pruning::Allowed).await;
                 if let Err(error) = self.set_pruning(&state, Pruning::Forbidden).await {
@@ -156,14 +159,7 @@ impl SnapshotResource {
                     state,
                 }
             }
-            Ok(Err(error)) => keep_prior_state(snapshot_failed_error(&error, &model.cluster.name, &destination).into()),
-            Err(_) => {
-                let detail = format!(
-                    "The snapshot did not finish within {}. Nothing was deleted. Raise timeouts.create and timeouts.update.",
-                    humantime::format_duration(timeout)
-                );
-                keep_prior_state(Diagnostic::error("The snapshot took too long", detail).into())
-            }
+            Err(error) => keep_prior_state(snapshot_failed_error(&error, &model.cluster.name, &destination).into()),
         }
     }
 }
@@ -271,21 +267,14 @@ impl Resource for SnapshotResource {
     }
 
     async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout = timeouts::valid_timeout_or_default(
-            &request.planned,
-            SNAPSHOT.timeouts().create(),
-            DEFAULT_SNAPSHOT_TIMEOUT,
-        );
+        let timeout = timeouts::time_limit(&request.planned, SNAPSHOT.timeouts().create(), DEFAULT_SNAPSHOT_TIMEOUT);
         self.take_snapshot(context, request, timeout).await
     }
 
     async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse {
         if request.planned.get(SNAPSHOT.revision()).is_unknown() {
-            let timeout = timeouts::valid_timeout_or_default(
-                &request.planned,
-                SNAPSHOT.timeouts().update(),
-                DEFAULT_SNAPSHOT_TIMEOUT,
-            );
+            let timeout =
+                timeouts::time_limit(&request.planned, SNAPSHOT.timeouts().update(), DEFAULT_SNAPSHOT_TIMEOUT);
             return self.take_snapshot(context, request, timeout).await;
         }
 

@@ -12,6 +12,8 @@ pub struct SnapshotSourceCandidate {
     pub has_leader: bool,
     pub is_leader: bool,
     pub is_voter: bool,
+    /// Whether the member's server is `outbound_only`, and so probably has a thin uplink.
+    pub is_outbound_only: bool,
     /// Whether an alarm, or a comparison with the others, shows that the member's data is corrupt.
     pub is_corrupt: bool,
     /// The index of the newest log entry that the member has applied.
@@ -91,7 +93,13 @@ pub fn choose_snapshot_source_member<'c>(
         .filter(|candidate| candidate.has_leader && !candidate.is_corrupt);
     let best = eligible.min_by_key(|candidate| {
         let lags = newest_index.saturating_sub(candidate.applied_index) > MAX_SNAPSHOT_SOURCE_LAG_ENTRIES;
-        (lags, !candidate.is_voter, candidate.is_leader, &candidate.name)
+        (
+            lags,
+            !candidate.is_voter,
+            candidate.is_outbound_only,
+            candidate.is_leader,
+            &candidate.name,
+        )
     });
     best.ok_or_else(|| SnapshotRefusal::NoQuorum(names()))
 }
@@ -131,9 +139,26 @@ mod tests {
             has_leader: true,
             is_leader,
             is_voter: true,
+            is_outbound_only: false,
             is_corrupt: false,
             applied_index,
         }
+    }
+
+    #[test]
+    fn an_outbound_only_server_is_the_last_choice_among_current_voters() {
+        let home = SnapshotSourceCandidate {
+            is_outbound_only: true,
+            ..candidate("a", false, 9000)
+        };
+        let chosen = |other| {
+            choose_snapshot_source_member(&[home.clone(), other], None)
+                .unwrap()
+                .name
+                .clone()
+        };
+        assert_eq!(chosen(candidate("b", true, 9000)), "b");
+        assert_eq!(chosen(candidate("b", false, 1)), "a");
     }
 
     #[test]
@@ -177,7 +202,7 @@ mod tests {
             observation in prop::collection::vec((any::<bool>(), any::<bool>(), any::<bool>(), any::<bool>(), 0u64..20_000), 0..8)
         ) {
             let all: Vec<SnapshotSourceCandidate> = observation.into_iter().enumerate().map(|(at, (has_leader, leads, is_voter, is_corrupt, applied_index))| SnapshotSourceCandidate {
-                name: format!("s{at}"), has_leader, is_leader: leads && has_leader, is_voter, is_corrupt, applied_index,
+                name: format!("s{at}"), has_leader, is_leader: leads && has_leader, is_voter, is_outbound_only: false, is_corrupt, applied_index,
             }).collect();
             let fit = all.iter().any(|one| one.has_leader && !one.is_corrupt);
             match choose_snapshot_source_member(&all, None) {

@@ -1,0 +1,50 @@
+# Saves a snapshot of this server's member on the data's file system, and sends it. Given: cluster, size_mib, reserve_mib.
+#
+# The copy is plaintext, so it loses its name before the first byte is written. The kernel frees it when this script ends, and after a power cut.
+fail() {
+  echo "$1" >&2
+  exit 3
+}
+wrapper=/etc/etcd/$cluster/etcdctl
+etcdctl=$(sed -n 's/^exec \([^ ]*\).*/\1/p' "$wrapper")
+if [ ! -x "$etcdctl" ]; then
+  fail "there is no etcdctl beside etcd"
+fi
+loose=$(others_write "$wrapper")$(others_write "$etcdctl")
+if [ -n "$loose" ]; then
+  fail "another user than root can change etcdctl ($loose)"
+fi
+
+# Two copies of the database, for snapshots or a restore, must not count on the same free space.
+alone_on "restoring-$cluster" 300
+locate_data "$cluster"
+cd -P -- "$data/member"
+free_mib=$(($(stat -f -c '%a * %S' .) / 1048576))
+if [ "$free_mib" -lt $((size_mib + reserve_mib)) ]; then
+  fail "$free_mib MiB are free in $data, the copy takes $size_mib MiB, and $reserve_mib MiB have to stay free"
+fi
+folder=$(mktemp -d download.XXXXXX)
+cd -P -- "./$folder"
+# The member's user can put another directory in its place.
+if [ "$(stat -c %u .)" != 0 ] || [ "$(stat -c %A . | tr -d S-)" != drwx ] || [ -n "$(ls -A)" ]; then
+  fail "the directory for the copy was replaced"
+fi
+exec 7<>copy
+rm copy
+rmdir "../$folder"
+cd /
+
+# etcdctl writes to NAME.part, and then renames that. A link leads it to the file without a name.
+names=$(mktemp -d /run/terraform-provider-etcd.snapshot.XXXXXX)
+ln -s /proc/self/fd/7 "$names/copy.part"
+# The member may send more than it has announced. The limit is in blocks of 512 bytes.
+ulimit -f $(((size_mib + reserve_mib / 2) * 2048))
+status=0
+unless_stalled "$wrapper" snapshot save "$names/copy" >/dev/null || status=$?
+rm -f "$names/copy" "$names/copy.part"
+rmdir "$names"
+exec 9>&-
+if [ "$status" != 0 ] || [ ! -s /proc/self/fd/7 ]; then
+  exit 3
+fi
+send_file
