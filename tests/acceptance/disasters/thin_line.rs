@@ -55,13 +55,9 @@ fn write_action(terraform: &Terraform<'_>, arguments: &str) -> Result<()> {
 /// One member whose database has no free pages, and 10 MB left below its quota.
 fn grown_cluster(lab: &Lab, megabytes: u32) -> Result<Terraform<'_>> {
     let terraform = Terraform::new(lab, "1.15")?;
-    let quota = format!("{{ quota-backend-bytes = {} }}", (megabytes + 10) * 1_000_000);
+    let configuration = Configuration::new(lab, &["a1"], ETCD_VERSION)?;
     write_action(&terraform, "")?;
-    terraform.write_config_and_init(
-        &Configuration::new(lab, &["a1"], ETCD_VERSION)?
-            .with_member("config", quota)
-            .render(),
-    )?;
+    terraform.write_config_and_init(&configuration.render())?;
     terraform.apply()?;
     lab.write_file("a1", "/root/value", compressible_value().as_bytes())?;
     // The small keys come last, so that later writes copy no page with a large value.
@@ -70,6 +66,9 @@ fn grown_cluster(lab: &Lab, megabytes: u32) -> Result<Terraform<'_>> {
         for n in $(seq 8); do etcdctl-main put /small/$n $(printf %02000d 0); done; etcdctl-main defrag --command-timeout=1m"
     );
     run_on(lab, "a1", &fill)?;
+    let quota = format!("{{ quota-backend-bytes = {} }}", database_size(lab)? + 10_000_000);
+    terraform.write_file("main.tf", &configuration.with_member("config", quota).render())?;
+    terraform.apply()?;
     Ok(terraform)
 }
 
