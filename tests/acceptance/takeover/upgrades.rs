@@ -238,12 +238,32 @@ fn check_upgrade_from_fixture(name: &str) -> Result<()> {
         for command in RECREATE_CONTENTS_COMMANDS {
             run_etcdctl(&lab, "a1", command)?;
         }
+        recreate_key_record(&lab, &release)?;
         let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
         for block in ["# etcd_key.motd ", "# etcd_role.app ", "# etcd_user.app "] {
             ensure!(!plan.contains(block), "{plan}");
         }
     }
     check_new_provider_takes_over(&lab, &terraform, &text)
+}
+
+/// Writes the ownership record that the release wrote together with its key. The key's private state has the ID.
+fn recreate_key_record(lab: &Lab, release: &Path) -> Result<()> {
+    let state: serde_json::Value = serde_json::from_slice(&std::fs::read(release.join("terraform.tfstate"))?)?;
+    let mut resources = state["resources"].as_array().into_iter().flatten();
+    let key = resources
+        .find(|resource| resource["type"] == "etcd_key")
+        .context("no key")?;
+    let encoded = key["instances"][0]["private"].as_str().context("no private state")?;
+    let text = String::from_utf8(data_encoding::BASE64.decode(encoded.as_bytes())?)?;
+    let private: serde_json::Value = serde_json::from_str(text.lines().last().unwrap_or_default())?;
+    let id = private["object"].as_str().context("no object ID")?;
+    run_etcdctl(
+        lab,
+        "a1",
+        &format!("put terraform-provider-etcd/main/objects/key//app/motd {id}"),
+    )
+    .map(drop)
 }
 
 /// Restores the parts of a server that are not file contents: the member's user, ownership, and enabled services.
