@@ -33,6 +33,7 @@ mod secret;
 pub mod server_text_sanitizing;
 pub mod shell_quoting;
 mod ssh;
+pub mod transfer_log;
 
 pub use clock_offset::ClockOffset;
 pub use connection::download::{Download, SEND_FUNCTIONS};

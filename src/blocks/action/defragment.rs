@@ -33,7 +33,8 @@ impl DefragmentAction {
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let invocation = ActionInvocation::from_config(&self.connections, config)?;
+        let invocation = ActionInvocation::from_config(&self.connections, config)?
+            .with_renewed_default(config, invocation::DEFAULT_TIMEOUT);
         let backend = invocation.connect_maintenance_backend(progress).await?;
         let freed_by_member = defragment(
             &backend,

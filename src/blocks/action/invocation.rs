@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::refusals::RefusalCode;
 use crate::config::schema::timeouts;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -34,7 +35,7 @@ pub(super) struct ActionInvocation<'a> {
     pub connections: &'a Connections,
     pub cluster: ClusterModel,
     pub topology: Topology,
-    pub deadline: Instant,
+    pub deadline: Deadline,
 }
 
 impl<'a> ActionInvocation<'a> {
@@ -59,13 +60,24 @@ impl<'a> ActionInvocation<'a> {
             return Err(diagnostics);
         };
 
-        let deadline = Instant::now() + timeouts::parse_timeout_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?;
+        let deadline =
+            (Instant::now() + timeouts::parse_timeout_or_default(config, COMMON.timeout(), DEFAULT_TIMEOUT)?).into();
         Ok(Self {
             connections,
             cluster,
             topology,
             deadline,
         })
+    }
+
+    /// Makes a default `timeout` count from the last progress, for an action that goes through the members.
+    pub(super) fn with_renewed_default(mut self, config: &Value, default: Duration) -> Self {
+        let session = self.connections.cluster_session(self.cluster.token());
+        self.deadline = Deadline::start(
+            timeouts::time_limit(config, COMMON.timeout(), default),
+            &session.progress,
+        );
+        self
     }
 
     /// Returns a client for the cluster's members, with a certificate that is borrowed from one of its servers.
@@ -110,7 +122,7 @@ impl<'a> ActionInvocation<'a> {
             cluster_session: self.connections.cluster_session(self.cluster.token()),
             deadline_and_cancellation: self
                 .connections
-                .deadline_and_cancellation(self.deadline)
+                .deadline_and_cancellation(self.deadline.clone())
                 .map_err(|_| self.interrupted_error())?,
             progress,
         })
@@ -173,7 +185,7 @@ impl<'a> ActionInvocation<'a> {
     }
 
     pub(super) fn remaining_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline.time_remaining()
     }
 
     /// An error at the attribute `cluster`, with the summary "Cluster `<name>` `<predicate>`".

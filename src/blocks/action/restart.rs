@@ -16,6 +16,7 @@ use crate::config::declare::attributes;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member::start::ObservedStart;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::peers::connectivity;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
@@ -28,7 +29,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::{data_comparison, observe_service, stale_connections};
+use crate::fleet::members::{data_comparison, observe_service, stale_connections, start_progress};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -61,12 +62,14 @@ impl RestartAction {
     }
 
     async fn perform(&self, config: &Value, progress: &ProgressReporter) -> Result<(), Diagnostics> {
-        let mut invocation = ActionInvocation::from_config(&self.connections, config)?;
         let is_set = |option| config.known(option) == Some(true);
-        if is_set(RESTART.reboot()) && config.get(COMMON.timeout()).is_null() {
-            invocation.deadline = tokio::time::Instant::now() + DEFAULT_TIMEOUT_WITH_REBOOTS;
-        }
-
+        let default_timeout = if is_set(RESTART.reboot()) {
+            DEFAULT_TIMEOUT_WITH_REBOOTS
+        } else {
+            invocation::DEFAULT_TIMEOUT
+        };
+        let invocation =
+            ActionInvocation::from_config(&self.connections, config)?.with_renewed_default(config, default_timeout);
         let rebooter = is_set(RESTART.reboot()).then(|| MachineRebooter {
             invocation: &invocation,
             allows_machines_with_other_clusters: is_set(RESTART.allow_shared_machines()),
@@ -157,6 +160,11 @@ impl EtcdAdmin for RestartBackend<'_> {
 
 #[async_trait]
 impl ClusterServerScripts for RestartBackend<'_> {
+    async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
+        let start = start_progress::observe(&self.maintenance_backend.etcd_client, server).await;
+        start.inspect(|start| self.maintenance_backend.progress.report(format!("{server} is {start}")))
+    }
+
     async fn close_stale_connections(&self, _: Option<&Survey>) {
         let invocation = self.maintenance_backend.invocation;
         stale_connections::close_in_cluster(

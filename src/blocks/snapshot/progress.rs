@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::core::reconcile::call_limits::TimeLimit;
+use crate::core::reconcile::deadline::TimeLimit;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 

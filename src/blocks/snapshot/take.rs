@@ -15,7 +15,7 @@ use crate::core::membership::maintenance::snapshot::{
     SnapshotRefusal, SnapshotSourceCandidate, choose_snapshot_source_member,
 };
 use crate::core::membership::terraform::object_id::TerraformObjectId;
-use crate::core::reconcile::call_limits::TimeLimit;
+use crate::core::reconcile::deadline::TimeLimit;
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
 use crate::etcd::snapshot::encryption::encrypt;

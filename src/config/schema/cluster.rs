@@ -110,7 +110,7 @@ attributes! {
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long to wait for servers. Default: `1m`."),
-            (TIMEOUTS.update(), "How long to wait for servers. Default: `1m`."),
+            (TIMEOUTS.update(), "How long to wait for servers, and for the first member of a recovery. Default: `1m`, and up to `30m` while that member starts."),
             (TIMEOUTS.delete(), "How long to wait for servers. Default: `20s`."),
         ]))],
     }

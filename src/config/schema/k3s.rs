@@ -161,8 +161,8 @@ attributes! {
         /// only. Null without an `agent_token`.
         agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
-            (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m`."),
-            (TIMEOUTS.update(), "How long a restart may take, including the wait for its turn in the rolling restart. Default: `10m`."),
+            (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m` without progress."),
+            (TIMEOUTS.update(), "How long a restart may take, including the wait for its turn in the rolling restart. Default: `10m` without progress."),
             (TIMEOUTS.delete(), "How long the server may take to leave the cluster. Default: `2m`."),
         ]))],
     }

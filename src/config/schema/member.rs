@@ -109,8 +109,8 @@ attributes! {
         /// is unknown in a plan, the member may restart. Null until the first change.
         last_change: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
-            (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m`."),
-            (TIMEOUTS.update(), "How long a change may take. Default: `5m`."),
+            (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m` without progress."),
+            (TIMEOUTS.update(), "How long a change may take. Default: `5m` without progress."),
             (TIMEOUTS.delete(), "How long the member may take to leave the cluster. Default: `2m`."),
         ]))],
     }

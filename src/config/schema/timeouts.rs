@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::durations::TIMEOUT_RANGE;
 use crate::config::declare::attributes;
 use crate::config::field::Field;
-use crate::core::reconcile::call_limits::TimeLimit;
+use crate::core::reconcile::deadline::TimeLimit;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;

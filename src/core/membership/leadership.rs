@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::peers::cuts::Cuts;
 use super::quorum;
 
 /// How many log entries a candidate for leader may lag behind the most advanced one. Writes stop while a new leader
@@ -10,6 +11,9 @@ use super::quorum;
 const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
 /// The smallest gain in latency that justifies moving the leader. A move fails the writes in flight.
 const MIN_LATENCY_GAIN_TO_MOVE_LEADER_MS: u32 = 20;
+
+/// A database up to this size is sent too quickly to justify moving the leader.
+const SMALL_DATABASE_BYTES: u64 = 10_000_000;
 
 /// The criteria for choosing a leader: preferred servers, and round trips to a majority. The default prefers no server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +51,24 @@ impl LeaderPreference {
             )
         });
         best.map(|candidate| candidate.id)
+    }
+
+    /// Chooses a voter that takes over before a join. A distant leader sends the database through its own uplink, and
+    /// every write queues behind it.
+    pub fn choose_leader_for_join(
+        &self,
+        leader: &str,
+        db_size: u64,
+        cuts: &Cuts,
+        mut followers: Vec<LeaderCandidate<'_>>,
+    ) -> Option<u64> {
+        followers.retain(|follower| {
+            self.round_trips_if_other_leads_faster(leader, follower.server)
+                .is_some()
+                && cuts.reaches_all(follower.server)
+        });
+        self.choose_successor(followers)
+            .filter(|_| db_size > SMALL_DATABASE_BYTES)
     }
 
     /// The round trips of `leader` and `other` to a majority in ms, if `other` would be a much faster leader and the

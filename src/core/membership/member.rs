@@ -12,6 +12,7 @@ mod peer_url_change;
 mod refusal;
 pub mod restart_reason;
 mod run_memory;
+pub mod start;
 mod step;
 
 pub use adoption::AdoptionStage;

@@ -64,6 +64,8 @@ pub enum Remedy {
     RotateCas,
     /// The user raises the quota of all members to at least this many bytes.
     RaiseQuota { bytes: u64 },
+    /// The user frees this many bytes on the disk of a member that is to join.
+    FreeDiskSpace { bytes: u64 },
 }
 
 impl Remedy {
@@ -265,6 +267,12 @@ impl fmt::Display for Remedy {
             Self::RotateCas => f.write_str(
                 "If the keys are lost, have the cluster create new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, and \
                  apply three times. If the CAs were your own, also remove their certificates from `tls`. See \"Rotate the CAs\" in the guide \"TLS\".",
+            ),
+            Self::FreeDiskSpace { bytes } => write!(
+                f,
+                "Free at least {} MB on that disk or enlarge it, and run the command again. The data of earlier members may still be there, in \
+                 directories with `removed` in their names.",
+                bytes.div_ceil(1_000_000)
             ),
             Self::RaiseQuota { bytes } => write!(f, "Set `quota-backend-bytes` in the `config` of all members to at least {bytes}, and apply."),
         }

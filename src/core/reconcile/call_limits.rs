@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::deadline::Deadline;
+
 /// How long to wait for unhealthy members to recover, if a step needs them.
 pub(crate) const PEER_HEALTH_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -16,30 +18,11 @@ const CLOSE_STALE_CONNECTIONS_INTERVAL: Duration = Duration::from_secs(10);
 #[error("stopped on request")]
 pub struct Interrupted;
 
-/// How long a call may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeLimit {
-    /// The user's limit, which counts from the beginning of the call.
-    Configured(Duration),
-    /// A default, which counts from the last progress, since no default fits every database and line.
-    Default(Duration),
-}
-
-impl TimeLimit {
-    #[must_use]
-    pub fn deadline(self, began_at: Instant, last_progress_at: Instant) -> Instant {
-        match self {
-            Self::Configured(limit) => began_at + limit,
-            Self::Default(limit) => last_progress_at + limit,
-        }
-    }
-}
-
 /// The deadline of one Terraform call, and the token that signals its cancellation.
 #[derive(Clone, Debug)]
 pub struct DeadlineAndCancellation {
     /// The time by which the Terraform call must be complete.
-    pub deadline: Instant,
+    pub deadline: Deadline,
     /// Cancelled if Terraform asks to stop.
     pub stop_token: CancellationToken,
 }
@@ -63,7 +46,7 @@ impl DeadlineAndCancellation {
     }
 
     pub fn time_remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline.time_remaining()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, timeout_at};
 
 use super::cluster_session::ClusterSession;
+use super::deadline::Deadline;
 
 /// The cluster's lock, which keeps other provider processes from changing the cluster.
 #[async_trait]
@@ -35,11 +35,13 @@ impl<L: ClusterLock> ClusterChangeTurn<L> {
     /// [`TimedOutWaitingForTurn`], if the deadline passes first.
     pub(crate) async fn wait_and_take(
         session: &ClusterSession,
-        deadline: Instant,
+        deadline: &Deadline,
     ) -> Result<Self, TimedOutWaitingForTurn> {
-        let guard = timeout_at(deadline, session.wait_for_turn_to_change_cluster())
-            .await
-            .map_err(|_| TimedOutWaitingForTurn)?;
+        let guard = tokio::select! {
+            biased;
+            guard = session.wait_for_turn_to_change_cluster() => guard,
+            () = deadline.wait() => return Err(TimedOutWaitingForTurn),
+        };
         Ok(Self {
             _process_mutex_guard: guard,
             cluster_lock: None,

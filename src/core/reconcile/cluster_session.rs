@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::OwnedMutexGuard;
 
+use super::deadline::ProgressClock;
+
 pub use member_changes::{MemberChangesOfRun, RemovalInProgressGuard};
 pub use member_failures::MemberFailures;
 pub use member_plans::MemberPlansOfRun;
@@ -24,7 +26,7 @@ pub use pending_joins::{PendingJoinGuard, PendingJoins};
 pub use pending_restarts::BinaryFetchGuard;
 pub use pending_restarts::{PendingRestartGuard, PendingRestarts};
 pub use round_trips_and_leader_preference::RoundTripsAndLeaderPreference;
-pub use shared_plan_info::{PlannedRestore, SharedPlanInfo};
+pub use shared_plan_info::{MemberInState, PlannedRestore, SharedPlanInfo};
 
 /// The state that all Terraform calls for one cluster share within this process.
 #[derive(Default)]
@@ -39,6 +41,7 @@ pub struct ClusterSession {
     pub cluster_observations: ClusterObservationsOfRun,
     pub round_trip_measurements: RoundTripsAndLeaderPreference,
     pub once_per_run: OncePerRunTracker,
+    pub progress: ProgressClock,
 }
 
 impl ClusterSession {

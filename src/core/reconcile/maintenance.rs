@@ -84,7 +84,7 @@ pub async fn lock_cluster_and_survey_members<B: EtcdAdmin>(
     limits: &DeadlineAndCancellation,
 ) -> Result<(ClusterChangeTurn<B::Lock>, B::MemberSurvey), MaintenanceError<B::Error>> {
     let lock_and_survey = async {
-        let mut turn = ClusterChangeTurn::wait_and_take(session, limits.deadline)
+        let mut turn = ClusterChangeTurn::wait_and_take(session, &limits.deadline)
             .await
             .map_err(MaintenanceError::TimedOutWaitingForTurn)?;
         let survey = survey_members_under_cluster_lock(backend, &mut turn, own_server, limits, ready(Ok(()))).await;
@@ -151,7 +151,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_expired_deadline_is_reported_as_a_timeout_not_an_interruption() {
         let limits = DeadlineAndCancellation {
-            deadline: Instant::now() + Duration::from_secs(60),
+            deadline: (Instant::now() + Duration::from_secs(60)).into(),
             stop_token: CancellationToken::new(),
         };
         let session = ClusterSession::default();

@@ -21,6 +21,7 @@ use super::backend_traits::survey_members_under_cluster_lock;
 use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
 use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
 use super::cluster_session::{ClusterSession, PendingJoinGuard, PendingRestartGuard};
+use super::start_watch::StartWatch;
 use crate::membership::data::damage::DataDamage;
 use crate::membership::member::{
     DataDirState, DesiredMember, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster, StartMode, Step,
@@ -157,6 +158,9 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
         run.pending_join_guard = Some(session.pending_joins.mark_member_as_joining(&desired.server));
     }
     let outcome = run.reconcile(logic).await;
+    if outcome.is_ok() {
+        limits.deadline.record_progress();
+    }
 
     if outcome.is_err()
         && run.has_restarted
@@ -225,6 +229,7 @@ struct MemberReconciler<'a, B: Backend> {
     pending_join_guard: Option<PendingJoinGuard>,
     /// When the loop last saw activity of another member's join or restart that it is waiting for.
     last_awaited_join_or_restart_at: Option<Instant>,
+    has_had_turn: bool,
     has_restarted: bool,
     /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
     started_without_data: bool,
@@ -270,6 +275,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             pending_restart_guard: None,
             pending_join_guard: None,
             last_awaited_join_or_restart_at: None,
+            has_had_turn: false,
             has_restarted: false,
             started_without_data: false,
             install_attempts: 0,
@@ -445,6 +451,10 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             StartMode::KeepRunning => "updating its files while it runs",
         });
         self.may_start_again_if_process_exits &= mode == StartMode::KeepRunning;
+        // A member that restarts last has given up its first turn.
+        if mode == StartMode::Restart {
+            self.limits.deadline.record_progress();
+        }
 
         let survey = self.member_survey.take();
         self.server_observation = self

@@ -241,7 +241,7 @@ impl<B: Backend> MemberRemover<'_, B> {
                     .sleep_unless_interrupted(WAIT_FOR_OTHER_MEMBER_DELETES)
                     .await?;
             }
-            let turn = ClusterChangeTurn::wait_and_take(self.session, self.limits.deadline).await;
+            let turn = ClusterChangeTurn::wait_and_take(self.session, &self.limits.deadline).await;
             turn.map_err(RemoveMemberError::TimedOutWaitingForTurn)
         };
         let mode = tokio::select! {
@@ -471,8 +471,8 @@ impl TransientRefusalDeadline {
         let deadline = *self.deadline.get_or_insert(now + QUORUM_WAIT_TIMEOUT);
         match refusal {
             // The members that are to join need turns of their own for that, and time.
-            LeavingRefusal::NewMembersNotJoinedYet { .. } => now + RETRY_INTERVAL < limits.deadline,
-            _ => now + RETRY_INTERVAL < deadline.min(limits.deadline),
+            LeavingRefusal::NewMembersNotJoinedYet { .. } => now + RETRY_INTERVAL < limits.deadline.at(),
+            _ => now + RETRY_INTERVAL < deadline.min(limits.deadline.at()),
         }
     }
 }

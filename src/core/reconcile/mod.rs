@@ -8,12 +8,14 @@ pub mod cleanup;
 pub mod cluster;
 pub mod cluster_change_turn;
 pub mod cluster_session;
+pub mod deadline;
 pub mod maintenance;
 pub mod member;
 pub mod member_list_change_retry;
 pub mod member_removal;
 pub mod quorum_loss_recovery;
 pub mod snapshot_rollback;
+pub mod start_watch;
 
 #[cfg(test)]
 mod simulation;

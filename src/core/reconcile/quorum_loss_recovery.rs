@@ -39,11 +39,17 @@ pub trait Backend: Sync {
 /// Why a step of a recovery or a rollback failed on the first server of the new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
-    #[error("its member was started to replay its write-ahead log, but does not respond: {0}")]
+    #[error(
+        "its member was started to replay its write-ahead log, but does not respond: {0}. `timeouts.update` of the etcd_cluster sets how long to wait"
+    )]
     ReplayUnresponsive(Cause),
-    #[error("its member is still replaying its write-ahead log: {0}")]
+    #[error(
+        "its member is still replaying its write-ahead log: {0}. `timeouts.update` of the etcd_cluster sets how long to wait"
+    )]
     ReplayTimedOut(recovery::LogReplayProgress),
-    #[error("its member was started with the recovered data, but did not become the leader: {0}")]
+    #[error(
+        "its member was started with the recovered data, but did not become the leader: {0}. `timeouts.update` of the etcd_cluster sets how long to wait"
+    )]
     NotLeader(Cause),
     /// An error of the backend, such as a failed connection or script.
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! Transfers the leadership away from a member before it is restarted or removed.
+//! Transfers the leadership before a member is restarted, removed or added.
 
 use std::time::Duration;
 
@@ -17,6 +17,35 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
     if !survey.member_list.own_member_is_leader() {
         return Ok(());
     }
+    move_leader(
+        etcd_client,
+        survey,
+        etcd_client.leader_preference().choose_successor(candidates(survey)),
+    )
+    .await
+}
+
+/// Moves the leadership to a voter that can send a large database without delaying writes. A failure only costs time.
+pub async fn hand_over_before_join(etcd_client: &EtcdClient<'_>, survey: &Survey) {
+    let Some((leader, db_size)) = survey
+        .servers_by_member_id
+        .get(&survey.leader_id)
+        .zip(survey.leader_db_size())
+    else {
+        return;
+    };
+    let successor = etcd_client.leader_preference().choose_leader_for_join(
+        leader,
+        db_size,
+        &survey.member_list.cuts,
+        candidates(survey),
+    );
+    if let Err(error) = move_leader(etcd_client, survey, successor).await {
+        tracing::warn!("{leader}: keeps the leadership during the join: {error}");
+    }
+}
+
+fn candidates(survey: &Survey) -> Vec<LeaderCandidate<'_>> {
     let connected = survey.member_list.best_connected_followers();
     let others = survey.members.iter().filter(|member| connected.contains(&member.id));
     let candidates = others.filter_map(|follower| {
@@ -29,7 +58,15 @@ pub async fn transfer_leadership(etcd_client: &EtcdClient<'_>, survey: &Survey) 
                 .raft_applied_index,
         })
     });
-    let Some(successor) = etcd_client.leader_preference().choose_successor(candidates.collect()) else {
+    candidates.collect()
+}
+
+async fn move_leader(
+    etcd_client: &EtcdClient<'_>,
+    survey: &Survey,
+    successor: Option<u64>,
+) -> Result<(), EtcdClientError> {
+    let Some(successor) = successor else {
         return Ok(());
     };
     // Only the leader accepts the request.

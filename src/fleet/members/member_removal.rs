@@ -219,7 +219,7 @@ impl EtcdAdmin for RemovalBackend<'_> {
         survey: &Survey,
         limits: &DeadlineAndCancellation,
     ) -> Result<Lock, RemovalStepError> {
-        take_cluster_lock(survey, limits.deadline, self.member.distribution)
+        take_cluster_lock(survey, limits.deadline.at(), self.member.distribution)
             .await
             .map_err(RemovalStepError::ClusterLockNotAcquired)
     }
@@ -244,7 +244,7 @@ impl RemoveMember for RemovalBackend<'_> {
         let close_stale = || self.close_stale_connections(Some(survey));
         let connections = self.member.connections;
         let claim = self.ownership_claim_in_etcd();
-        let deadline = self.deadline_and_cancellation.deadline;
+        let deadline = self.deadline_and_cancellation.deadline.at();
         let removed = retry_member_change_until_confirmed(
             connections,
             deadline,
@@ -308,8 +308,9 @@ impl Backend for RemovalBackend<'_> {
                 Err(RemovalStepError::SshConnectionFailed(error))
             }
             reached => {
-                self.host_connection
-                    .get_or_init(|| reached.map(|host| host.with_deadline(self.deadline_and_cancellation.deadline)));
+                self.host_connection.get_or_init(|| {
+                    reached.map(|host| host.with_deadline(self.deadline_and_cancellation.deadline.at()))
+                });
                 Ok(())
             }
         }

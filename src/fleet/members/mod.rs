@@ -21,6 +21,7 @@ pub mod preconnect;
 pub mod removal_outcome;
 pub mod saved_snapshot;
 pub mod stale_connections;
+pub mod start_progress;
 pub mod survey;
 pub mod voter_majority;
 pub(crate) mod warnings;

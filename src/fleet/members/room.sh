@@ -1,3 +1,6 @@
-# The free space of the file system with the member's data, in KiB, as its user can take it. Given: cluster.
-locate_data "$cluster"
-tell free "$(df -Pk "$data/member/snap" | awk 'NR == 2 { print $4 }')"
+# Answers `free` with the space that a member's user can take in the directory `data`, which may not exist yet. In KiB.
+existing=$data/member/snap
+while [ ! -d "$existing" ]; do
+  existing=$(dirname "$existing")
+done
+tell free "$(df -Pk "$existing" | awk 'NR == 2 { print $4 }')"

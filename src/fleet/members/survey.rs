@@ -52,6 +52,10 @@ pub struct Survey {
 }
 
 impl Survey {
+    pub fn leader_db_size(&self) -> Option<u64> {
+        self.healthy_statuses_by_member_id.get(&self.leader_id)?.db_size
+    }
+
     /// The APIs of the responding voters, except the member that the survey is for.
     pub fn other_voter_apis(&self) -> &[MemberApi] {
         &self.responding_voter_apis

@@ -19,6 +19,7 @@ use crate::core::membership::bootstrap::accidental_rebootstrap::ClustersInPlan;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::reconcile::call_limits::{DeadlineAndCancellation, Interrupted};
 use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::core::reconcile::deadline::Deadline;
 use crate::fleet::newest_terraform_objects::NewestTerraformObjects;
 use crate::host::{ConnectError, ConnectOptions, Host, HostKey, SshConnectionPool, SshTarget};
 use crate::plugin::block::Deferral;
@@ -347,9 +348,15 @@ impl Connections {
     /// # Errors
     ///
     /// If the provider is not configured.
-    pub fn deadline_and_cancellation(&self, deadline: Instant) -> Result<DeadlineAndCancellation, ConnectionError> {
+    pub fn deadline_and_cancellation(
+        &self,
+        deadline: impl Into<Deadline>,
+    ) -> Result<DeadlineAndCancellation, ConnectionError> {
         let stop_token = self.configured_state()?.stop_token.clone();
-        Ok(DeadlineAndCancellation { deadline, stop_token })
+        Ok(DeadlineAndCancellation {
+            deadline: deadline.into(),
+            stop_token,
+        })
     }
 
     /// Sleeps for `time`, unless Terraform stops the run first.

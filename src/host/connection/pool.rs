@@ -17,6 +17,7 @@ use super::connecting::{ConnectionRole, connect_with_retries, diagnose_algorithm
 use super::dial_backoff::Backoff;
 use super::proxy_command::ProxyProcess;
 use super::shell_tunnel;
+use crate::core::reconcile::deadline::Deadline;
 use crate::host::clock_offset::ClockOffset;
 use crate::host::errors::{ConnectError, RunError, TunnelError};
 use crate::host::login::known_hosts::HostKey;
@@ -68,7 +69,7 @@ pub struct Host {
     presented_key: PresentedHostKey,
     bastion_presented_key: Option<PresentedHostKey>,
     /// The deadline of the caller's operation, if it has one.
-    operation_deadline: Option<Instant>,
+    operation_deadline: Option<Deadline>,
 }
 
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::compression;
@@ -19,6 +19,7 @@ use crate::host::root_shell::{RunningRootShell, random_nonce};
 use crate::host::script::Script;
 use crate::host::shell_quoting::quote;
 use crate::host::ssh::SshConnection;
+use crate::host::transfer_log::TransferLog;
 
 /// How many bytes are read and sent at once.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -105,7 +106,7 @@ impl Host {
 
     async fn stream_upload(
         &self,
-        reader: impl AsyncRead + Unpin,
+        reader: tokio::fs::File,
         upload: &Upload,
         encoding: Encoding,
     ) -> Result<UploadOutcome, UploadError> {
@@ -203,12 +204,14 @@ impl Transfer<'_> {
     /// Sends the file and ends the script's input. Returns the number of bytes sent, and the SHA-256 of those read.
     async fn send_file(
         &self,
-        mut reader: impl AsyncRead + Unpin,
+        mut reader: tokio::fs::File,
         shell: &mut RunningRootShell,
     ) -> Result<(u64, String), UploadError> {
         let read_error = |error| self.upload.read_error(error);
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut sent_bytes = 0;
+        let activity = format!("{}: uploading {}", self.host.target(), self.upload.remote_path);
+        let mut log = TransferLog::new(activity, reader.metadata().await.map_err(read_error)?.len());
         let mut network_delay = Duration::ZERO;
         let mut digest = Sha256::new();
         loop {
@@ -236,6 +239,8 @@ impl Transfer<'_> {
             }
             network_delay += write_started.elapsed();
             sent_bytes += count as u64;
+            log.report_if_due(sent_bytes);
+            self.host.record_progress();
         }
         // Only a whole file carries its checksum, so a cut one is never taken for it.
         let _ = shell.script_stdin().shutdown().await;

@@ -16,6 +16,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
+use crate::host::transfer_log::TransferLog;
 use crate::host::{Secret, server_text_sanitizing};
 pub use location::Location;
 
@@ -221,7 +222,9 @@ impl ObjectHandle {
     ///
     /// If a part can't be downloaded.
     pub async fn download(&self, size: u64, mut output: File) -> Result<(), S3Error> {
+        let mut log = TransferLog::new(format!("downloading {}", self.location.key), size);
         for part in 0..size.div_ceil(PART_BYTES) {
+            log.report_if_due(part * PART_BYTES);
             let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
             output
                 .write_all(&self.client.get_range(&self.location.key, range).await?)

@@ -3,6 +3,7 @@
 mod copies;
 pub(crate) mod differing_data;
 mod keys;
+mod large_joins;
 pub(crate) mod low_resources;
 pub(crate) mod mounts;
 pub(crate) mod nospace;

@@ -8,7 +8,7 @@ use etcd_lab::{FileSystem, Lab, LabSpec, System};
 use super::snapshots::{etcdutl_status, peak_memory_kib, snapshot_hcl, time_etcdctl_snapshot_over_ssh};
 use crate::harness::background_terraform::BackgroundTerraform;
 use crate::harness::configuration::Configuration;
-use crate::harness::fixture::ETCD_VERSION;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{eventually, run_etcdctl, run_on, wait_until};
 use crate::harness::rng::SeededRng;
 use crate::harness::terraform::Terraform;
@@ -124,7 +124,25 @@ fn a_slow_snapshot_does_not_grow_the_database() -> Result<()> {
     terraform
         .run_with_codes("apply", &[INVOKE])?
         .expect_refusal("snapshot-timeout", &["`timeout`"])?;
-    eventually("the copy is gone", || Ok(!has_open_copy(&lab)?))
+    eventually("the copy is gone", || Ok(!has_open_copy(&lab)?))?;
+    write_action(&terraform, "timeout = \"10m\"")?;
+    terraform.run_with_codes("apply", &[INVOKE])?.expect_success().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_without_a_client_certificate_still_sends_a_snapshot() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("thin-borrowed"))
+        .only_hosts(&hosts)
+        .start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &hosts)?.terraform;
+    run_on(&lab, "b1", "rm $(find /etc/etcd/main -name 'operator.*')")?;
+    write_action(&terraform, "member = \"b1\"")?;
+    terraform
+        .run_with_codes("apply", &[INVOKE])?
+        .expect_warning("snapshot-streamed", &["b1"])?;
+    etcdutl_status(&terraform.work_dir().join("saved.db")).map(drop)
 }
 
 #[test]

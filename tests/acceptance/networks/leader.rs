@@ -20,7 +20,7 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const TOOLS_MISSING_CODE: &str = "leader-timer-tools-missing";
 const NEAR_NETWORKS_HCL: &str = r#"["A", "B"]"#;
 
-fn with_c_far_away(builder: LabSpec) -> Result<Lab> {
+pub(crate) fn with_c_far_away(builder: LabSpec) -> Result<Lab> {
     let lab = builder.start()?;
     for (one, other, ms) in [("A", "B", 5.0), ("A", "C", 75.0), ("B", "C", 75.0)] {
         lab.set_link_delay(one, other, Delay::ms(ms))?;

@@ -7,5 +7,5 @@ pub(crate) mod firewalls;
 mod hosts_file;
 mod large_packets;
 pub(crate) mod layout_edits;
-mod leader;
+pub(crate) mod leader;
 pub(crate) mod outbound;

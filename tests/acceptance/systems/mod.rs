@@ -7,4 +7,5 @@ mod odd_servers;
 mod openrc;
 mod own_machines;
 mod slow_machines;
+mod slow_starts;
 mod vms;

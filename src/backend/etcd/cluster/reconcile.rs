@@ -360,7 +360,7 @@ impl EtcdAdmin for ClusterBackend<'_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, Cause> {
-        Ok(take_cluster_lock(survey, limits.deadline, Distribution::Etcd).await?)
+        Ok(take_cluster_lock(survey, limits.deadline.at(), Distribution::Etcd).await?)
     }
 }
 

@@ -7,16 +7,21 @@ use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
+use crate::core::membership::member::start::ObservedStart;
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
+use crate::core::reconcile::backend_traits::Cause;
+use crate::core::reconcile::deadline::{Deadline, ProgressClock, TimeLimit};
 use crate::core::reconcile::quorum_loss_recovery::StepError;
+use crate::core::reconcile::start_watch::StartWatch;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, HttpPageClient};
 use crate::etcd::binary_version;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::layout::unit_name;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::restore::{RESTORE_DATA_FUNCTION, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
-use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::start_progress;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::servers::ports_in_use;
@@ -57,6 +62,8 @@ pub(crate) struct QuorumRecoveryBackend<'a> {
     pub private_state: &'a ClusterPrivateState,
     /// How long to wait for the connection to a server.
     pub connect_timeout: Duration,
+    /// Whether the user has set that timeout, which then also limits the start of the survivor.
+    pub timeout_is_configured: bool,
     /// Set if the survivor's etcd is unable to bump the revision.
     pub revision_was_not_bumped: std::sync::OnceLock<()>,
 }
@@ -113,6 +120,21 @@ impl QuorumRecoveryBackend<'_> {
         let model = self.prior_cluster.server(server).map_err(StepError::backend)?;
         let host = self.connections.connect(model, self.connect_timeout).await;
         host.map_err(StepError::backend)
+    }
+
+    fn start_deadline(&self) -> Deadline {
+        let limit = match self.timeout_is_configured {
+            true => TimeLimit::Configured(LEADER_ELECTION_TIMEOUT.max(self.connect_timeout)),
+            false => TimeLimit::Default(LEADER_ELECTION_TIMEOUT),
+        };
+        Deadline::start(limit, &ProgressClock::default())
+    }
+
+    async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
+        let host = self.connect(server).await.ok()?;
+        let unit = unit_name(self.topology.cluster_name());
+        let start = start_progress::observe_on_server(&host, &self.prior_cluster.name, &unit).await;
+        start.inspect(|start| tracing::info!("{server}: {start}"))
     }
 
     /// Starts a script that rebuilds a member's data for the cluster with this token.
@@ -179,19 +201,11 @@ async fn wait_until_raft_log_is_applied(
     let client = HttpPageClient::new(host, &target).map_err(StepError::backend)?;
 
     let started_at = Instant::now();
-    let mut last_response_at = started_at;
     while !log.is_fully_applied() {
-        match client.get("/metrics", QUERY_TIMEOUT).await {
-            Ok(text) => {
-                log.applied_index = Metrics::parse(&text).applied_index;
-                last_response_at = Instant::now();
-            }
-            // etcd may check the integrity of its data before it listens.
-            Err(error) if last_response_at.elapsed() > LEADER_ELECTION_TIMEOUT.max(backend.connect_timeout) => {
-                return Err(StepError::ReplayUnresponsive(error.into()));
-            }
-            Err(_) => {}
-        }
+        // etcd may check the integrity of its data before it listens.
+        let query = || async { Ok(client.get("/metrics", QUERY_TIMEOUT).await?) };
+        let text = retry_during_start(backend, name, query, StepError::ReplayUnresponsive).await?;
+        log.applied_index = Metrics::parse(&text).applied_index;
         if started_at.elapsed() > DATA_REBUILD_TIMEOUT.max(backend.connect_timeout) {
             return Err(StepError::ReplayTimedOut(log));
         }
@@ -209,7 +223,6 @@ async fn wait_until_raft_log_is_applied(
 
 /// Waits until the first member of the new cluster has a leader.
 pub(super) async fn wait_for_leader(backend: &QuorumRecoveryBackend<'_>, name: &str) -> Result<(), StepError> {
-    let deadline = Instant::now() + LEADER_ELECTION_TIMEOUT.max(backend.connect_timeout);
     let etcd_client = client_with_borrowed_certificate(
         backend.connections,
         backend.prior_cluster,
@@ -218,19 +231,33 @@ pub(super) async fn wait_for_leader(backend: &QuorumRecoveryBackend<'_>, name: &
     )
     .await
     .map_err(StepError::backend)?;
+    let query = || async {
+        let (_, status) = etcd_client.query_status(name, QUERY_TIMEOUT).await?;
+        status
+            .has_leader()
+            .then_some(())
+            .ok_or_else(|| "the member is not the leader yet".into())
+    };
+    retry_during_start(backend, name, query, StepError::NotLeader).await
+}
+
+/// Repeats a query of the member on `server` until it succeeds, or the member's start has run out of time.
+async fn retry_during_start<T, F: Future<Output = Result<T, Cause>>>(
+    backend: &QuorumRecoveryBackend<'_>,
+    server: &str,
+    query: impl Fn() -> F,
+    timeout_error: fn(Cause) -> StepError,
+) -> Result<T, StepError> {
+    let deadline = backend.start_deadline();
+    let mut start_watch = StartWatch::new(&deadline);
     loop {
-        let query = async {
-            let api = etcd_client.member_api(name, QUERY_TIMEOUT).await?;
-            api.status(QUERY_TIMEOUT).await.map_err(EtcdClientError::from)
-        };
-        let cause = match query.await {
-            Ok(status) if status.has_leader() => return Ok(()),
-            Ok(_) => "the member is not the leader yet".into(),
-            Err(error) => error.into(),
-        };
-        if Instant::now() > deadline {
-            return Err(StepError::NotLeader(cause));
+        let result = query().await;
+        if result.is_ok() || deadline.has_passed() {
+            return result.map_err(timeout_error);
         }
+        start_watch
+            .observe_if_due(Box::pin(backend.observe_and_report_start(server)))
+            .await;
         backend
             .connections
             .sleep_unless_stopped(STATUS_POLL_INTERVAL)

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::DecodedMember;
 use super::binary::ExpectedBinary;
@@ -20,6 +19,7 @@ use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
 use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::core::reconcile::deadline::Deadline;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
@@ -56,7 +56,7 @@ pub(crate) struct MemberApplyContext<'a> {
     pub prior_and_planned_cluster_size:
         crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize,
     /// The time by which the whole create or update must be done.
-    pub deadline: Instant,
+    pub deadline: Deadline,
     /// The claim of the Terraform object that is to own the member.
     pub ownership_claim: &'a OwnershipClaim,
     /// The etcd client for the cluster's members, created on first use.
@@ -97,7 +97,7 @@ impl MemberApplyContext<'_> {
             member: &self.decoded.member,
             topology: &self.decoded.topology,
             etcd_client: self.etcd_client()?,
-            deadline: self.deadline,
+            deadline: self.deadline.at(),
         })
     }
 
@@ -139,6 +139,6 @@ impl MemberApplyContext<'_> {
     }
 
     pub(super) fn time_remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline.time_remaining()
     }
 }

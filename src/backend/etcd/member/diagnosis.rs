@@ -9,6 +9,7 @@ use super::errors::MemberApplyError;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
+use crate::core::membership::member::join_checks::JoinRefusal;
 use crate::core::membership::member_state::MemberState;
 use crate::core::membership::quorum;
 use crate::core::membership::remedy::Remedy;
@@ -18,6 +19,7 @@ use crate::fleet::members::member_states::{
     DownMember, MemberStates, format_as_lines, observe_member_states, unhealthy_members_paragraph,
 };
 use crate::fleet::members::observe_service;
+use crate::fleet::members::start_progress;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 
@@ -37,9 +39,21 @@ impl Diagnosis<'_> {
         waited: Duration,
         last_error: EtcdClientError,
     ) -> MemberApplyError {
-        if let Some(received_bytes) =
-            super::data::transfer::received_database_bytes(host, &self.member.cluster.name).await
+        let start = match self.etcd_client {
+            Some(etcd_client) => Box::pin(start_progress::observe(etcd_client, &self.member.server)).await,
+            None => None,
+        };
+        let start = start.unwrap_or_default();
+        if let Some((db_size, free_bytes)) = start.leader_db_size.zip(start.free_bytes)
+            && start.transfer_cannot_fit()
         {
+            return MemberApplyError::TransferFillsDisk {
+                server: self.member.server.clone(),
+                data_dir: self.layout.data_dir().to_string(),
+                refusal: JoinRefusal::NoRoom { db_size, free_bytes },
+            };
+        }
+        if let Some(received_bytes) = start.received {
             let server = self.member.server.clone();
             return MemberApplyError::DatabaseTransferUnfinished {
                 server,
@@ -59,6 +73,8 @@ impl Diagnosis<'_> {
                 let remedy = member_states.advice_to_regain_quorum(Distribution::Etcd, &self.member.cluster.name, None);
                 format!("The cluster has no quorum.{}\n{remedy}", unhealthy_members_paragraph(&member_states.down_members))
             }
+            _ if start.starting_for.is_some() => "The member may still be starting, which takes minutes with a large database. If its log shows that it \
+                can't reach its peers, open their peer ports. Then apply again.".to_owned(),
             _ => "Usually a peer port is blocked. Check that the servers reach each other on their peer ports, and apply again.".to_owned(),
         };
         MemberApplyError::HealthTimeout {

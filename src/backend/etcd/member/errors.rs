@@ -124,7 +124,8 @@ pub(crate) enum MemberApplyError {
         log_tail: String,
     },
     #[error(
-        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last_error}\n{advice}\nThe last lines of its log:\n{log_tail}",
+        "the member on server {server} runs, but did not become part of a cluster with a leader within {}: {last_error}\n{advice}\n`timeouts.create` and \
+         `timeouts.update` of the etcd_member set how long to wait.\nThe last lines of its log:\n{log_tail}",
         humantime::format_duration(Duration::from_secs(.waited.as_secs()))
     )]
     HealthTimeout {
@@ -157,6 +158,15 @@ pub(crate) enum MemberApplyError {
         server: String,
         waited: Duration,
         received_bytes: u64,
+    },
+    #[error(
+        "the member on server {server} can't receive the leader's database, because the disk of {data_dir} is full. The leader repeats the \
+         transfer until it fits. {refusal}"
+    )]
+    TransferFillsDisk {
+        server: String,
+        data_dir: String,
+        refusal: JoinRefusal,
     },
     /// A change of the member list or of the cluster's downgrade did not succeed.
     #[error("{operation} did not succeed for the member of server {server}: {last_error}")]
@@ -299,7 +309,7 @@ impl MemberApplyError {
             Self::AdoptionReverted { .. } => return MemberApplyErrorCode::AdoptionUndone.into(),
             Self::DatabaseTransferUnfinished { .. } => return MemberApplyErrorCode::TransferUnfinished.into(),
             Self::UnplannedRestartNeeded(..) => return MemberApplyErrorCode::ChangedSincePlan.into(),
-            Self::JoinRefused { refusal, .. } => return refusal.into(),
+            Self::JoinRefused { refusal, .. } | Self::TransferFillsDisk { refusal, .. } => return refusal.into(),
             Self::VersionOlderThanSnapshot { .. } => return "version-older-than-snapshot",
             Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
             Self::DataCopiedBetweenServers { .. } => {

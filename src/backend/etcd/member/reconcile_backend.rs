@@ -26,6 +26,7 @@ use super::service::stop::stop_and_move_data_aside;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::data::damage::DataDamage;
+use crate::core::membership::member::start::ObservedStart;
 use crate::core::membership::member::{
     AdoptionStage, ListedPeerUrls, MemberRefusal, ObservedMember, ReportedRole, StartMode,
 };
@@ -40,7 +41,7 @@ use crate::fleet::members::cluster_turn::{ClusterTurnError, take_cluster_lock};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::members::{cuts, data_comparison, observe_service, stale_connections};
+use crate::fleet::members::{cuts, data_comparison, observe_service, stale_connections, start_progress};
 use crate::host::Host;
 
 /// The observed state of the member's server, with the plan that turns it into the desired state.
@@ -128,7 +129,7 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
             server: self.context.decoded.member.server.clone(),
             source,
         };
-        take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
+        take_cluster_lock(survey, limits.deadline.at(), Distribution::Etcd)
             .await
             .map_err(not_acquired)
     }
@@ -176,6 +177,11 @@ impl ClusterServerScripts for MemberBackend<'_, '_> {
             .diagnosis()
             .unhealthy_members_will_stay_down(refusal, incoming_servers)
             .await
+    }
+
+    async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
+        let start = start_progress::observe(self.context.etcd_client().ok()?, server).await;
+        start.inspect(|start| tracing::info!("{server}: {start}"))
     }
 
     async fn count_started_initial_members(&self) -> usize {

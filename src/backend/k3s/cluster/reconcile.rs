@@ -291,7 +291,7 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     }
 
     async fn acquire_cluster_lock(&self, survey: &Survey, limits: &DeadlineAndCancellation) -> Result<Lock, Cause> {
-        Ok(take_cluster_lock(survey, limits.deadline, Distribution::K3s).await?)
+        Ok(take_cluster_lock(survey, limits.deadline.at(), Distribution::K3s).await?)
     }
 }
 

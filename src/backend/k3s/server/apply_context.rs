@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::binary::K3sBinary;
 use super::config_files::K3sServerModel;
 use super::errors::K3sApplyError;
@@ -18,6 +16,7 @@ use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::core::membership::quorum;
 use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member::ReconcileMemberError;
 use crate::core::topology::{K3sAddressTranslation, Topology};
 use crate::fleet::members::cluster_turn::ClusterTurnError;
@@ -41,7 +40,9 @@ pub(crate) struct K3sServerApplyContext<'a> {
     pub server_token: Option<&'a Secret>,
     pub agent_token: Option<&'a Secret>,
     pub prior_and_planned_cluster_size: PriorAndPlannedClusterSize,
-    pub deadline: Instant,
+    pub deadline: Deadline,
+    /// The size of the leader's database, once this server begins to join.
+    pub db_size_at_join: std::sync::OnceLock<Option<u64>>,
     /// The claim of the Terraform object that is to own this k3s server.
     pub ownership_claim: &'a OwnershipClaim,
     /// The k3s version that the server has run, according to its state.
@@ -138,7 +139,7 @@ impl K3sServerApplyContext<'_> {
     pub(super) async fn connect_to_own_server(&self) -> Result<Host, K3sApplyError> {
         match self.connect_to_server(&self.server.server).await {
             Err(K3sApplyError::ConnectionFailed(error)) => Err(K3sApplyError::OwnServerUnreachable(error)),
-            reached => Ok(reached?.with_deadline(self.deadline)),
+            reached => Ok(reached?.with_deadline(self.deadline.clone())),
         }
     }
 
@@ -166,7 +167,7 @@ impl K3sServerApplyContext<'_> {
     }
 
     pub(super) fn time_remaining(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline.time_remaining()
     }
 
     pub(super) fn server_not_changed_error(&self, why: String) -> K3sApplyError {

@@ -19,6 +19,7 @@ use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::data::damage::DataDamage;
+use crate::core::membership::member::start::ObservedStart;
 use crate::core::membership::member::{
     DataDirState, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember, ReportedRole, StartMode,
 };
@@ -175,7 +176,7 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
         limits: &DeadlineAndCancellation,
     ) -> Result<Lock, K3sApplyError> {
         let server = self.server_name().to_owned();
-        take_cluster_lock(survey, limits.deadline, Distribution::K3s)
+        take_cluster_lock(survey, limits.deadline.at(), Distribution::K3s)
             .await
             .map_err(|source| K3sApplyError::ClusterTurnNotAcquired { server, source })
     }
@@ -207,6 +208,10 @@ impl RemoveMember for K3sServerBackend<'_, '_> {
 
 #[async_trait]
 impl ClusterServerScripts for K3sServerBackend<'_, '_> {
+    async fn observe_and_report_start(&self, _: &str) -> Option<ObservedStart> {
+        self.context.observe_and_report_start(self.host).await
+    }
+
     async fn close_stale_connections(&self, survey: Option<&Survey>) {
         let names = survey.map_or_else(
             || self.lock_last_survey().server_names_by_member_id.clone(),
@@ -355,6 +360,7 @@ impl Backend for K3sServerBackend<'_, '_> {
             }
             (StartMode::Bootstrap, _) => (self.context.server_token.cloned(), StartPermit::None),
             (StartMode::Join, Some(survey)) => {
+                self.context.db_size_at_join.get_or_init(|| survey.leader_db_size());
                 self.context.delete_stale_kubernetes_node(survey).await?;
                 let (url, token) = self.context.join_url_and_token(survey).await?;
                 (Some(token), StartPermit::Join(url))

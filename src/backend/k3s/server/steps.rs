@@ -9,10 +9,13 @@ use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
 use crate::backend::k3s::{cluster_config_dir, etcd_client};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
+use crate::core::membership::member::start::ObservedStart;
+use crate::core::reconcile::start_watch::StartWatch;
 use crate::etcd::api::{ApiError, ClientTlsCredentials, Member};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
+use crate::fleet::members::start_progress;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
@@ -86,6 +89,14 @@ impl<'a> K3sServerApplyContext<'a> {
         }
     }
 
+    pub(super) async fn observe_and_report_start(&self, host: &Host) -> Option<ObservedStart> {
+        let data_dir = format!("{DEFAULT_DATA_DIR}/server/db/etcd");
+        let mut start = start_progress::observe_embedded(host, &data_dir, "k3s.service").await?;
+        start.leader_db_size = self.db_size_at_join.get().copied().flatten();
+        tracing::info!("{}: {start}", self.server.server);
+        Some(start)
+    }
+
     /// Waits until k3s reports that it is ready, and then writes the marker that the cluster was bootstrapped.
     pub(super) async fn wait_until_ready_and_mark_bootstrapped(&self, host: &Host) -> Result<(), K3sApplyError> {
         let etc = cluster_config_dir(&self.server.cluster.name);
@@ -99,6 +110,7 @@ impl<'a> K3sServerApplyContext<'a> {
                 self.server.cluster.id(),
             ));
         let settle_seconds = if self.server.runs_agent() { "10" } else { "0" };
+        let mut start_watch = StartWatch::new(&self.deadline);
         loop {
             let output = host
                 .run_checked(
@@ -111,11 +123,14 @@ impl<'a> K3sServerApplyContext<'a> {
                 host.run_checked(&write_marker).await?;
                 return Ok(());
             }
+            start_watch
+                .observe_if_due(Box::pin(self.observe_and_report_start(host)))
+                .await;
             let failed = install::service_has_failed(&output);
             if failed || self.time_remaining() < READY_POLL_INTERVAL {
                 let failure_description = match failed {
                     true => "keeps exiting".to_owned(),
-                    false => "is running, but did not become ready in time".to_owned(),
+                    false => "is running, but did not become ready in time (`timeouts.create` and `timeouts.update` set how long to wait)".to_owned(),
                 };
                 let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
                 lines.extend(
@@ -150,7 +165,7 @@ impl<'a> K3sServerApplyContext<'a> {
     ) -> Result<(), K3sApplyError> {
         let outcome = retry_member_change_until_confirmed(
             self.connections,
-            self.deadline,
+            self.deadline.at(),
             &survey.responding_voter_apis,
             is_done,
             request,

@@ -17,7 +17,8 @@ attributes! {
         cluster: ClusterModel [required, nested([cluster_argument_for_api_access(), leader_choice_attributes()].concat())],
         // Only some actions have `servers`, and each of them gives it its own description.
         servers: Vec<String>,
-        /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.
+        /// How long the whole action may take, from `1s` to `7d`. Default: `10m`, which `etcd_restart` and
+/// `etcd_defragment` allow for each member.
         timeout: String [check(timeouts::check_timeout)],
     }
 }

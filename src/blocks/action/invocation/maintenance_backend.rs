@@ -68,7 +68,7 @@ impl EtcdAdmin for MaintenanceBackend<'_> {
         survey: &Survey,
         limits: &DeadlineAndCancellation,
     ) -> Result<Lock, Diagnostic> {
-        take_cluster_lock(survey, limits.deadline, Distribution::Etcd)
+        take_cluster_lock(survey, limits.deadline.at(), Distribution::Etcd)
             .await
             .map_err(|error| self.invocation.cluster_busy_error(&error))
     }
@@ -114,7 +114,7 @@ impl MaintenanceBackend<'_> {
             .member_api(&successor, QUERY_TIMEOUT)
             .await
             .map_err(|error| transfer_error(error.to_string()))?;
-        let deadline = invocation.deadline.min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
+        let deadline = invocation.deadline.at().min(Instant::now() + LEADER_TRANSFER_TIMEOUT);
         loop {
             let status = successor_api.status(QUERY_TIMEOUT).await;
             if status.as_ref().is_ok_and(|status| status.leader_id == id) {

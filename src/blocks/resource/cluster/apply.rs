@@ -220,6 +220,7 @@ impl<'a> ClusterApply<'a> {
             topology: &prior_cluster.topology,
             private_state: &self.prior_private,
             connect_timeout: self.connect_timeout,
+            timeout_is_configured: self.request.planned.known(CLUSTER.timeouts().update()).is_some(),
             revision_was_not_bumped: OnceLock::new(),
         };
         let old_revision = self

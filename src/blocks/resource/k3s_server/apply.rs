@@ -1,9 +1,5 @@
 //! The create or update of a k3s server.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
-
 use super::state::state_after_apply;
 use super::warnings::Warning;
 use super::{DecodedK3sServer, K3sServerResource, decode_server, diagnostics, plan, state};
@@ -15,6 +11,7 @@ use crate::blocks::ownership::member_apply_request::MemberApplyRequest;
 use crate::blocks::ownership::{change_order_refusals, cluster_shrink_warnings};
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::K3S_SERVER;
+use crate::core::reconcile::deadline::{Deadline, TimeLimit};
 use crate::fleet::members::warnings::MemberWarning;
 use crate::host::Secret;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
@@ -22,7 +19,7 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 impl K3sServerResource {
-    pub(super) async fn create_or_update(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
+    pub(super) async fn create_or_update(&self, request: ApplyRequest, timeout: TimeLimit) -> ApplyResponse {
         let request = match MemberApplyRequest::new(&self.connections, request) {
             Ok(request) => request,
             Err(response) => return *response,
@@ -60,7 +57,11 @@ impl K3sServerResource {
             server_token: token.as_ref(),
             agent_token: agent_token.as_ref(),
             prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
-            deadline: Instant::now() + timeout,
+            deadline: Deadline::start(
+                timeout,
+                &self.connections.cluster_session(decoded.server.cluster.id()).progress,
+            ),
+            db_size_at_join: std::sync::OnceLock::new(),
             ownership_claim: &request.ownership_claim,
             prior_version: prior.known(K3S_SERVER.running_version()),
             expected_binary_path_and_checksum: planned.known(K3S_SERVER.binary()).zip(checksum),

@@ -182,14 +182,12 @@ impl Resource for K3sServerResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::valid_timeout_or_default(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::time_limit(&request.planned, K3S_SERVER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::valid_timeout_or_default(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::time_limit(&request.planned, K3S_SERVER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 

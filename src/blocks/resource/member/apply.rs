@@ -2,10 +2,8 @@
 //! that changes the server.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::diagnostics::{apply_error_diagnostic, moved_peers_not_dialed_warning, other_members_not_verified_warning};
 use super::schema::MemberModel;
@@ -26,13 +24,14 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::download_password;
 use crate::config::schema::member::MEMBER;
+use crate::core::reconcile::deadline::{Deadline, TimeLimit};
 use crate::etcd::release::Arch;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 impl MemberResource {
-    pub(super) async fn create_or_update(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
+    pub(super) async fn create_or_update(&self, request: ApplyRequest, timeout: TimeLimit) -> ApplyResponse {
         let change = match DecodedApplyRequest::decode(&self.connections, request, timeout) {
             Ok(change) => change,
             Err(refused) => return *refused,
@@ -95,14 +94,14 @@ impl MemberResource {
 struct DecodedApplyRequest<'a> {
     request: MemberApplyRequest<'a>,
     decoded_member: DecodedMember,
-    deadline: Instant,
+    deadline: Deadline,
 }
 
 impl<'a> DecodedApplyRequest<'a> {
     fn decode(
         connections: &'a Connections,
         request: ApplyRequest,
-        timeout: Duration,
+        timeout: TimeLimit,
     ) -> Result<Self, Box<ApplyResponse>> {
         let mut request = MemberApplyRequest::new(connections, request)?;
         snapshots::plan_default_directory(&request.config, &mut request.planned_state);
@@ -119,10 +118,11 @@ impl<'a> DecodedApplyRequest<'a> {
         if let Some(binary) = &mut decoded_member.member.binary {
             download_password::insert_password_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
+        let session = connections.cluster_session(decoded_member.member.cluster.token());
         Ok(Self {
             request,
             decoded_member,
-            deadline: Instant::now() + timeout,
+            deadline: Deadline::start(timeout, &session.progress),
         })
     }
 
@@ -157,7 +157,7 @@ impl<'a> DecodedApplyRequest<'a> {
                 prior,
             ),
             prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
-            deadline: self.deadline,
+            deadline: self.deadline.clone(),
             ownership_claim: &self.request.ownership_claim,
             etcd_client: OnceLock::new(),
             bootstrap_start_notifier: Notify::new(),

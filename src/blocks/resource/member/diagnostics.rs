@@ -8,6 +8,7 @@ use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member::join_checks::ADVICE_BEFORE_CA_ROTATION;
+use crate::core::membership::member::join_checks::JoinRefusal;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -61,6 +62,11 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
         MemberApplyError::VersionOlderThanSnapshot { .. } | MemberApplyError::VersionChangeRefused { .. } => {
             MEMBER.version().to_path()
         }
+        MemberApplyError::JoinRefused {
+            refusal: JoinRefusal::NoRoom { .. },
+            ..
+        }
+        | MemberApplyError::TransferFillsDisk { .. } => MEMBER.data_dir().to_path(),
         MemberApplyError::JoinRefused { .. } => MEMBER.config().to_path(),
         MemberApplyError::RenderingFilesFailed(DesiredFilesError::InvalidConfig(_))
         | MemberApplyError::ConfigurationRejected { .. } => MEMBER.config().to_path(),

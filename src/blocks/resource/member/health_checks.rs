@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::DecodedMember;
 use super::warnings::Warning;
-use crate::backend::etcd::member::data::{copies, transfer};
+use crate::backend::etcd::member::data::copies;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::config::distribution_wording::Distribution;
@@ -19,6 +19,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::observe_service;
 use crate::fleet::members::preconnect::FirstRefreshResponses;
+use crate::fleet::members::start_progress;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -75,18 +76,22 @@ impl MemberHealthChecks<'_> {
             );
         }
         let server = &self.decoded_member.member.server;
-        let warning = Diagnostic::from(
-            match transfer::received_database_bytes(host, &self.decoded_member.member.cluster.name).await {
-                Some(received_bytes) => Warning::MemberReceivingDatabase { server, received_bytes },
-                None => Warning::MemberUnresponsive {
-                    server,
-                    others_have_quorum: has_quorum.is_some(),
-                    log_tail: observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name())
-                        .await
-                        .excerpt,
-                },
+        let start = start_progress::observe_on_server(
+            host,
+            &self.decoded_member.member.cluster.name,
+            &self.decoded_member.layout.unit_name(),
+        )
+        .await;
+        let warning = Diagnostic::from(match start.and_then(|start| start.received) {
+            Some(received_bytes) => Warning::MemberReceivingDatabase { server, received_bytes },
+            None => Warning::MemberUnresponsive {
+                server,
+                others_have_quorum: has_quorum.is_some(),
+                log_tail: observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name())
+                    .await
+                    .excerpt,
             },
-        );
+        });
         // A member may not respond for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::RunningButUnresponsive), warning.into())
     }

@@ -7,9 +7,10 @@ use crate::backend::etcd::member::peers::join_preconditions;
 use crate::blocks::ownership::change_order_refusals::refuse_replace_with_new_minor_version;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::join_checks::{JoinPreconditions, JoinRefusal, join_refusal};
-use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::core::reconcile::cluster_session::{ClusterSession, MemberInState};
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::free_disk_space::room_for_new_member;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -22,7 +23,13 @@ impl MemberResource {
             self.connections
                 .cluster_session(token)
                 .shared_plan_info
-                .record_member_in_state(server);
+                .record_member_in_state(
+                    server,
+                    MemberInState {
+                        data_dir: state.known(MEMBER.data_dir()).map(str::to_owned),
+                        deletes_data: state.known(MEMBER.on_destroy()) == Some("delete_data"),
+                    },
+                );
         }
     }
 
@@ -44,7 +51,7 @@ impl MemberResource {
             .connections
             .cluster_session(planned.known(MEMBER.cluster().token())?);
         let server = planned.known(MEMBER.server())?;
-        let replaces = session.shared_plan_info.has_member_in_state(server);
+        let replaces = session.shared_plan_info.member_in_state(server).is_some();
         if !replaces && !refresh_found_no_data_on_server(&session, server) {
             return None;
         }
@@ -55,11 +62,40 @@ impl MemberResource {
         if !planned.get(MEMBER.cluster().certificate_authorities()).is_null() {
             preconditions.has_ca_keys = self.has_both_ca_keys(config, planned.known(MEMBER.cluster().name())?);
         }
+        preconditions.free_bytes = Box::pin(self.room_after_healthy_voter_leaves(&session, planned)).await;
         match join_refusal(&preconditions) {
             Some(refusal) => Some(join_refused_error(server, replaces, refusal)),
             None if replaces => refuse_replace_with_new_minor_version(planned, &minors),
             None => None,
         }
+    }
+
+    /// The space that the replacement of a healthy voter will have, if its disk is known to stay. Any other member may
+    /// leave without that check, since the cluster loses no vote by it.
+    async fn room_after_healthy_voter_leaves(&self, session: &ClusterSession, planned: &Value) -> Option<u64> {
+        let DecodedMember {
+            mut member, topology, ..
+        } = decode_member(planned).ok()?;
+        let server = &member.server;
+        let old_member = session.shared_plan_info.member_in_state(server)?;
+        let data_dir = planned.known(MEMBER.data_dir())?;
+        let machine_stays = planned.get(MEMBER.cluster().servers()).entry(server).is_wholly_known()
+            && !session.member_plans.may_replace_machine(server);
+        if !machine_stays || old_member.data_dir.as_deref() != Some(data_dir) {
+            return None;
+        }
+
+        member.cluster.servers.retain(|name, _| name == server);
+        let etcd_client =
+            client_with_borrowed_certificate(&self.connections, &member.cluster, &topology, REFRESH_TIMEOUT)
+                .await
+                .ok()?;
+        let (_, status) = etcd_client.query_status(server, ETCD_QUERY_TIMEOUT).await.ok()?;
+        if status.is_learner || !status.has_leader() {
+            return None;
+        }
+        let host = etcd_client.connect_to_server(server, REFRESH_TIMEOUT).await.ok()?;
+        room_for_new_member(&host, data_dir, old_member.deletes_data).await
     }
 
     /// Queries the other members. Returns the preconditions of a join that they report, such as the database size, and
@@ -109,6 +145,7 @@ fn refresh_found_no_data_on_server(session: &ClusterSession, server: &str) -> bo
 fn join_refused_error(server: &str, replaces: bool, refusal: JoinRefusal) -> Diagnostic {
     let (path, interim_advice) = match refusal {
         JoinRefusal::QuotaTooSmall { .. } => (MEMBER.config().to_path(), ""),
+        JoinRefusal::NoRoom { .. } => (MEMBER.data_dir().to_path(), ""),
         JoinRefusal::NoCaKeys if replaces => (
             MEMBER.server().to_path(),
             " Until the rotation has finished, leave out `-replace`, and run `terraform untaint` if the member is tainted.",

@@ -273,14 +273,12 @@ impl Resource for MemberResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::valid_timeout_or_default(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::time_limit(&request.planned, MEMBER.timeouts().create(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let timeout =
-            timeouts::valid_timeout_or_default(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        let timeout = timeouts::time_limit(&request.planned, MEMBER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
         self.create_or_update(request, timeout).await
     }
 

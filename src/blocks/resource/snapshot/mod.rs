@@ -17,7 +17,7 @@ use crate::config::model::cluster;
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::schema::timeouts;
-use crate::core::reconcile::call_limits::TimeLimit;
+use crate::core::reconcile::deadline::TimeLimit;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,

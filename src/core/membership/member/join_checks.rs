@@ -5,6 +5,9 @@ use std::fmt;
 
 use crate::membership::remedy::Remedy;
 
+/// The space that a new member needs beside its database: two WAL files.
+const WAL_RESERVE_BYTES: u64 = 128_000_000;
+
 /// What is known about a member that is about to join without data. `None` means unknown, and causes no refusal. Sizes
 /// are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,12 +20,16 @@ pub struct JoinPreconditions {
     pub joining_member_quota: Option<u64>,
     /// The smallest database quota among the existing members.
     pub min_existing_quota: Option<u64>,
+    /// The space that the new member will have on the disk of its data directory.
+    pub free_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 pub enum JoinRefusal {
     #[strum(serialize = "authority-keys-missing")]
     NoCaKeys,
+    #[strum(serialize = "member-disk-too-small")]
+    NoRoom { db_size: u64, free_bytes: u64 },
     /// The member's quota is below that of the others and not above the database's size, so it would raise NOSPACE for
     /// the whole cluster.
     #[strum(serialize = "quota-below-size")]
@@ -37,6 +44,9 @@ impl JoinRefusal {
     pub(crate) fn remedy(&self) -> Remedy {
         match self {
             Self::NoCaKeys => Remedy::RotateCas,
+            Self::NoRoom { db_size, free_bytes } => Remedy::FreeDiskSpace {
+                bytes: db_size.saturating_add(WAL_RESERVE_BYTES).saturating_sub(*free_bytes),
+            },
             Self::QuotaTooSmall { min_existing_quota, .. } => Remedy::RaiseQuota {
                 bytes: *min_existing_quota,
             },
@@ -54,6 +64,13 @@ impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let remedy = self.remedy();
         match self {
+            Self::NoRoom { db_size, free_bytes } => write!(
+                f,
+                "The disk of `data_dir` has {} MB free for this member, which needs {} MB for the cluster's database and {} MB for its write-ahead log. {remedy}",
+                free_bytes / 1_000_000,
+                db_size.div_ceil(1_000_000),
+                WAL_RESERVE_BYTES / 1_000_000
+            ),
             Self::NoCaKeys => write!(
                 f,
                 "A new member needs new certificates, and a private key of the cluster's CAs is missing. Set the keys in the provider \
@@ -76,8 +93,13 @@ pub fn join_refusal(facts: &JoinPreconditions) -> Option<JoinRefusal> {
     if facts.has_ca_keys == Some(false) {
         return Some(JoinRefusal::NoCaKeys);
     }
-    let joining_member_quota = facts.joining_member_quota?;
     let db_size = facts.largest_db_size?;
+    if let Some(free_bytes) = facts.free_bytes
+        && free_bytes < db_size.saturating_add(WAL_RESERVE_BYTES)
+    {
+        return Some(JoinRefusal::NoRoom { db_size, free_bytes });
+    }
+    let joining_member_quota = facts.joining_member_quota?;
     let min_existing_quota = facts.min_existing_quota?;
     // With the quota of the others, a member makes a full cluster no fuller.
     (joining_member_quota <= db_size && joining_member_quota < min_existing_quota).then_some(
@@ -99,6 +121,7 @@ mod tests {
             largest_db_size: Some(database),
             joining_member_quota: Some(quota),
             min_existing_quota: Some(others),
+            free_bytes: None,
         }
     }
 

@@ -31,6 +31,10 @@ impl Cuts {
         self.pairs().any(|pair| pair == (from, to))
     }
 
+    pub fn reaches_all(&self, server: &str) -> bool {
+        self.pairs().all(|(from, _)| from != server)
+    }
+
     /// The servers of the group that `server` does not reach.
     pub fn missed_by<'a>(&self, server: &str, group: &[&'a str]) -> Vec<&'a str> {
         group
@@ -104,9 +108,7 @@ impl Rescue {
         healthy: impl IntoIterator<Item = (&'a str, u64)>,
         cluster: Option<&str>,
     ) -> Option<Self> {
-        let (bridge, bridge_id) = healthy
-            .into_iter()
-            .find(|(server, _)| cuts.pairs().all(|(from, _)| from != *server))?;
+        let (bridge, bridge_id) = healthy.into_iter().find(|(server, _)| cuts.reaches_all(server))?;
         let (_, stranded) = cuts.pairs().find(|(from, _)| *from == leader)?;
         Some(Self {
             stranded: stranded.to_owned(),

@@ -37,6 +37,13 @@ pub struct MemberPlans {
 }
 
 impl MemberPlans {
+    /// Whether the cluster's plan gives this server arguments that may belong to another machine.
+    pub fn may_replace_machine(&self, server: &str) -> bool {
+        self.machines_in_cluster_update
+            .get(server)
+            .is_some_and(|machine| *machine != MachinePlan::Stays)
+    }
+
     /// Records the cluster's plan, which Terraform makes before that of any create.
     pub fn record_cluster(&mut self, machines_in_update: BTreeMap<String, MachinePlan>) {
         self.machines_in_cluster_update = machines_in_update;

@@ -6,12 +6,19 @@ use async_trait::async_trait;
 
 use super::etcd_admin::EtcdAdmin;
 use crate::membership::member::MemberRefusal;
+use crate::membership::member::start::ObservedStart;
 
 /// Runs scripts on the other servers of a cluster. No method fails: an unreachable server is left out. The queries have
 /// defaults for callers whose loop never uses them. Each default is the cautious result, with which a loop waits or
 /// refuses.
 #[async_trait]
 pub trait ClusterServerScripts: EtcdAdmin {
+    /// Observes how far the member on `server` has come with its start, and reports that to the user. The default
+    /// observes nothing, and is for callers that start no member.
+    async fn observe_and_report_start(&self, _server: &str) -> Option<ObservedStart> {
+        None
+    }
+
     /// Closes stale peer connections on all servers, since such connections could keep members unhealthy for minutes.
     /// `survey` names the members, if the caller has one.
     async fn close_stale_connections(&self, survey: Option<&Self::MemberSurvey>);

@@ -81,9 +81,9 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         servers: &BTreeSet<String>,
     ) -> Result<(ClusterChangeTurn<B::Lock>, BTreeSet<String>), CleanupSkipReason> {
         // Only the deadline ends the wait for a lock.
-        let deadline = Instant::now() + self.lock_timeout;
+        let deadline = (Instant::now() + self.lock_timeout).into();
         let stop_token = CancellationToken::new();
-        let mut turn = ClusterChangeTurn::wait_and_take(self.session, deadline)
+        let mut turn = ClusterChangeTurn::wait_and_take(self.session, &deadline)
             .await
             .map_err(CleanupSkipReason::TimedOutWaitingForTurn)?;
         let survey = survey_members_under_cluster_lock(

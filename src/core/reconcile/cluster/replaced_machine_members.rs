@@ -24,10 +24,10 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         }
         let started_at = Instant::now();
         let stop_token = CancellationToken::new();
-        let deadline = started_at + self.lock_timeout;
+        let deadline = (started_at + self.lock_timeout).into();
         let limits = DeadlineAndCancellation { deadline, stop_token };
         loop {
-            let turn = ClusterChangeTurn::wait_and_take(self.session, deadline).await;
+            let turn = ClusterChangeTurn::wait_and_take(self.session, &limits.deadline).await;
             let mut turn = turn.map_err(|timeout| OldMemberRemovalError::Failed(timeout.to_string()))?;
             let outcome = self.try_remove_replaced_machine_members(&mut turn, &limits).await;
             turn.release().await;

@@ -24,6 +24,11 @@ impl MemberPlansOfRun {
         lock_ignoring_poison(&self.plans).record_cluster(machines_in_update);
     }
 
+    /// See [`MemberPlans::may_replace_machine`].
+    pub fn may_replace_machine(&self, server: &str) -> bool {
+        lock_ignoring_poison(&self.plans).may_replace_machine(server)
+    }
+
     /// See [`MemberPlans::record_and_check`].
     pub fn record_and_check(&self, server: &str, plan: MemberObjectPlan) -> Option<MissingMovedBlock> {
         lock_ignoring_poison(&self.plans).record_and_check(server, plan)

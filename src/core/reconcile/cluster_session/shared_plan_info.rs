@@ -39,8 +39,15 @@ struct SharedPlanState {
     /// The servers that a plan in this process declares permanently lost.
     servers_declared_lost: BTreeSet<String>,
     planned_restore: Option<PlannedRestore>,
-    /// The servers whose members are in the state.
-    servers_with_member_in_state: BTreeSet<String>,
+    /// By the names of their servers.
+    members_in_state: BTreeMap<String, MemberInState>,
+}
+
+/// What the plan of a replacement has to know about the old member.
+#[derive(Clone, Debug)]
+pub struct MemberInState {
+    pub data_dir: Option<String>,
+    pub deletes_data: bool,
 }
 
 /// The snapshot that a plan bootstraps the cluster from.
@@ -186,18 +193,15 @@ impl SharedPlanInfo {
     }
 
     /// Records that Terraform's state has a member on this server.
-    pub fn record_member_in_state(&self, server: &str) {
+    pub fn record_member_in_state(&self, server: &str, member: MemberInState) {
         lock_ignoring_poison(&self.state)
-            .servers_with_member_in_state
-            .insert(server.to_owned());
+            .members_in_state
+            .insert(server.to_owned(), member);
     }
 
-    /// Whether Terraform's state has a member on this server, so that a create there is a replacement. Terraform does
-    /// not pass that information to the create.
-    pub fn has_member_in_state(&self, server: &str) -> bool {
-        lock_ignoring_poison(&self.state)
-            .servers_with_member_in_state
-            .contains(server)
+    /// The member that a create on this server replaces. Terraform does not pass that information to the create.
+    pub fn member_in_state(&self, server: &str) -> Option<MemberInState> {
+        lock_ignoring_poison(&self.state).members_in_state.get(server).cloned()
     }
 
     pub fn record_planned_restore(&self, restore: Option<PlannedRestore>) {

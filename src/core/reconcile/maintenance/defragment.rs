@@ -78,6 +78,7 @@ pub async fn defragment<B: Backend>(
             }
             DefragmentStep::Defragment(id) => {
                 done_ids.insert(*id);
+                limits.deadline.record_progress();
                 defragment_member(backend, &survey, *id)
                     .await
                     .map(|bytes| freed_bytes.push(bytes))

@@ -17,6 +17,7 @@ use crate::membership::member_list::MemberList;
 use crate::reconcile::backend_traits::{ClusterServerScripts, VoterDataComparison, compare_voter_data_once_per_run};
 use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
 use crate::reconcile::cluster_session::ClusterSession;
+use crate::reconcile::start_watch::StartWatch;
 
 /// How often to survey a cluster again while it does not allow the restart.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -106,7 +107,7 @@ async fn restart_member_unless_new_leader<B: Backend>(
     others_await_restart: bool,
     limits: &DeadlineAndCancellation,
 ) -> Result<RestartOutcome, MaintenanceError<B::Error>> {
-    let retry_deadline = limits.deadline.min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
+    let retry_deadline = limits.deadline.at().min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
     let mut stale_timer = StaleConnectionCloseTimer::start();
     let mut memory = MemberRunMemory {
         others_await_restart,
@@ -189,6 +190,7 @@ async fn restart_and_wait_until_healthy<B: Backend>(
     limits: &DeadlineAndCancellation,
 ) -> Result<(), MaintenanceError<B::Error>> {
     let started_at = Instant::now();
+    limits.deadline.record_progress();
     let mut stale_timer = StaleConnectionCloseTimer::start();
     backend
         .restart(server, survey)
@@ -196,7 +198,11 @@ async fn restart_and_wait_until_healthy<B: Backend>(
         .map_err(MaintenanceError::StepFailed)?;
 
     let mut last_port_check = Instant::now();
+    let mut start_watch = StartWatch::new(&limits.deadline);
     while let Err(reason) = backend.check_ready_after_restart(server, survey).await {
+        start_watch
+            .observe_if_due(backend.observe_and_report_start(server))
+            .await;
         let has_timed_out = limits.time_remaining().is_zero();
         if has_timed_out || last_port_check.elapsed() >= PEER_PORT_CHECK_INTERVAL {
             backend

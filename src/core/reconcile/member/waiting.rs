@@ -27,8 +27,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
     /// if the member holds the turn already.
     pub(super) async fn wait_for_turn_to_change_cluster(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         if self.cluster_change_turn.is_none() {
-            let turn = ClusterChangeTurn::wait_and_take(self.session, self.limits.deadline).await;
+            let turn = ClusterChangeTurn::wait_and_take(self.session, &self.limits.deadline).await;
             self.cluster_change_turn = Some(turn.map_err(ReconcileMemberError::TimedOutWaitingForTurn)?);
+            if !std::mem::replace(&mut self.has_had_turn, true) {
+                self.limits.deadline.record_progress();
+            }
         }
         if self.limits.is_interrupted() {
             return Err(self.interrupted_error());
@@ -87,7 +90,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         restart_guard.start_yielding();
         while restart_guard.others_await_restart() {
             self.sleep(FAST_POLL_INTERVAL).await?;
-            if Instant::now() >= self.limits.deadline {
+            if self.limits.deadline.has_passed() {
                 return Err(ReconcileMemberError::TimedOutWaitingForTurn(TimedOutWaitingForTurn));
             }
         }
@@ -113,7 +116,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let restoring_server = self.desired.member.other_server_restoring_snapshot.as_ref();
         if refusal == MemberRefusal::NoClusterToJoin
             && restoring_server.is_some_and(|server| starting_members.contains(server))
-            && now + RETRY_INTERVAL < self.limits.deadline
+            && now + RETRY_INTERVAL < self.limits.deadline.at()
         {
             self.transient_refusal_timers = None;
         }
@@ -167,7 +170,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
             PEER_HEALTH_WAIT_TIMEOUT
         };
         TransientRefusalTimers {
-            deadline: self.limits.deadline.min(now + timeout),
+            deadline: self.limits.deadline.at().min(now + timeout),
             stale_connection_timer: StaleConnectionCloseTimer::start(),
         }
     }
@@ -227,6 +230,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let backend = self.backend;
         let started_at = Instant::now();
         let mut stale_timer = StaleConnectionCloseTimer::start();
+        let mut start_watch = StartWatch::new(&self.limits.deadline);
         loop {
             let must_catch_up = self.has_restarted || self.run_memory.accepted_data_from_other_machine;
             let reason = match backend.query_status(must_catch_up).await? {
@@ -239,7 +243,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
 
             if !backend.is_running().await? {
                 let may_revert_adoption =
-                    self.run_memory.started_for_adoption_with_old_url && Instant::now() < self.limits.deadline;
+                    self.run_memory.started_for_adoption_with_old_url && Instant::now() < self.limits.deadline.at();
                 if may_revert_adoption
                     || (std::mem::take(&mut self.may_start_again_if_process_exits) && !self.has_restarted)
                 {
@@ -255,7 +259,13 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 .close_stale_connections_if_due(backend.close_stale_connections(None))
                 .await;
             self.sleep_while_member_is_running(FAST_POLL_INTERVAL).await?;
-            if Instant::now() >= self.limits.deadline || self.is_quorum_impossible_after_long_wait().await {
+            let start = start_watch
+                .observe_if_due(backend.observe_and_report_start(&self.desired.server))
+                .await;
+            if self.limits.deadline.has_passed()
+                || start.is_some_and(|start| start.transfer_cannot_fit())
+                || self.is_quorum_impossible_after_long_wait().await
+            {
                 return Err(backend.no_response_error(started_at.elapsed(), reason).await.into());
             }
         }
@@ -268,7 +278,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     ) -> Result<B::PeerConnectionVerification, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         let started_at = Instant::now();
-        let mut deadline = self.limits.deadline.min(started_at + VERIFY_CONNECTIONS_TIMEOUT);
+        let mut deadline = self.limits.deadline.at().min(started_at + VERIFY_CONNECTIONS_TIMEOUT);
         let (mut pause, max_pause) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
         let mut stale_timer = StaleConnectionCloseTimer::start();
         let mut last_missing = None;
@@ -291,7 +301,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     .only_other_members_await_restart(&self.desired.server)
             {
                 self.release_turn_and_cluster_lock().await;
-                deadline = self.limits.deadline.min(Instant::now() + VERIFY_CONNECTIONS_TIMEOUT);
+                deadline = self
+                    .limits
+                    .deadline
+                    .at()
+                    .min(Instant::now() + VERIFY_CONNECTIONS_TIMEOUT);
             }
             self.record_if_slow_while_blocking_others(started_at);
             if Instant::now() >= deadline {

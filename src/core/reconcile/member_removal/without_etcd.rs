@@ -81,7 +81,7 @@ async fn await_other_server_then_take_turn<B: Backend>(
     let others: BTreeSet<String> = others.cloned().collect();
     let deadline = tokio::time::Instant::now() + OTHER_SERVER_RUNNING_TIMEOUT;
     loop {
-        let turn = ClusterChangeTurn::wait_and_take(session, limits.deadline)
+        let turn = ClusterChangeTurn::wait_and_take(session, &limits.deadline)
             .await
             .map_err(RemoveMemberError::TimedOutWaitingForTurn)?;
         let idle_servers = backend
@@ -91,7 +91,7 @@ async fn await_other_server_then_take_turn<B: Backend>(
         // If this one does not run either, there is nothing to keep.
         let is_last =
             !others.is_empty() && idle_servers.is_superset(&others) && !idle_servers.contains(&request.server);
-        if !is_last || tokio::time::Instant::now() + RETRY_INTERVAL >= deadline.min(limits.deadline) {
+        if !is_last || tokio::time::Instant::now() + RETRY_INTERVAL >= deadline.min(limits.deadline.at()) {
             return Ok(turn);
         }
         turn.release().await;

@@ -56,6 +56,8 @@ pub(super) struct Simulation {
     /// The values of [`MemberSettings::options_generation`] that set half the default quota.
     pub option_values_with_half_quota: BTreeSet<u32>,
     pub database_size: u64,
+    /// The free space on each disk, or `None` if there is plenty.
+    pub room_for_new_members: Option<u64>,
     /// Whether the Terraform state that is being applied lacks the private keys of the CAs.
     pub lacks_ca_keys: bool,
     pub bootstraps_from_snapshot: bool,
@@ -116,6 +118,7 @@ impl Simulation {
             option_values_that_fail_start: BTreeSet::new(),
             option_values_with_half_quota: BTreeSet::new(),
             database_size: 1,
+            room_for_new_members: None,
             lacks_ca_keys: false,
             bootstraps_from_snapshot: false,
             is_k3s: false,
@@ -147,6 +150,7 @@ impl Simulation {
         join_checks::join_refusal(&JoinPreconditions {
             has_ca_keys: Some(has_certificates || !self.lacks_ca_keys),
             largest_db_size: Some(self.database_size),
+            free_bytes: self.room_for_new_members,
             joining_member_quota: Some(quota(new_settings)),
             min_existing_quota: self
                 .machines

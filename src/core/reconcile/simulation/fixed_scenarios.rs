@@ -342,3 +342,22 @@ fn the_member_that_bridges_a_cut_keeps_the_leadership() {
         );
     }
 }
+
+#[test]
+fn one_apply_waits_for_slow_starts() {
+    for (seconds, is_k3s) in [(150, false), (400, false), (150, true)] {
+        let bootstrap = ScenarioStep::with_parallelism(5);
+        let roll = ScenarioStep {
+            special_event: Some(SpecialEvent::SlowStarts(seconds)),
+            ..bootstrap.clone()
+        };
+        let scenario = Scenario {
+            is_k3s,
+            ..etcd_scenario(1, 3, vec![bootstrap, roll])
+        };
+        assert_eq!(
+            ScenarioRunner::new(&scenario).run_scenario(&scenario),
+            Ok(ApplyOutcome::Converged)
+        );
+    }
+}

@@ -137,6 +137,9 @@ pub(super) struct Machine {
     pub data: Option<MemberData>,
     /// Whether the running etcd writes to WAL files that were deleted, so that its data is lost when the process exits.
     pub wal_deleted: bool,
+    /// How long a new process takes until it responds.
+    pub start_duration: std::time::Duration,
+    pub process_changed_at: Option<tokio::time::Instant>,
     /// The member's data, while it is on a disk that is not mounted.
     pub data_on_unmounted_disk: Option<MemberData>,
     /// The ID of a member whose log on this machine lacks entries that it has acknowledged.
@@ -165,6 +168,8 @@ impl Machine {
             network_partition: 0,
             crashes_in_next_script: false,
             is_disk_full: false,
+            start_duration: std::time::Duration::ZERO,
+            process_changed_at: None,
             is_peer_port_taken: false,
             has_uploaded_snapshot: false,
             bootstraps_from_snapshot: false,
@@ -304,7 +309,13 @@ impl Machine {
             self.data = None;
         }
         self.process_state = process;
+        self.process_changed_at = (!self.start_duration.is_zero()).then(tokio::time::Instant::now);
         self.knows_leader = false;
+    }
+
+    /// The age of a process that does not respond yet.
+    pub(super) fn starting_for(&self) -> Option<std::time::Duration> {
+        Some(self.process_changed_at?.elapsed()).filter(|age| self.is_running() && *age < self.start_duration)
     }
 
     pub(super) fn power_off(&mut self) {

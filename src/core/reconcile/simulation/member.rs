@@ -20,6 +20,7 @@ use super::member_removal::HeldClusterLock;
 use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_sentinel, server_name};
 use super::shared_simulation::SharedSimulation;
 use crate::membership::data::damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
+use crate::membership::member::start::ObservedStart;
 use crate::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
     ReportedRole, StartMode,
@@ -28,6 +29,7 @@ use crate::membership::member_list::MemberList;
 use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
+use crate::reconcile::deadline::{Deadline, TimeLimit};
 use crate::reconcile::member::{self, Backend, DesiredMemberOnServer, PeerConnectivity, ReconcileMemberError};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -88,7 +90,10 @@ impl MemberPlan {
             plan: self,
             is_k3s: simulation.lock().is_k3s,
             cluster_token,
-            limits: process.deadline_and_cancellation_after(CALL_TIMEOUT),
+            limits: DeadlineAndCancellation {
+                deadline: Deadline::start(TimeLimit::Default(CALL_TIMEOUT), &process.session.progress),
+                ..process.deadline_and_cancellation_after(CALL_TIMEOUT)
+            },
             last_member_survey: Mutex::new(None),
         };
         let desired = DesiredMemberOnServer {
@@ -393,7 +398,7 @@ impl Backend for SimulatedMemberBackend<'_> {
         let status = self.status_if_member_has_leader(&simulation);
         let status =
             status.filter(|report| !must_catch_up || report.reported_role == ReportedRole::Learner || can_read);
-        Ok(status.ok_or(()))
+        Ok(status.filter(|_| machine.starting_for().is_none()).ok_or(()))
     }
 
     fn reported_role(&self, status: &MemberStatus) -> ReportedRole {

@@ -68,7 +68,7 @@ impl RemovalBackend<'_> {
 impl ProviderProcess {
     pub(super) fn deadline_and_cancellation_after(&self, timeout: Duration) -> DeadlineAndCancellation {
         DeadlineAndCancellation {
-            deadline: Instant::now() + timeout,
+            deadline: (Instant::now() + timeout).into(),
             stop_token: self.stop_token.clone(),
         }
     }
@@ -184,7 +184,7 @@ impl SharedSimulation {
                     process_id: process.id,
                 });
             }
-            if Instant::now() >= limits.deadline {
+            if limits.deadline.has_passed() {
                 return Err(CallError::TimedOut);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

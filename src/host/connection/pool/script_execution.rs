@@ -4,10 +4,10 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use tokio::time::Instant;
 
 use super::Host;
 use crate::ambient::clock;
+use crate::core::reconcile::deadline::Deadline;
 use crate::host::root_shell::{RootShell, ShellError};
 use crate::host::{ClockOffset, RunError, Script, ScriptOutput};
 
@@ -21,15 +21,22 @@ const LONG_STEP: std::time::Duration = std::time::Duration::from_secs(5);
 impl Host {
     /// Sets the caller's deadline on this handle. Scripts without a fixed timeout may run until then.
     #[must_use]
-    pub fn with_deadline(mut self, deadline: Instant) -> Self {
-        self.operation_deadline = Some(deadline);
+    pub fn with_deadline(mut self, deadline: impl Into<Deadline>) -> Self {
+        self.operation_deadline = Some(deadline.into());
         self
     }
 
     /// The time until the caller's deadline. Zero if there is no deadline.
     pub(in crate::host) fn time_until_deadline(&self) -> Duration {
-        let time_until = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
-        self.operation_deadline.map_or(Duration::ZERO, time_until)
+        self.operation_deadline
+            .as_ref()
+            .map_or(Duration::ZERO, Deadline::time_remaining)
+    }
+
+    pub(in crate::host) fn record_progress(&self) {
+        if let Some(deadline) = &self.operation_deadline {
+            deadline.record_progress();
+        }
     }
 
     /// The server's clock offset, as last measured. `None` before the first script.

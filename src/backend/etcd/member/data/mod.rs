@@ -3,4 +3,3 @@
 pub(crate) mod copies;
 pub(super) mod loss;
 pub(crate) mod ownership;
-pub(crate) mod transfer;

@@ -15,6 +15,7 @@ use crate::core::membership::member::join_checks;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiError, Member, MemberApi};
 use crate::fleet::members::etcd_client::{EtcdClient, EtcdClientError};
+use crate::fleet::members::leader_transfer::hand_over_before_join;
 use crate::fleet::members::member_list_changes::{UnconfirmedMemberListChange, retry_member_change_until_confirmed};
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::Survey;
@@ -91,14 +92,16 @@ impl MemberListEditor<'_> {
     }
 
     /// Adds the member as a learner, and waits until the others can resolve its name.
-    pub(crate) async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
+    pub(crate) async fn add_learner(&self, survey: &Survey, free_bytes: Option<u64>) -> Result<(), MemberApplyError> {
         let quota = Some(self.member.quota_bytes());
-        let preconditions =
+        let mut preconditions =
             join_preconditions::query_database_size_and_quotas(self.etcd_client, quota, &survey.healthy_members).await;
+        preconditions.free_bytes = free_bytes;
         if let Some(refusal) = join_checks::join_refusal(&preconditions) {
             let server = self.member.server.clone();
             return Err(MemberApplyError::JoinRefused { server, refusal });
         }
+        hand_over_before_join(self.etcd_client, survey).await;
         let urls = [self.member.desired_peer_url(self.topology)?];
         self.change_until_confirmed(
             "adding the member to the cluster as a learner",

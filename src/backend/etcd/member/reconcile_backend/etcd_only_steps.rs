@@ -11,6 +11,7 @@ use crate::backend::etcd::member::versions::change::{V2Search, begin_or_cancel_d
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence};
 use crate::core::reconcile::member::{self, Backend};
+use crate::fleet::members::free_disk_space::room_for_new_member;
 use crate::fleet::members::survey::Survey;
 
 #[async_trait]
@@ -172,7 +173,8 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
     }
 
     async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
-        self.context.member_list_editor()?.add_learner(survey).await
+        let free_bytes = room_for_new_member(self.host, self.context.decoded.layout.data_dir().as_str(), false).await;
+        self.context.member_list_editor()?.add_learner(survey, free_bytes).await
     }
 
     async fn add_peer_url(&self, survey: &Survey) -> Result<(), MemberApplyError> {

@@ -28,9 +28,10 @@ impl MemberApplyContext<'_> {
     ///
     /// [`MemberApplyError`]. After any error, the next apply continues from the state that was reached.
     pub(crate) async fn run(&mut self) -> Result<MemberApplyOutcome, MemberApplyError> {
-        let host = self.connect().await?;
-        self.deadline += Box::pin(self.upload_binaries(&host)).await?;
-        let host = host.with_deadline(self.deadline);
+        let host = self.connect().await?.with_deadline(self.deadline.clone());
+        let upload_time = Box::pin(self.upload_binaries(&host)).await?;
+        self.deadline.exclude(upload_time);
+        let host = host.with_deadline(self.deadline.clone());
         self.borrow_certificate_if_no_ca_key(&host).await?;
         self.reconcile(&host).await
     }
@@ -57,7 +58,7 @@ impl MemberApplyContext<'_> {
             member: self.desired_member(),
         };
         let session = self.cluster_session();
-        let limits = self.connections.deadline_and_cancellation(self.deadline)?;
+        let limits = self.connections.deadline_and_cancellation(self.deadline.clone())?;
         let outcome = {
             // Boxed: with all that it awaits, this future is too large to be part of the caller's.
             let mut run = Box::pin(member::etcd::reconcile_member(&backend, &session, &desired, &limits));

@@ -23,10 +23,11 @@ impl K3sServerApplyContext<'_> {
         session.member_changes.announce_create_or_update(&self.server.server);
         let binary_fetch_guard = session.pending_restarts.begin_binary_fetch(&self.server.server);
         let host = self.connect_to_own_server().await?;
-        self.deadline += upload_binary_and_measure_time(&host, self.server)
+        let upload_time = upload_binary_and_measure_time(&host, self.server)
             .await
             .inspect_err(|_| binary_fetch_guard.finish(true))?;
-        let host = host.with_deadline(self.deadline);
+        self.deadline.exclude(upload_time);
+        let host = host.with_deadline(self.deadline.clone());
         let backend = K3sServerBackend {
             binary_fetch_guard,
             context: self,
@@ -43,7 +44,7 @@ impl K3sServerApplyContext<'_> {
                 ..DesiredMember::default()
             },
         };
-        let limits = self.connections.deadline_and_cancellation(self.deadline)?;
+        let limits = self.connections.deadline_and_cancellation(self.deadline.clone())?;
         let servers_with_unverified_connections =
             match Box::pin(reconcile_member(&backend, &session, &desired, &limits)).await {
                 Ok(reconciled) => reconciled.peer_connection_verification.unwrap_or_default(),

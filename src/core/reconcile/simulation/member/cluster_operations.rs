@@ -68,6 +68,13 @@ impl RemoveMember for SimulatedMemberBackend<'_> {
 
 #[async_trait]
 impl ClusterServerScripts for SimulatedMemberBackend<'_> {
+    async fn observe_and_report_start(&self, _: &str) -> Option<ObservedStart> {
+        Some(ObservedStart {
+            starting_for: self.simulation.lock().machines[self.plan.server].starting_for(),
+            ..ObservedStart::default()
+        })
+    }
+
     async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {
         self.simulation
             .close_stale_connections(&self.plan.cluster_servers)

@@ -8,6 +8,8 @@ use crate::reconcile::simulation::etcd::DEFAULT_QUOTA;
 pub(crate) enum JoinBlocker {
     /// Terraform's state was lost, and the cluster was imported without the keys of its CAs.
     NoCaKeys,
+    /// No disk has room for another copy of the database.
+    NoRoom,
     /// The database is a little above the quota of all members.
     DatabaseOverQuota,
     /// The database is above the quota of all members, and the user also lowers the quota.
@@ -31,6 +33,7 @@ impl ScenarioRunner {
             return Ok(());
         };
         match blocker {
+            JoinBlocker::NoRoom => self.simulation().room_for_new_members = Some(0),
             JoinBlocker::NoCaKeys => self.state.lacks_ca_keys = true,
             JoinBlocker::DatabaseOverQuota | JoinBlocker::OverQuotaAndQuotaLowered => {
                 self.simulation().database_size = DEFAULT_QUOTA + 1

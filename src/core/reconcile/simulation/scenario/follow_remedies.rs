@@ -320,6 +320,11 @@ impl ScenarioRunner {
                 self.simulation().count_event("quota raised");
                 self.config.member_settings.options_generation += 1;
             }
+            Remedy::FreeDiskSpace { bytes } => {
+                if let Some(room) = &mut self.simulation().room_for_new_members {
+                    *room += bytes;
+                }
+            }
             Remedy::RotateCas => self.rotate_cas().await?,
             // The user has no snapshot, and no scenario raises the alarm.
             Remedy::RestoreFromSnapshot | Remedy::RestoreFromDatabaseFile { .. } | Remedy::StopCorruptMember { .. } => {

@@ -40,6 +40,8 @@ pub(crate) enum SpecialEvent {
     BadAddressChange(bad_address_changes::BadAddressChange, u16),
     /// The WAL of every running member is deleted, and the user changes an option.
     WalDeleted,
+    /// Each start takes this many seconds, and the user changes an option.
+    SlowStarts(u64),
     /// Two calls of `etcd_restart` run at the same time.
     ConcurrentRestarts,
     /// The actions `etcd_defragment` and `etcd_restart` run at the same time.
@@ -103,6 +105,7 @@ impl ScenarioRunner {
                     .await
             }
             SpecialEvent::BadAddressChange(kind, mask) => self.run_bad_address_change(kind, servers(mask)).await,
+            SpecialEvent::SlowStarts(seconds) => self.run_slow_starts_event(Duration::from_secs(seconds)).await,
             SpecialEvent::WalDeleted => self.run_wal_deleted_event(scenario_step.parallelism).await,
             SpecialEvent::ConcurrentRestarts | SpecialEvent::DefragmentDuringRestart => {
                 self.run_concurrent_maintenance_actions(event, faults).await
@@ -191,6 +194,25 @@ impl ScenarioRunner {
                 if call.servers.len() < 3 || self.simulation().event_counts.contains_key("leader restarted") => {}
             Err(_) if !scenario_step.is_undisturbed() => self.simulation().count_event("an action ended early"),
             outcome => return Err(format!("an action ends as {outcome:?}, and has paused {paused:?}")),
+        }
+        Ok(())
+    }
+
+    async fn run_slow_starts_event(&mut self, duration: Duration) -> Result<(), InvariantViolation> {
+        for machine in &mut self.simulation().machines {
+            machine.start_duration = duration;
+        }
+        self.run_scenario_step(&ScenarioStep {
+            changes_options: true,
+            ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM)
+        })
+        .await?;
+        for server in &self.config.member_servers {
+            let machine = &mut self.simulation().machines[*server];
+            if machine.running_settings() != Some(self.config.member_settings) || machine.starting_for().is_some() {
+                return Err(format!("the apply has not waited for the restart of s{server}"));
+            }
+            machine.start_duration = Duration::ZERO;
         }
         Ok(())
     }

@@ -185,6 +185,7 @@ pub(crate) fn any_blocked_join_scenario() -> impl Strategy<Value = Scenario> {
     let blocker = prop::sample::select(
         &[
             JoinBlocker::NoCaKeys,
+            JoinBlocker::NoRoom,
             JoinBlocker::DatabaseOverQuota,
             JoinBlocker::OverQuotaAndQuotaLowered,
         ][..],

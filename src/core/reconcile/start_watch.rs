@@ -1,0 +1,106 @@
+//! Follows a slow start, so that a default time limit does not end one that makes progress.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::deadline::Deadline;
+use crate::membership::member::start::ObservedStart;
+
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(10);
+/// A process that hangs looks like one that starts, so this ends the wait for both.
+const MAX_START_DURATION: Duration = Duration::from_secs(30 * 60);
+
+pub struct StartWatch<'a> {
+    deadline: &'a Deadline,
+    began_at: Instant,
+    observed_at: Instant,
+    max_bytes: u64,
+}
+
+impl<'a> StartWatch<'a> {
+    pub fn new(deadline: &'a Deadline) -> Self {
+        Self {
+            deadline,
+            began_at: Instant::now(),
+            observed_at: Instant::now(),
+            max_bytes: 0,
+        }
+    }
+
+    /// Awaits `observe` if it is due, and records any progress that it shows.
+    pub async fn observe_if_due(
+        &mut self,
+        observe: impl Future<Output = Option<ObservedStart>>,
+    ) -> Option<ObservedStart> {
+        if self.observed_at.elapsed() < OBSERVATION_INTERVAL {
+            return None;
+        }
+        self.observed_at = Instant::now();
+        let start = observe.await?;
+        if start.bytes() > self.max_bytes {
+            self.max_bytes = start.bytes();
+            self.deadline.record_progress();
+        } else if let Some(age) = start.starting_for.filter(|age| *age >= OBSERVATION_INTERVAL) {
+            let spent = age.max(self.began_at.elapsed());
+            self.deadline
+                .record_progress_within(MAX_START_DURATION.saturating_sub(spent));
+        }
+        Some(start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reconcile::deadline::{ProgressClock, TimeLimit};
+
+    const FIVE_MINUTES: Duration = Duration::from_secs(300);
+
+    async fn minutes_waited(limit: TimeLimit, at_second: impl Fn(u64) -> ObservedStart) -> u64 {
+        let deadline = Deadline::start(limit, &ProgressClock::default());
+        let mut watch = StartWatch::new(&deadline);
+        let began_at = Instant::now();
+        while !deadline.has_passed() {
+            watch
+                .observe_if_due(async { Some(at_second(began_at.elapsed().as_secs())) })
+                .await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        began_at.elapsed().as_secs() / 60
+    }
+
+    fn process(age: u64) -> ObservedStart {
+        ObservedStart {
+            starting_for: Some(Duration::from_secs(age)),
+            ..ObservedStart::default()
+        }
+    }
+
+    fn transfer(bytes: u64) -> ObservedStart {
+        ObservedStart {
+            received: Some(bytes),
+            ..ObservedStart::default()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_new_maximum_or_the_same_young_process_extends_a_default_limit() {
+        let limit = TimeLimit::Default(FIVE_MINUTES);
+        assert_eq!(minutes_waited(limit, process).await, 30);
+        assert_eq!(minutes_waited(limit, |second| process(second % 7)).await, 5);
+        assert_eq!(minutes_waited(limit, |second| process(second + 86_400)).await, 5);
+        assert_eq!(minutes_waited(limit, |second| transfer(second.min(7200))).await, 125);
+        assert_eq!(minutes_waited(limit, |second| transfer(second % 60)).await, 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_extends_a_configured_limit() {
+        for observation in [process, transfer] {
+            assert_eq!(
+                minutes_waited(TimeLimit::Configured(FIVE_MINUTES), observation).await,
+                5
+            );
+        }
+    }
+}
