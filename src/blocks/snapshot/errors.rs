@@ -42,7 +42,8 @@ pub enum TakeSnapshotError {
     #[error(
         "the snapshot from {member} was stopped, because the member's database has grown to {size} bytes and would reach its quota of {quota} \
          bytes. A database grows while etcd streams it, and the server could not save the snapshot on its own disk first: {why_not_saved}. \
-         Correct that, or name a different server in `member`, and try again. The action etcd_defragment shrinks the database again"
+         Correct that, or name a different server in `member`, and try again. The action etcd_defragment shrinks the database again. \
+         A burst of writes may have reached the quota already: run `terraform plan`, and follow its advice if it reports the alarm NOSPACE"
     )]
     WouldFillDatabase {
         member: String,

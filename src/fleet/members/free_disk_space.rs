@@ -21,7 +21,7 @@ pub async fn room_for_new_member(host: &Host, data_dir: &str, deletes_data: bool
         .set("data", data_dir)
         .include(MEASURE_FREE_SPACE_SCRIPT);
     if deletes_data {
-        script = script.line(r#"tell used "$(du -sxk "$data/member" | cut -f 1)""#);
+        script = script.line(r#"tell used "$(du -sk "$data/member" | cut -f 1)""#);
     }
     let output = host.run_checked(&script).await.ok()?;
     let freed = if deletes_data {

@@ -33,6 +33,9 @@ const MAX_REASON_CHARS: usize = 400;
 const CHUNK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES: u64 = 64 << 10;
 
+/// TCP needs these to speed up, however fast the line is.
+const SLOW_START_ROUND_TRIPS: u32 = 5;
+
 /// A part that measures the network. If it is too slow, the rest comes from gzip with this option.
 struct Probe {
     bytes: u64,
@@ -48,8 +51,14 @@ const PROBES: &[Probe] = &[
         gzip_option: "-6",
     },
     Probe {
+        bytes: 2 << 20,
+        min_bytes_per_second: GZIP_BYTES_PER_SECOND / 8,
+        gzip_option: "-6",
+    },
+    // Near its own speed gzip gains little, and loses much on a slow server.
+    Probe {
         bytes: 8 << 20,
-        min_bytes_per_second: GZIP_BYTES_PER_SECOND,
+        min_bytes_per_second: GZIP_BYTES_PER_SECOND / 2,
         gzip_option: "-1",
     },
 ];
@@ -64,7 +73,7 @@ pub struct Download {
     /// The position in the file at which the requested part ends.
     requested: u64,
     next_probes: &'static [Probe],
-    /// The requested probe, and when its first byte arrived.
+    /// The requested probe, and the time from which its speed counts.
     probe: Option<(&'static Probe, Instant)>,
     decoder: Option<GzDecoder<Vec<u8>>>,
 }
@@ -201,9 +210,10 @@ impl Download {
         };
         self.next_probes = later_probes;
         self.requested = self.size.min(self.received + probe.bytes);
+        let requested_at = Instant::now();
         self.request(&(probe.bytes / BLOCK_BYTES).to_string()).await?;
         self.channel.fill_buf().await?;
-        self.probe = Some((probe, Instant::now()));
+        self.probe = Some((probe, Instant::now() + requested_at.elapsed() * SLOW_START_ROUND_TRIPS));
         Ok(())
     }
 

@@ -10,15 +10,24 @@ use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::lab_prefix;
 
-/// Pauses each new etcd once it has read its log.
-fn slow_down_starts(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
+/// Pauses the next etcd once it has read its log.
+fn pause_next_start(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
     let script = format!(
-        "journalctl -f -n 0 -o cat -u etcd-main | grep --line-buffered newRaft | while read -r _; do
-           pid=$(cat /sys/fs/cgroup/system.slice/etcd-main.service/cgroup.procs || systemctl show --value -p MainPID etcd-main)
-           kill -STOP $pid; sleep {seconds}; kill -CONT $pid
-         done");
-    lab.write_file(host, "/root/pause", script.as_bytes())?;
-    run_on(lab, host, "systemd-run --quiet --nice=-20 --unit pause sh /root/pause").map(drop)
+        "journalctl -f -n 0 -o cat -u etcd-main | {{
+           grep -q newRaft; systemctl kill -s STOP etcd-main; sleep {seconds}; systemctl kill -s CONT etcd-main
+         }}"
+    );
+    run_on(lab, host, &format!("systemd-run --quiet sh -c '{script}'")).map(drop)
+}
+
+/// Takes the lock on the database when etcd exits. The next etcd waits for it before it reads its log.
+fn delay_next_start(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
+    run_on(
+        lab,
+        host,
+        &format!("systemd-run --quiet flock /var/lib/etcd/main/member/snap/db sleep {seconds}"),
+    )
+    .map(drop)
 }
 
 #[test]
@@ -28,7 +37,7 @@ fn a_roll_outlasts_the_default_limit_but_not_a_configured_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-roll")).only_hosts(&hosts).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &hosts)?;
     for host in hosts {
-        slow_down_starts(&lab, host, 110)?;
+        delay_next_start(&lab, host, 110)?;
     }
     let changed = |count| {
         anyhow::Ok(
@@ -37,6 +46,10 @@ fn a_roll_outlasts_the_default_limit_but_not_a_configured_one() -> Result<()> {
         )
     };
     fixture.terraform.converge(&changed(5000)?.render())?;
+
+    for host in hosts {
+        delay_next_start(&lab, host, 110)?;
+    }
 
     fixture.terraform.write_file(
         "main.tf",
@@ -60,12 +73,8 @@ fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
     run_etcdctl(&lab, "a1", "put kept yes")?;
     lab.set_plugged("b1", false)?;
 
-    // etcd waits for the lock on its database before it logs its index. The first start has logged the index 0.
-    run_on(
-        &lab,
-        "a1",
-        "systemd-run --quiet flock /var/lib/etcd/main/member/snap/db sleep 15",
-    )?;
+    // The first start has logged the index 0.
+    delay_next_start(&lab, "a1", 15)?;
     let commands =
         PageSection::of_page("docs/guides/disaster-recovery.md", "Recover from quorum loss")?.next_block("shell")?;
     let printed = run_on(&lab, "a1", &commands.replace("sudo ", ""))?;
@@ -74,7 +83,7 @@ fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
         "{printed}"
     );
 
-    slow_down_starts(&lab, "a1", 80)?;
+    pause_next_start(&lab, "a1", 80)?;
     let recovered =
         Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
     fixture.terraform.converge(&recovered.render())?;
