@@ -1,130 +1,467 @@
-# Moves the leadership to a member that reaches all others, and back to leader_networks. Needs hear.sh.
-# Given: cluster, preferred (the servers there), etcdctl, hosts_file. Times are seconds since the boot.
+# Places the leader of an etcd cluster. This script runs beside every member, and talks only to that member.
+# Given: cluster, preferred (the servers in leader_networks), etcdctl, hosts_file, and the function `hear`.
+#
+# The leader moves for one of two goals:
+#   rescue   It no longer hears a peer, which then accepts no writes. A follower that hears all members takes over.
+#   return   It is not on a preferred server. A preferred follower takes over.
+#
+# A move to the wrong member stops writes, so the members agree first, through keys under terraform-provider-etcd/CLUSTER/:
+#   1. The leader writes `request` = GOAL-TERM, with the raft term.
+#   2. Each follower that has caught up and hears all members writes `offers/NAME` = GOAL-TERM REVISION VERSION MEMBER_ID.
+#   3. The leader chooses a successor. A rescue needs one offer. A return needs one from every follower, which proves every route in both directions.
+#   4. The leader takes `lock`, as an apply does, checks everything again, and moves the leadership.
+# All keys of a member are on one lease. The member revokes it as soon as a condition fails, and it expires if the member dies.
+# Other servers may run an older version of this script, so the formats of `request` and `offers` must not change.
+#
+# Files in /run outlast a restart of the script:
+#   NOTES.cut      This server gave up the leadership in a rescue. It offers no return until the broken route has held.
+#   NOTES.next     The earliest time for this server's next return.
+#   NOTES.said     The last message.
 set -fu
-keys=terraform-provider-etcd/$cluster notes=/run/terraform-provider-etcd.leader-$cluster
-lease='' published='' peers='' me='' leader='' term='' term_since=0 next_look=0 next_round=0 next_rescue=0 steady_since=0 heard_at=0 missed_at=0
-ctl() { "$etcdctl" --dial-timeout=3s --command-timeout=5s "$@" 2>/dev/null; }
-field() { printf '%s\n' "$2" | sed -n "s/.*\"$1\":\"\{0,1\}\([^\",}]*\).*/\1/p"; }
-is_preferred() { case " $preferred " in *" $1 "*) ;; *) return 1 ;; esac; }
-name_of() { printf '%s\n' "$members" | awk -F ', ' -v id="$(printf %x "${1:-0}")" '$1 "" == id { print $3 }'; }
-# A reason that lasts is logged once.
-say() { if [ "$(cat "$notes.said" 2>/dev/null)" != "$1" ]; then printf '%s\n' "$1" | tee "$notes.said"; fi; }
-refuse() { say "The leader is not moved: $1."; return 1; }
-withdraw() { [ -z "$lease" ] || ctl lease revoke "$lease" >/dev/null; lease='' published=''; }
-trap withdraw EXIT
-trap 'exit 0' TERM INT
+keys=terraform-provider-etcd/$cluster
+notes=/run/terraform-provider-etcd.leader-$cluster
 
-# Notes since when all peers are steady, and when all were last heard or one was last missed.
+# Durations are in seconds, and times in seconds since the boot.
+LISTEN_INTERVAL=2
+ROUND_INTERVAL=6
+STATUS_INTERVAL=12
+PREFERRED_STATUS_INTERVAL=30  # A preferred member requests no return, so it can learn later that it leads.
+DIAL_TIMEOUT=3
+COMMAND_TIMEOUT=5
+LEASE_TTL=20
+SILENCE_BEFORE_REQUEST=3      # A silence counts from the last time that `hear` reported no silent peer.
+SILENCE_BEFORE_RESCUE=8
+SILENCE_WITH_QUICK_ROUNDS=20
+STEADY_BEFORE_RESCUE_OFFER=10
+STEADY_BEFORE_RETURN=18
+TERM_AGE_BEFORE_RETURN=6
+RESCUE_PAUSE=60               # Each move restarts all leases, so moves have to be rare.
+FOLLOWER_RESCUE_PAUSE=65      # A follower counts from the request, since it may be the next leader.
+ROUTE_PROBATION=300
+RETURN_PAUSE=300
+
+# What read_status has last learned from the member.
+status=''
+members=''
+own_id=''
+own_name=''
+leader=''                     # The leader's name. It is empty if there is none, or if the member does not answer.
+peers=''                      # NAME/HOST:PORT of each other member.
+term=''
+term_since=0
+# What listen has last learned from the kernel.
+peer_states=''
+steady_peers=''
+unsteady_peer=''
+all_steady_since=0
+all_heard_at=0
+any_silent_at=0
+# This member's lease, and the GOAL-TERM that its keys are for.
+lease=''
+published=''
+# When to act next.
+next_round=0
+next_status=0
+next_rescue=0
+
+ctl() {
+  "$etcdctl" --dial-timeout="${DIAL_TIMEOUT}s" --command-timeout="${COMMAND_TIMEOUT}s" "$@" 2>/dev/null
+}
+
+# json_field NAME JSON
+json_field() {
+  printf '%s\n' "$2" | sed -n "s/.*\"$1\":\"\{0,1\}\([^\",}]*\).*/\1/p"
+}
+
+# contains TEXT PART
+contains() {
+  case $1 in
+    *"$2"*) return 0 ;;
+    *) return 1 ;;
+  esac
+}
+
+is_preferred() {
+  contains " $preferred " " $1 "
+}
+
+is_steady() {
+  contains " $steady_peers " " $1 "
+}
+
+# has_passed DURATION SINCE
+has_passed() {
+  [ $((now - $2)) -ge "$1" ]
+}
+
+# Logs a message, unless it is the same as the last one.
+say() {
+  if [ "$(cat "$notes.said" 2>/dev/null)" != "$1" ]; then
+    printf '%s\n' "$1" | tee "$notes.said"
+  fi
+}
+
+say_not_moved() {
+  say "The leader is not moved: $1."
+}
+
+# Observing
+
+# Sets `now`, and notes which peers the member hears.
 listen() {
   # shellcheck disable=SC2086 # one argument for each peer
-  states=$(hear "$hosts_file" $peers) steady=' ' unsteady=''
+  peer_states=$(hear "$hosts_file" $peers)
   IFS=. read -r now _ </proc/uptime
-  for state in $states; do case $state in *=steady) steady="$steady${state%=*} " ;; esac; done
-  for peer in $peers; do is_steady "${peer%%/*}" || unsteady=${peer%%/*} steady_since=$now; done
-  case $states in *=silent*) missed_at=$now ;; *) heard_at=$now ;; esac
-}
-is_steady() { case $steady in *" $1 "*) ;; *) return 1 ;; esac; }
-look() {
-  next_look=$((now + 12)) leader=''
-  status=$(ctl endpoint status -w json) && members=$(ctl member list) || refuse "etcdctl-$cluster gets no answer from this member" || return
-  old_term=$term old_peers=$peers id=$(field member_id "$status") term=$(field raftTerm "$status")
-  me=$(name_of "$id") leader=$(name_of "$(field leader "$status")")
-  peers=$(printf '%s\n' "$members" | awk -F ', ' -v me="$me" '$3 "" != me { sub(/.*\//, "", $4); print $3 "/" $4 }')
-  [ "$term" = "$old_term" ] || term_since=$now
-  [ "$peers" = "$old_peers" ] || steady_since=$now heard_at=$now missed_at=$now
-  if is_preferred "$me"; then next_look=$((now + 30)); fi
-  [ -n "$leader" ]
-}
-# Fails if something else is going on in the cluster.
-is_calm() {
-  case $status in *'"errors":["'*) refuse 'an alarm is raised' ;; *'"enabled":true'*) refuse 'a downgrade is under way' ;; esac || return
-  case $members in *', true'* | *', unstarted, '*) refuse 'a member is joining' ;; esac || return
-  version=$(field version "$status")
-  # Only a member that has caught up answers a linearizable read.
-  lock=$(ctl get "$keys/lock") || refuse 'this member has not caught up'
-}
-# renew TEXT: keeps the lease alive if its key still says this. Otherwise it takes a new lease, and fails.
-renew() {
-  if [ "$published" = "$1" ] && ctl lease keep-alive --once "$lease" >/dev/null; then return; fi
-  withdraw
-  lease=$(ctl lease grant 20 | cut -d ' ' -f 2) published=$1
-  return 1
-}
-put() { [ -n "$lease" ] && ctl put --lease="$lease" "$keys/$1" "$2" >/dev/null; }
-# Members with different data count different revisions for the same write.
-revision_of() { field create_revision "$(ctl get "$keys/offers/$1" -w json)"; }
-
-# A follower that hears all members answers the leader's request with an offer.
-follow() {
-  [ $((now - steady_since)) -ge 10 ] && request=$(ctl get --consistency=s --print-value-only "$keys/request") || return
-  case $request in
-    rescue-*) next_rescue=$((now + 65)) ;;
-    return-*) [ $((now - steady_since)) -ge 18 ] && { [ ! -e "$notes.cut" ] || refuse 'the route that was broken has not held for five minutes'; } ;;
-    *) false ;;
-  esac || return
-  look && [ "${request#*-}" = "$term" ] && is_calm || return
-  renew "$request" || { put "offers/$me" pending && put "offers/$me" "$request $(revision_of "$me") $version $(printf %x "$id")"; }
-}
-# A rescue takes any offer. A return needs one from each follower, so that every pair is connected in both directions.
-choose() {
-  to='' why="no member in leader_networks runs etcd $version" offers=$(ctl get --prefix "$keys/offers/")
-  [ "$goal" = return ] || why="there is no steady connection to $unsteady, and no member of this version has reported yet that it hears all others"
-  for peer in $peers; do
-    name=${peer%%/*}
-    # shellcheck disable=SC2046 # four fields
-    set -- $(printf '%s\n' "$offers" | awk -v key="$keys/offers/$name" 'found { print; exit } $0 == key { found = 1 }')
-    if [ $# != 4 ] || [ "$1" != "$goal-$term" ] || ! is_steady "$name"; then
-      [ "$goal" = rescue ] || { why="$name has not confirmed that it hears all members"; return 1; }
-    elif [ "$2" != "$(revision_of "$name")" ]; then
-      why="$name is at another revision"
-      return 1
-    elif [ "$3" = "$version" ] && printf '%s\n' "$members" | grep -qF -e "$4, started, $name, "; then
-      if is_preferred "$name" || { [ "$goal" = rescue ] && [ -z "$to" ]; }; then to=$4 successor=$name; fi
+  steady_peers=''
+  for state in $peer_states; do
+    if [ "${state#*=}" = steady ]; then
+      steady_peers="$steady_peers ${state%=*}"
     fi
   done
-  [ -n "$to" ]
-}
-# A peer counts as heard for 4 s after its last message, so a rescue is due about 12 s after that.
-is_due() { if [ "$goal" = rescue ]; then [ $((now - heard_at)) -ge 8 ]; else [ $((now - steady_since)) -ge 18 ]; fi; }
-move() {
-  printf 'create("%s") = "0"\n\nput --lease=%s %s "the leader timer on %s"\n\n\n' "$keys/lock" "$lease" "$keys/lock" "$me" |
-    ctl txn | grep -q SUCCESS || refuse 'the cluster is locked' || return
-  look && is_calm && choose && listen && is_due && is_steady "$successor" || return
-  if [ "$goal" = rescue ]; then next_rescue=$((now + 60)); true >"$notes.cut"; else echo $((now + 300)) >"$notes.next"; fi || return
-  ctl lease keep-alive --once "$lease" >/dev/null && ctl move-leader "$to" >/dev/null || refuse "$successor did not take over" || return
-  say "The leadership moved from $me to $successor${unsteady:+, which reaches $unsteady}."
-}
-lead() {
-  if [ $((now - heard_at)) -ge 3 ]; then
-    goal=rescue
-    [ "$now" -ge $next_rescue ] || refuse 'the last rescue was less than a minute ago' || return
-  elif [ -z "$preferred" ] || is_preferred "$me"; then
-    [ ! -e "$notes.said" ] || rm -f "$notes.said"
-    return 1
+  unsteady_peer=''
+  for peer in $peers; do
+    if ! is_steady "${peer%%/*}"; then
+      unsteady_peer=${peer%%/*}
+      all_steady_since=$now
+    fi
+  done
+  if contains "$peer_states" =silent; then
+    any_silent_at=$now
   else
-    goal='return'
-    [ -n "$states" ] || refuse 'ss shows no connections' || return
-    [ "$now" -ge "$(cat "$notes.next" 2>/dev/null || echo 0)" ] || refuse 'this server moved the leader less than five minutes ago' || return
-    [ $((now - term_since)) -ge 6 ] || return
+    all_heard_at=$now
   fi
-  is_calm && { [ -z "$lock" ] || refuse 'the cluster is locked'; } || return
-  renew "$goal-$term" || put request "$goal-$term" || return
-  if ! is_due; then return; fi
-  if choose; then move; next_look=0; return 1; fi
-  say "The leader is not moved yet: $why."
-}
-# Fails unless this member's request or offer is to stay.
-round() {
-  next_round=$((now + 6))
-  if [ "$now" -ge $next_look ] || [ "$now" != "$heard_at" ] || { [ "$me" = "$leader" ] && ! is_preferred "$me"; }; then look || return; fi
-  if [ -e "$notes.cut" ] && [ $((now - missed_at)) -ge 300 ]; then rm -f "$notes.cut"; fi
-  if [ -z "$leader" ]; then false; elif [ "$me" = "$leader" ]; then lead; else follow; fi
 }
 
-# The run stays, so that no outage falls between two runs. It hurries at the start of an outage, and to withdraw an offer.
-while listen; do
-  outage=$((now - heard_at))
-  if [ "$me" != "$leader" ] && [ -n "$unsteady" ]; then withdraw; fi
-  if [ "$now" -ge $next_round ] || { [ $outage -ge 3 ] && [ $outage -le 20 ]; }; then round || withdraw; fi
-  sleep 2
+# Runs awk on the member list, whose fields are: ID in hex, started or unstarted, name, peer URLs, client URLs, whether it is a learner.
+# `FIELD ""` makes awk compare text, even if a name or an ID looks like a number.
+query_members() {
+  printf '%s\n' "$members" | awk -F ', ' "$@"
+}
+
+# name_of HEX_ID
+name_of() {
+  query_members -v id="$1" '$1 "" == id { print $3 }'
+}
+
+# Fails unless the member answers, and knows a leader.
+read_status() {
+  next_status=$((now + STATUS_INTERVAL))
+  leader=''
+  if ! status=$(ctl endpoint status -w json) || ! members=$(ctl member list); then
+    say_not_moved "etcdctl-$cluster gets no answer from this member"
+    return 1
+  fi
+  own_id=$(printf %x "$(json_field member_id "$status")")
+  own_name=$(name_of "$own_id")
+  leader_id=$(json_field leader "$status")
+  leader=$(name_of "$(printf %x "${leader_id:-0}")")
+  if is_preferred "$own_name"; then
+    next_status=$((now + PREFERRED_STATUS_INTERVAL))
+  fi
+
+  old_term=$term
+  term=$(json_field raftTerm "$status")
+  if [ "$term" != "$old_term" ]; then
+    term_since=$now
+  fi
+  old_peers=$peers
+  peers=$(query_members -v own="$own_name" '$3 "" != own {
+    sub(/.*\//, "", $4)
+    print $3 "/" $4
+  }')
+  if [ "$peers" != "$old_peers" ]; then
+    all_steady_since=$now
+    all_heard_at=$now
+    any_silent_at=$now
+  fi
+  [ -n "$leader" ]
+}
+
+# Fails if something else is going on in the cluster, or if this member is behind. Sets `lock`, which is empty if nobody holds it.
+is_calm() {
+  if contains "$status" '"errors":["'; then
+    say_not_moved 'an alarm is raised'
+  elif contains "$status" '"enabled":true'; then
+    say_not_moved 'a downgrade is under way'
+  elif contains "$members" ', true' || contains "$members" ', unstarted, '; then
+    say_not_moved 'a member is joining'
+  # Only a member that has caught up answers a linearizable read.
+  elif ! lock=$(ctl get "$keys/lock"); then
+    say_not_moved 'this member has not caught up'
+  else
+    return 0
+  fi
+  return 1
+}
+
+# Publishing
+
+# Deletes all keys of this member, the lock included.
+withdraw() {
+  if [ -n "$lease" ]; then
+    ctl lease revoke "$lease" >/dev/null
+  fi
+  lease=''
+  published=''
+}
+
+# renew_lease GOAL-TERM: fails unless this member has a live lease for that request.
+renew_lease() {
+  [ "$published" = "$1" ] && ctl lease keep-alive --once "$lease" >/dev/null
+}
+
+# replace_lease GOAL-TERM
+replace_lease() {
+  withdraw
+  lease=$(ctl lease grant "$LEASE_TTL" | cut -d ' ' -f 2)
+  published=$1
+  [ -n "$lease" ]
+}
+
+# put KEY VALUE
+put() {
+  ctl put --lease="$lease" "$keys/$1" "$2" >/dev/null
+}
+
+# offer_revision NAME: the revision at which this member has stored that offer. Members with different data count differently.
+offer_revision() {
+  json_field create_revision "$(ctl get "$keys/offers/$1" -w json)"
+}
+
+# The follower's part
+
+may_offer_return() {
+  if ! has_passed "$STEADY_BEFORE_RETURN" "$all_steady_since"; then
+    return 1
+  fi
+  if [ -e "$notes.cut" ]; then
+    say_not_moved 'the route that was broken has not held for five minutes'
+    return 1
+  fi
+}
+
+# write_offer GOAL-TERM: the first write creates the key, whose revision the offer has to name.
+write_offer() {
+  if ! replace_lease "$1" || ! put "offers/$own_name" pending; then
+    return 1
+  fi
+  put "offers/$own_name" "$1 $(offer_revision "$own_name") $(json_field version "$status") $own_id"
+}
+
+# Answers the leader's request. Fails unless this member's offer is to stay.
+follow() {
+  if ! has_passed "$STEADY_BEFORE_RESCUE_OFFER" "$all_steady_since"; then
+    return 1
+  fi
+  # A serializable read causes no traffic between the servers.
+  request=$(ctl get --consistency=s --print-value-only "$keys/request")
+  if [ "${request%-*}" = rescue ]; then
+    next_rescue=$((now + FOLLOWER_RESCUE_PAUSE))
+  elif [ "${request%-*}" != return ] || ! may_offer_return; then
+    return 1
+  fi
+  if ! read_status || [ "${request#*-}" != "$term" ] || ! is_calm; then
+    return 1
+  fi
+  if ! renew_lease "$request"; then
+    write_offer "$request"
+  fi
+}
+
+# The leader's part
+
+# Sets `goal`. Fails if there is none, or if it is too early for it.
+choose_goal() {
+  if has_passed "$SILENCE_BEFORE_REQUEST" "$all_heard_at"; then
+    goal=rescue
+    if [ "$now" -lt "$next_rescue" ]; then
+      say_not_moved 'the last rescue was less than a minute ago'
+      return 1
+    fi
+    return 0
+  fi
+  if [ -z "$preferred" ] || is_preferred "$own_name"; then
+    if [ -e "$notes.said" ]; then
+      rm -f "$notes.said"
+    fi
+    return 1
+  fi
+
+  goal='return'
+  if [ -z "$peer_states" ]; then
+    say_not_moved 'ss shows no connections'
+    return 1
+  fi
+  next_return=$(cat "$notes.next" 2>/dev/null)
+  if [ "$now" -lt "${next_return:-0}" ]; then
+    say_not_moved 'this server moved the leader less than five minutes ago'
+    return 1
+  fi
+  has_passed "$TERM_AGE_BEFORE_RETURN" "$term_since"
+}
+
+# The request comes earlier than the move, so that the offers are there in time.
+is_move_due() {
+  if [ "$goal" = rescue ]; then
+    has_passed "$SILENCE_BEFORE_RESCUE" "$all_heard_at"
+  else
+    has_passed "$STEADY_BEFORE_RETURN" "$all_steady_since"
+  fi
+}
+
+# value_in LISTING KEY: etcdctl lists each key on one line, and its value on the next.
+value_in() {
+  printf '%s\n' "$1" | awk -v key="$keys/$2" '
+    previous == key { print }
+    { previous = $0 }'
+}
+
+# Sets `successor` and `successor_id` from the offers. Otherwise it fails, and sets `obstacle`.
+choose_successor() {
+  successor=''
+  version=$(json_field version "$status")
+  offers=$(ctl get --prefix "$keys/offers/")
+  for peer in $peers; do
+    name=${peer%%/*}
+    # shellcheck disable=SC2046 # GOAL-TERM REVISION VERSION MEMBER_ID
+    set -- $(value_in "$offers" "offers/$name")
+    if [ $# != 4 ] || [ "$1" != "$goal-$term" ] || ! is_steady "$name"; then
+      if [ "$goal" = return ]; then
+        obstacle="$name has not confirmed that it hears all members"
+        return 1
+      fi
+    elif [ "$2" != "$(offer_revision "$name")" ]; then
+      obstacle="$name is at another revision"
+      return 1
+    elif [ "$3" = "$version" ] && [ "$(name_of "$4")" = "$name" ] && is_better_successor "$name"; then
+      successor=$name
+      successor_id=$4
+    fi
+  done
+  if [ "$goal" = rescue ]; then
+    obstacle="there is no steady connection to $unsteady_peer, and no member of this version has reported yet that it hears all others"
+  else
+    obstacle="no member in leader_networks runs etcd $version"
+  fi
+  [ -n "$successor" ]
+}
+
+# is_better_successor NAME: compares with the `successor` so far.
+is_better_successor() {
+  if [ "$goal" = rescue ] && [ -z "$successor" ]; then
+    return 0
+  fi
+  is_preferred "$1"
+}
+
+take_lock() {
+  printf 'create("%s") = "0"\n\nput --lease=%s %s "the leader timer on %s"\n\n\n' "$keys/lock" "$lease" "$keys/lock" "$own_name" |
+    ctl txn | grep -q SUCCESS
+}
+
+# An attempt counts even if it fails, since it stops writes too. Without its note, a move could repeat every round.
+note_attempt() {
+  if [ "$goal" = rescue ]; then
+    next_rescue=$((now + RESCUE_PAUSE))
+    true >"$notes.cut"
+  else
+    echo $((now + RETURN_PAUSE)) >"$notes.next"
+  fi
+}
+
+move_leader() {
+  if ! take_lock; then
+    say_not_moved 'the cluster is locked'
+    return
+  fi
+  # An apply may have changed the cluster just before the lock was taken.
+  if ! read_status || ! is_calm || ! choose_successor; then
+    return
+  fi
+  listen
+  if ! is_move_due || ! is_steady "$successor" || ! note_attempt; then
+    return
+  fi
+  # The lock is held only as long as the lease lives.
+  if renew_lease "$goal-$term" && ctl move-leader "$successor_id" >/dev/null; then
+    say "The leadership moved from $own_name to $successor${unsteady_peer:+, which reaches $unsteady_peer}."
+  else
+    say_not_moved "$successor did not take over"
+  fi
+}
+
+# Requests offers, and moves once they allow it. Fails unless this member's request is to stay.
+lead() {
+  if ! choose_goal || ! is_calm; then
+    return 1
+  fi
+  if [ -n "$lock" ]; then
+    say_not_moved 'the cluster is locked'
+    return 1
+  fi
+  if ! renew_lease "$goal-$term"; then
+    if ! replace_lease "$goal-$term" || ! put request "$goal-$term"; then
+      return 1
+    fi
+  fi
+  if ! is_move_due; then
+    return 0
+  fi
+  if ! choose_successor; then
+    say "The leader is not moved yet: $obstacle."
+    return 0
+  fi
+  move_leader
+  next_status=0
+  return 1
+}
+
+# The loop
+
+# etcdctl is the main cost of this script, so a member with nothing to do works with an older status.
+needs_status() {
+  if [ "$now" -ge "$next_status" ] || [ "$now" != "$all_heard_at" ]; then
+    return 0
+  fi
+  [ "$own_name" = "$leader" ] && ! is_preferred "$own_name"
+}
+
+is_round_due() {
+  if [ "$now" -ge "$next_round" ]; then
+    return 0
+  fi
+  silence=$((now - all_heard_at))
+  [ "$silence" -ge "$SILENCE_BEFORE_REQUEST" ] && [ "$silence" -le "$SILENCE_WITH_QUICK_ROUNDS" ]
+}
+
+# Fails unless this member's request or offer is to stay.
+run_round() {
+  next_round=$((now + ROUND_INTERVAL))
+  if needs_status && ! read_status; then
+    return 1
+  fi
+  if [ -e "$notes.cut" ] && has_passed "$ROUTE_PROBATION" "$any_silent_at"; then
+    rm -f "$notes.cut"
+  fi
+  if [ -z "$leader" ]; then
+    return 1
+  elif [ "$own_name" = "$leader" ]; then
+    lead
+  else
+    follow
+  fi
+}
+
+trap withdraw EXIT
+trap 'exit 0' TERM INT
+# The script never ends, so that no outage falls between two runs.
+while true; do
+  listen
+  if [ "$own_name" != "$leader" ] && [ -n "$unsteady_peer" ]; then
+    withdraw
+  fi
+  if is_round_due && ! run_round; then
+    withdraw
+  fi
+  sleep "$LISTEN_INTERVAL"
 done
