@@ -1,13 +1,8 @@
 //! The timer that places the leader between applies: where all members reach it (a rescue), and otherwise in
 //! `leader_networks` (a return). etcd has no setting for either.
 //!
-//! A move to a dead or lagging member stops all writes, and a move to a member that is cut from a peer cuts that peer
-//! off. So the leader asks with a leased key, and moves only on the followers' offers, which are leased keys too: the
-//! servers need no client port of each other. The kernel reports whether a peer is alive, since
-//! `etcd_network_active_peers` goes on counting a dead one.
-//!
-//! The member that gave up the leadership in a rescue is one end of the broken route. It withholds its offer for a
-//! return until that route has held for five minutes.
+//! `leader_timer.sh` describes the protocol. It uses keys, so the servers need no client port of each other. The kernel
+//! reports whether a peer is alive, since `etcd_network_active_peers` goes on counting a dead one.
 
 use std::collections::BTreeSet;
 

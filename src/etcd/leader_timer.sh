@@ -10,12 +10,17 @@
 #   2. Each follower that has caught up and hears all members writes `offers/NAME` = GOAL-TERM REVISION VERSION MEMBER_ID.
 #   3. The leader chooses a successor. A rescue needs one offer. A return needs one from every follower, which proves every route in both directions.
 #   4. The leader takes `lock`, as an apply does, checks everything again, and moves the leadership.
+#
+# A return is optional, so it needs more proof. A follower offers one only while its connections lose few packets. It also writes
+# `offer-times/NAME` = how long its offer took, and the fastest preferred follower wins. A return that does not last delays the next one.
+#
 # All keys of a member are on one lease. The member revokes it as soon as a condition fails, and it expires if the member dies.
 # Other servers may run an older version of this script, so the formats of `request` and `offers` must not change.
 #
 # Files in /run outlast a restart of the script:
 #   NOTES.cut      This server gave up the leadership in a rescue. It offers no return until the broken route has held.
 #   NOTES.next     The earliest time for this server's next return.
+#   NOTES.pause    The pause after a return, the time of a return that is not judged yet or else 0, and the preferred servers then.
 #   NOTES.said     The last message.
 set -fu
 keys=terraform-provider-etcd/$cluster
@@ -38,7 +43,13 @@ TERM_AGE_BEFORE_RETURN=6
 RESCUE_PAUSE=60               # Each move restarts all leases, so moves have to be rare.
 FOLLOWER_RESCUE_PAUSE=65      # A follower counts from the request, since it may be the next leader.
 ROUTE_PROBATION=300
-RETURN_PAUSE=300
+MIN_RETURN_PAUSE=300
+MAX_RETURN_PAUSE=86400
+RETURN_FAILED_WITHIN=600
+RETURN_PROVEN_AFTER=3600
+LOSS_WINDOW=18
+MAX_LOSS_PERCENT=20
+UNKNOWN_OFFER_TIME=99999      # In hundredths of a second. An older script reports no time, and ranks last.
 
 # What read_status has last learned from the member.
 status=''
@@ -56,6 +67,10 @@ unsteady_peer=''
 all_steady_since=0
 all_heard_at=0
 any_silent_at=0
+# What a follower knows about packet loss. It measures only while a return is requested.
+request=''                    # The leader's GOAL-TERM, as last read.
+loss_samples=''               # Lines of TIME CONNECTION BYTES_SENT BYTES_RETRANSMITTED, the oldest first.
+loss=unknown                  # `low`, `high`, or `unknown` until the samples span LOSS_WINDOW.
 # This member's lease, and the GOAL-TERM that its keys are for.
 lease=''
 published=''
@@ -173,6 +188,7 @@ read_status() {
     all_steady_since=$now
     all_heard_at=$now
     any_silent_at=$now
+    listen
   fi
   [ -n "$leader" ]
 }
@@ -183,7 +199,7 @@ is_calm() {
     say_not_moved 'an alarm is raised'
   elif contains "$status" '"enabled":true'; then
     say_not_moved 'a downgrade is under way'
-  elif contains "$members" ', true' || contains "$members" ', unstarted, '; then
+  elif [ -n "$(query_members '$2 == "unstarted" || $6 == "true"')" ]; then
     say_not_moved 'a member is joining'
   # Only a member that has caught up answers a linearizable read.
   elif ! lock=$(ctl get "$keys/lock"); then
@@ -192,6 +208,50 @@ is_calm() {
     return 0
   fi
   return 1
+}
+
+# Prints a loss sample for each connection that the member has accepted. It sends its streams on those, so only they show loss.
+sample_connections() {
+  peer_url=$(query_members -v id="$own_id" '$1 "" == id { print $4 }')
+  # This line marks the time even if there is no counter, which is no objection.
+  echo "$now none 0 0"
+  ss -Htni state established "( sport = :${peer_url##*:} )" 2>/dev/null | awk -v now="$now" '
+    !/^\t/ {
+      remote = $4
+      next
+    }
+    {
+      count["bytes_sent"] = count["bytes_retrans"] = 0
+      for (i = 1; i <= NF; i++)
+        if (split($i, pair, ":") == 2)
+          count[pair[1]] = pair[2]
+      print now, remote, count["bytes_sent"], count["bytes_retrans"]
+    }'
+}
+
+# Sets `loss` from the worst connection. The window begins at the newest sample that is at least LOSS_WINDOW old.
+measure_loss() {
+  loss_samples=$(printf '%s\n' "$loss_samples" "$(sample_connections)" | awk -v limit=$((now - LOSS_WINDOW)) '
+    $2 == "none" && $1 <= limit { kept = "" }
+    NF { kept = kept $0 "\n" }
+    END { printf "%s", kept }')
+  window_start=${loss_samples%% *}
+  if ! has_passed "$LOSS_WINDOW" "${window_start:-$now}"; then
+    return
+  fi
+  loss=$(printf '%s\n' "$loss_samples" | awk -v start="$window_start" -v now="$now" -v max="$MAX_LOSS_PERCENT" '
+    $1 == start {
+      sent[$2] = $3
+      resent[$2] = $4
+    }
+    $1 == now && $3 > sent[$2] && ($4 - resent[$2]) * 100 > ($3 - sent[$2]) * max { is_high = 1 }
+    END { print (is_high ? "high" : "low") }')
+}
+
+# Prints the time in hundredths of a second.
+precise_time() {
+  IFS='. ' read -r seconds hundredths _ </proc/uptime
+  echo "$seconds$hundredths"
 }
 
 # Publishing
@@ -205,9 +265,12 @@ withdraw() {
   published=''
 }
 
-# renew_lease GOAL-TERM: fails unless this member has a live lease for that request.
+# renew_lease GOAL-TERM KEY: fails unless this member has a live lease for that request, and nobody has deleted the key.
 renew_lease() {
-  [ "$published" = "$1" ] && ctl lease keep-alive --once "$lease" >/dev/null
+  if [ "$published" != "$1" ] || [ -z "$(ctl get --consistency=s "$keys/$2")" ]; then
+    return 1
+  fi
+  ctl lease keep-alive --once "$lease" >/dev/null
 }
 
 # replace_lease GOAL-TERM
@@ -230,6 +293,15 @@ offer_revision() {
 
 # The follower's part
 
+# note_request GOAL-TERM: the traffic of an earlier term proves nothing about this one.
+note_request() {
+  if [ "$1" != "$request" ]; then
+    request=$1
+    loss_samples=''
+    loss=unknown
+  fi
+}
+
 may_offer_return() {
   if ! has_passed "$STEADY_BEFORE_RETURN" "$all_steady_since"; then
     return 1
@@ -238,11 +310,20 @@ may_offer_return() {
     say_not_moved 'the route that was broken has not held for five minutes'
     return 1
   fi
+  if [ "$loss" = high ]; then
+    say_not_moved 'a connection of this member loses too many packets'
+  fi
+  [ "$loss" = low ]
 }
 
 # write_offer GOAL-TERM: the first write creates the key, whose revision the offer has to name.
 write_offer() {
+  began=$(precise_time)
   if ! replace_lease "$1" || ! put "offers/$own_name" pending; then
+    return 1
+  fi
+  # The time comes first, so that the leader never sees the offer without it.
+  if [ "${1%-*}" = return ] && ! put "offer-times/$own_name" $(($(precise_time) - began)); then
     return 1
   fi
   put "offers/$own_name" "$1 $(offer_revision "$own_name") $(json_field version "$status") $own_id"
@@ -251,10 +332,11 @@ write_offer() {
 # Answers the leader's request. Fails unless this member's offer is to stay.
 follow() {
   if ! has_passed "$STEADY_BEFORE_RESCUE_OFFER" "$all_steady_since"; then
+    note_request ''
     return 1
   fi
   # A serializable read causes no traffic between the servers.
-  request=$(ctl get --consistency=s --print-value-only "$keys/request")
+  note_request "$(ctl get --consistency=s --print-value-only "$keys/request")"
   if [ "${request%-*}" = rescue ]; then
     next_rescue=$((now + FOLLOWER_RESCUE_PAUSE))
   elif [ "${request%-*}" != return ] || ! may_offer_return; then
@@ -263,12 +345,35 @@ follow() {
   if ! read_status || [ "${request#*-}" != "$term" ] || ! is_calm; then
     return 1
   fi
-  if ! renew_lease "$request"; then
+  if ! renew_lease "$request" "offers/$own_name"; then
     write_offer "$request"
   fi
 }
 
 # The leader's part
+
+# Sets `return_pause`. This server leads, so its last return is over: one that has failed doubles the pause, and one that has lasted resets it.
+judge_last_return() {
+  return_pause=$MIN_RETURN_PAUSE
+  if [ ! -s "$notes.pause" ]; then
+    return
+  fi
+  read -r last_pause returned_at preferred_then <"$notes.pause"
+  if [ "$preferred_then" != "$preferred" ]; then
+    rm -f "$notes.pause" "$notes.next"
+  elif [ "$returned_at" = 0 ]; then
+    return_pause=$last_pause
+  elif has_passed "$RETURN_PROVEN_AFTER" "$returned_at"; then
+    rm -f "$notes.pause" "$notes.next"
+  else
+    return_pause=$last_pause
+    if ! has_passed "$RETURN_FAILED_WITHIN" "$returned_at"; then
+      return_pause=$((last_pause * 2 < MAX_RETURN_PAUSE ? last_pause * 2 : MAX_RETURN_PAUSE))
+    fi
+    echo "$return_pause 0 $preferred" >"$notes.pause"
+    echo $((returned_at + return_pause)) >"$notes.next"
+  fi
+}
 
 # Sets `goal`. Fails if there is none, or if it is too early for it.
 choose_goal() {
@@ -294,7 +399,7 @@ choose_goal() {
   fi
   next_return=$(cat "$notes.next" 2>/dev/null)
   if [ "$now" -lt "${next_return:-0}" ]; then
-    say_not_moved 'this server moved the leader less than five minutes ago'
+    say_not_moved "this server tried a return less than $((return_pause / 60)) minutes ago"
     return 1
   fi
   has_passed "$TERM_AGE_BEFORE_RETURN" "$term_since"
@@ -320,14 +425,15 @@ value_in() {
 choose_successor() {
   successor=''
   version=$(json_field version "$status")
-  offers=$(ctl get --prefix "$keys/offers/")
+  # This prefix covers the offers and their times.
+  offers=$(ctl get --prefix "$keys/offer")
   for peer in $peers; do
     name=${peer%%/*}
     # shellcheck disable=SC2046 # GOAL-TERM REVISION VERSION MEMBER_ID
     set -- $(value_in "$offers" "offers/$name")
     if [ $# != 4 ] || [ "$1" != "$goal-$term" ] || ! is_steady "$name"; then
       if [ "$goal" = return ]; then
-        obstacle="$name has not confirmed that it hears all members"
+        obstacle="$name has not confirmed that it hears all members well"
         return 1
       fi
     elif [ "$2" != "$(offer_revision "$name")" ]; then
@@ -346,12 +452,21 @@ choose_successor() {
   [ -n "$successor" ]
 }
 
-# is_better_successor NAME: compares with the `successor` so far.
+# offer_time NAME
+offer_time() {
+  reported=$(value_in "$offers" "offer-times/$1" | grep -xE '[0-9]{1,4}')
+  echo "${reported:-$UNKNOWN_OFFER_TIME}"
+}
+
+# is_better_successor NAME: compares with the `successor` so far. Only a rescue takes a member that is not preferred.
 is_better_successor() {
-  if [ "$goal" = rescue ] && [ -z "$successor" ]; then
+  if ! is_preferred "$1"; then
+    [ "$goal" = rescue ] && [ -z "$successor" ]
+  elif [ "$goal" = return ] && [ -n "$successor" ]; then
+    [ "$(offer_time "$1")" -le "$(offer_time "$successor")" ]
+  else
     return 0
   fi
-  is_preferred "$1"
 }
 
 take_lock() {
@@ -365,7 +480,8 @@ note_attempt() {
     next_rescue=$((now + RESCUE_PAUSE))
     true >"$notes.cut"
   else
-    echo $((now + RETURN_PAUSE)) >"$notes.next"
+    echo "$return_pause $now $preferred" >"$notes.pause"
+    echo $((now + return_pause)) >"$notes.next"
   fi
 }
 
@@ -383,7 +499,7 @@ move_leader() {
     return
   fi
   # The lock is held only as long as the lease lives.
-  if renew_lease "$goal-$term" && ctl move-leader "$successor_id" >/dev/null; then
+  if renew_lease "$goal-$term" lock && ctl move-leader "$successor_id" >/dev/null; then
     say "The leadership moved from $own_name to $successor${unsteady_peer:+, which reaches $unsteady_peer}."
   else
     say_not_moved "$successor did not take over"
@@ -392,6 +508,8 @@ move_leader() {
 
 # Requests offers, and moves once they allow it. Fails unless this member's request is to stay.
 lead() {
+  note_request ''
+  judge_last_return
   if ! choose_goal || ! is_calm; then
     return 1
   fi
@@ -399,7 +517,7 @@ lead() {
     say_not_moved 'the cluster is locked'
     return 1
   fi
-  if ! renew_lease "$goal-$term"; then
+  if ! renew_lease "$goal-$term" request; then
     if ! replace_lease "$goal-$term" || ! put request "$goal-$term"; then
       return 1
     fi
@@ -457,8 +575,14 @@ trap 'exit 0' TERM INT
 # The script never ends, so that no outage falls between two runs.
 while true; do
   listen
-  if [ "$own_name" != "$leader" ] && [ -n "$unsteady_peer" ]; then
-    withdraw
+  if [ "${request%-*}" = return ]; then
+    measure_loss
+  fi
+  # An offer that no longer holds can't wait for the next round.
+  if [ "$own_name" != "$leader" ]; then
+    if [ -n "$unsteady_peer" ] || [ "$loss" = high ]; then
+      withdraw
+    fi
   fi
   if is_round_due && ! run_round; then
     withdraw

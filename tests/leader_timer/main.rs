@@ -81,3 +81,92 @@ fn keys_that_vanish_with_their_leases_are_written_again() {
     cluster.etcd.leases.clear();
     assert!(cluster.run(50).is_some());
 }
+
+#[test]
+fn keys_that_someone_deletes_are_written_again() {
+    let mut cluster = led_by(C);
+    cluster.run(14);
+    cluster.etcd.keys.clear();
+    assert!(cluster.run(50).is_some());
+}
+
+#[test]
+fn a_return_waits_until_both_ends_of_a_route_lose_little() {
+    let mut cluster = led_by(C);
+    cluster.loss_percent = [40, 15, 0];
+    assert_eq!(cluster.run(50), None);
+    assert!(cluster.etcd.has_key("offers/b1") && !cluster.etcd.has_key("offers/a1"));
+    cluster.loss_percent = [15, 40, 0];
+    assert_eq!(cluster.run(36), None);
+    assert!(cluster.etcd.has_key("offers/a1") && !cluster.etcd.has_key("offers/b1"));
+    cluster.loss_percent = [15, 15, 0];
+    assert!(cluster.run(36).is_some());
+}
+
+#[test]
+fn loss_neither_causes_nor_prevents_a_rescue() {
+    let mut cluster = led_by(B);
+    cluster.loss_percent = [40; 3];
+    assert_eq!(cluster.run(30), None);
+    cluster.etcd.cut = Some([A, B]);
+    assert_eq!(cluster.run(14), Some(C));
+}
+
+#[test]
+fn the_fastest_preferred_member_takes_over() {
+    for (write_time, fastest) in [([2, 40, 1], A), ([60, 40, 1], B)] {
+        let mut cluster = led_by(C);
+        cluster.write_time = write_time;
+        assert_eq!(cluster.run(50), Some(fastest));
+    }
+}
+
+#[test]
+fn a_failed_return_doubles_the_pause_up_to_a_day_and_an_hour_resets_it() {
+    let mut cluster = led_by(C);
+    assert!(cluster.run(50).is_some());
+    for minutes in [10, 20, 1440] {
+        if minutes == 1440 {
+            // This stands for six more failures.
+            let note = cluster.dirs[C].path().join("terraform-provider-etcd.leader-main.pause");
+            std::fs::write(note, format!("76800 {} a1 b1\n", cluster.seconds)).unwrap();
+        }
+        cluster.etcd.elect(C);
+        cluster.run(8);
+        cluster.seconds += minutes * 60 - 20;
+        assert_eq!(
+            (cluster.run(8), cluster.etcd.has_key("request")),
+            (None, false),
+            "{minutes}"
+        );
+        assert!(cluster.run(50).is_some(), "{minutes}");
+    }
+    cluster.seconds += 3600;
+    cluster.etcd.elect(C);
+    assert!(cluster.run(50).is_some());
+}
+
+#[test]
+fn other_preferred_servers_end_the_pause() {
+    let mut cluster = led_by(C);
+    assert_eq!(cluster.run(50), Some(B));
+    cluster.etcd.elect(C);
+    cluster.timers[C] = Timer::start(CURRENT, "a1", cluster.dirs[C].path());
+    assert_eq!(cluster.run(50), Some(A));
+}
+
+#[test]
+fn no_name_of_a_server_disables_the_timer() {
+    for name in ["truenas", "unstarted"] {
+        let mut cluster = led_by(C);
+        cluster.etcd.names[A] = name;
+        assert_eq!(cluster.run(50), Some(B));
+    }
+}
+
+#[test]
+fn a_start_logs_nothing() {
+    let mut cluster = led_by(C);
+    cluster.run(10);
+    assert_eq!(cluster.timers[C].log, "");
+}

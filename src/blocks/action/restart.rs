@@ -29,7 +29,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::{data_comparison, observe_service, stale_connections, start_progress};
+use crate::fleet::members::{data_comparison, leader_transfer, observe_service, stale_connections, start_progress};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -151,6 +151,10 @@ impl EtcdAdmin for RestartBackend<'_> {
 
     async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
         data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+    }
+
+    async fn rescue_stranded_member(&self) {
+        leader_transfer::rescue_stranded_member(&self.maintenance_backend.etcd_client).await;
     }
 
     async fn move_leader_away_from_own_member(&self, survey: &Survey) {

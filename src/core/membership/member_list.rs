@@ -139,8 +139,22 @@ impl MemberList {
             .collect()
     }
 
+    /// The healthy voters that reach all members, if an unhealthy member is cut from the leader.
+    pub fn rescuers(&self) -> BTreeSet<u64> {
+        let leader = self.healthy_voters().find(|(_, id)| Some(*id) == self.leader_id);
+        let is_needed = leader.is_some_and(|(leader, _)| {
+            self.unhealthy_servers()
+                .iter()
+                .any(|server| self.cuts.separates(leader, server))
+        });
+        self.healthy_voters()
+            .filter(|(server, _)| is_needed && self.cuts.reaches_all(server))
+            .map(|(_, id)| id)
+            .collect()
+    }
+
     /// The servers whose members are listed and not healthy.
-    pub(crate) fn unhealthy_servers(&self) -> Vec<String> {
+    pub fn unhealthy_servers(&self) -> Vec<String> {
         let unhealthy = self.entries.iter().filter(|entry| !entry.is_healthy);
         unhealthy.filter_map(|entry| entry.server.clone()).collect()
     }

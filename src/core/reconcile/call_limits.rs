@@ -10,9 +10,9 @@ use super::deadline::Deadline;
 /// How long to wait for unhealthy members to recover, if a step needs them.
 pub(crate) const PEER_HEALTH_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long to wait for unhealthy members before stale connections are closed, and between two such attempts. For
+/// How long to wait for unhealthy members before a repair is tried, and between two such attempts. For
 /// comparison, a leader is elected within two seconds.
-const CLOSE_STALE_CONNECTIONS_INTERVAL: Duration = Duration::from_secs(10);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stopped on request")]
@@ -50,19 +50,19 @@ impl DeadlineAndCancellation {
     }
 }
 
-/// Measures the time since a wait for members began, or since stale connections were last closed.
+/// Paces a repair during a wait for members: closing stale connections, or moving the leader.
 #[derive(Clone, Copy)]
-pub(crate) struct StaleConnectionCloseTimer(Instant);
+pub(crate) struct RepairTimer(Instant);
 
-impl StaleConnectionCloseTimer {
+impl RepairTimer {
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Runs `close_stale` and restarts the timer, if [`CLOSE_STALE_CONNECTIONS_INTERVAL`] has passed.
-    pub(crate) async fn close_stale_connections_if_due(&mut self, close_stale: impl Future<Output = ()>) {
-        if self.0.elapsed() >= CLOSE_STALE_CONNECTIONS_INTERVAL {
-            close_stale.await;
+    /// Runs `repair` and restarts the timer, if [`REPAIR_INTERVAL`] has passed.
+    pub(crate) async fn run_if_due(&mut self, repair: impl Future<Output = ()>) {
+        if self.0.elapsed() >= REPAIR_INTERVAL {
+            repair.await;
             *self = Self::start();
         }
     }

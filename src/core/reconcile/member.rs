@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub use backend::{Backend, PeerConnectivity};
 
 use super::backend_traits::survey_members_under_cluster_lock;
-use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
+use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, RepairTimer};
 use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
 use super::cluster_session::{ClusterSession, PendingJoinGuard, PendingRestartGuard};
 use super::start_watch::StartWatch;
@@ -230,6 +230,7 @@ struct MemberReconciler<'a, B: Backend> {
     /// When the loop last saw activity of another member's join or restart that it is waiting for.
     last_awaited_join_or_restart_at: Option<Instant>,
     has_had_turn: bool,
+    rescue_timer: RepairTimer,
     has_restarted: bool,
     /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
     started_without_data: bool,
@@ -246,7 +247,7 @@ struct MemberReconciler<'a, B: Backend> {
 /// The timers of a wait for a temporary refusal to clear.
 struct TransientRefusalTimers {
     deadline: Instant,
-    stale_connection_timer: StaleConnectionCloseTimer,
+    stale_connection_timer: RepairTimer,
 }
 
 impl<'a, B: Backend> MemberReconciler<'a, B> {
@@ -276,6 +277,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             pending_join_guard: None,
             last_awaited_join_or_restart_at: None,
             has_had_turn: false,
+            rescue_timer: RepairTimer::start(),
             has_restarted: false,
             started_without_data: false,
             install_attempts: 0,

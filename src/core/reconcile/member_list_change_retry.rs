@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use super::call_limits::{DeadlineAndCancellation, StaleConnectionCloseTimer};
+use super::call_limits::{DeadlineAndCancellation, RepairTimer};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,7 +35,7 @@ where
     L: Future<Output = Result<bool, E>>,
     M: Future<Output = ()>,
 {
-    let mut stale_timer = StaleConnectionCloseTimer::start();
+    let mut stale_timer = RepairTimer::start();
     loop {
         let response = request().await;
         let last = match (is_listed(response.is_ok()).await, response) {
@@ -47,7 +47,7 @@ where
             return Err(MemberListChangeUnconfirmed::TimedOut(last));
         }
         tracing::debug!(?last, "waiting for the member list to change");
-        stale_timer.close_stale_connections_if_due(close_stale()).await;
+        stale_timer.run_if_due(close_stale()).await;
         limits
             .sleep_unless_interrupted(RETRY_INTERVAL)
             .await

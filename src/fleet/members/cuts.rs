@@ -8,6 +8,7 @@ use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::core::membership::peers::connectivity::peer_names;
 use crate::core::membership::peers::cuts::Cuts;
+use crate::core::topology::DialResult;
 use crate::etcd::leader_timer::HEAR_FUNCTION;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::host::{Script, hosts_file};
@@ -38,6 +39,25 @@ pub async fn observe(etcd_client: &EtcdClient<'_>, survey: &mut Survey) {
         .map(|(from, to)| (from.to_owned(), to.to_owned()))
         .chain(closed)
         .collect();
+}
+
+/// Finds cuts by dialing alone, which also works for members that serve no clients. A refused connection counts only if
+/// the member `listens`.
+pub async fn dial(
+    etcd_client: &EtcdClient<'_>,
+    is_included: impl Fn(&str) -> bool,
+    listens: impl Fn(&str) -> bool,
+) -> Cuts {
+    let mut closed = find_closed_ports(etcd_client, |from, to| is_included(from) && is_included(to)).await;
+    closed.retain(|port| match port.dial_result {
+        DialResult::TimedOut(_) | DialResult::NoRoute => true,
+        DialResult::Refused => listens(&port.target.server_name),
+        _ => false,
+    });
+    closed
+        .into_iter()
+        .map(|port| (port.source_server, port.target.server_name))
+        .collect()
 }
 
 /// The pairs of `server` and each voter from which it receives nothing.

@@ -1,9 +1,10 @@
-//! Transfers the leadership before a member is restarted, removed or added.
+//! Transfers the leadership during a change of the cluster.
 
 use std::time::Duration;
 
+use super::cuts;
 use super::etcd_client::{EtcdClient, EtcdClientError};
-use super::survey::Survey;
+use super::survey::{Survey, survey_cluster_for_member};
 use crate::core::membership::leadership::LeaderCandidate;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,6 +43,28 @@ pub async fn hand_over_before_join(etcd_client: &EtcdClient<'_>, survey: &Survey
     );
     if let Err(error) = move_leader(etcd_client, survey, successor).await {
         tracing::warn!("{leader}: keeps the leadership during the join: {error}");
+    }
+}
+
+/// Hands over to a voter that reaches all, if a member is cut from the leader. The caller holds the cluster's lock.
+pub async fn rescue_stranded_member(etcd_client: &EtcdClient<'_>) {
+    let survey = survey_cluster_for_member(etcd_client, "", None, etcd_client.topology()).await;
+    let Some(mut survey) = survey.filter(|survey| !survey.member_list.unhealthy_servers().is_empty()) else {
+        return;
+    };
+    let is_listed = |server: &str| survey.member_list.member_id_on_server(server).is_some();
+    survey.member_list.cuts = cuts::dial(etcd_client, is_listed, |_| true).await;
+    let rescuers = survey.member_list.rescuers();
+    let mut candidates = candidates(&survey);
+    candidates.retain(|candidate| rescuers.contains(&candidate.id));
+    if let Err(error) = move_leader(
+        etcd_client,
+        &survey,
+        etcd_client.leader_preference().choose_successor(candidates),
+    )
+    .await
+    {
+        tracing::warn!("a member does not reach the leader, and the leadership could not be moved: {error}");
     }
 }
 

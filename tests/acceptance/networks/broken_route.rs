@@ -7,6 +7,7 @@ use etcd_lab::{Delay, HostQuirk, Lab, LabSpec, System};
 
 use super::leader::leader_timer_log;
 use super::outbound::relay_host;
+use crate::disasters::rollback::{rollback_hcl, save_snapshot};
 use crate::failures::reconnect::write_test_key;
 use crate::harness::configuration::{Configuration, STATUS_HCL};
 use crate::harness::etcd_version::VERSION_WITH_ANY_SOURCE;
@@ -86,7 +87,7 @@ fn status_field(lab: &Lab, name: &str) -> Result<u64> {
 #[ignore = "in a slice: tests/slow cuts"]
 fn the_timer_rescues_a_stranded_member_and_ignores_a_dead_one() -> Result<()> {
     let lab = three_hosts("route").start()?;
-    let _terraform = bootstrap(&lab, &with_timer(&lab)?)?;
+    let terraform = bootstrap(&lab, &with_timer(&lab)?)?;
     let term = status_field(&lab, "raftTerm")?;
     lab.power_off("a1")?;
     wait_for_log(&lab, "b1", "no steady connection to a1")?;
@@ -108,7 +109,8 @@ fn the_timer_rescues_a_stranded_member_and_ignores_a_dead_one() -> Result<()> {
     lab.heal_link("A", "B")?;
     wait_for_log(&lab, "b1", "has not held for five minutes")?;
     ensure!(leader_host(&lab, &HOSTS)? == "c1");
-    // The measurement below waits for the five minutes.
+    terraform.converge(&with_timer(&lab)?.with_cluster("leader_networks", r#"["B"]"#).render())?;
+    // The note has outlasted that apply. The measurement below waits for the five minutes.
     run_on(&lab, "b1", "rm /run/terraform-provider-etcd.leader-main.cut")?;
     wait_for_log(&lab, "c1", "The leadership moved")
 }
@@ -197,6 +199,103 @@ fn the_provider_names_the_bridge_and_keeps_it_running() -> Result<()> {
     ensure!((status_field(&lab, "raftTerm")?, member_start_times(&lab, &HOSTS)?) == before);
     lab.heal_link("A", "B")?;
     terraform.apply().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow cuts"]
+fn an_apply_that_holds_the_lock_rescues_the_member_that_it_waits_for() -> Result<()> {
+    let lab = three_hosts("route-locked").start()?;
+    let terraform = bootstrap(&lab, &with_timer(&lab)?)?;
+    let changed = with_timer(&lab)?.with_member("config", r#"each.key == "a1" ? { snapshot-count = 5000 } : null"#);
+    terraform.write_file("main.tf", &changed.render())?;
+    // The new etcd waits for its database until the route is cut.
+    run_on(
+        &lab,
+        "a1",
+        "systemd-run --quiet --unit hold flock /var/lib/etcd/main/member/snap/db sh -c 'touch /run/held; sleep 300'",
+    )?;
+    let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
+    eventually("a1 restarts", || Ok(lab.read_file("a1", "/run/held").is_ok()))?;
+    lab.cut_link("A", "B")?;
+    let cut_at = Instant::now();
+    run_on(&lab, "a1", "systemctl stop hold")?;
+    wait_until("a1 takes writes", Duration::from_secs(150), || {
+        Ok(write_test_key(&lab, "a1").is_ok())
+    })?;
+    eprintln!("under the lock, a1 takes writes {:.1?} after the cut", cut_at.elapsed());
+    ensure!(!running.has_ended()? && leader_host(&lab, &HOSTS)? == "c1");
+    lab.heal_link("A", "B")?;
+    running.wait()?.ok().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow cuts"]
+fn a_rollback_begins_on_the_server_that_reaches_all() -> Result<()> {
+    let lab = three_hosts("route-rollback").start()?;
+    let plain = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let terraform = bootstrap(&lab, &plain)?;
+    save_snapshot(&lab, &terraform, "saved.db")?;
+    cut(&lab)?;
+    terraform.write_file(
+        "main.tf",
+        &plain
+            .with_cluster("recovery", rollback_hcl(&terraform, "saved.db", &[])?)
+            .render(),
+    )?;
+    terraform
+        .run_with_codes("apply", &["-target=etcd_cluster.main"])?
+        .expect_success()?;
+    ensure!(leader_host(&lab, &["c1"])? == "c1");
+    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
+    for host in HOSTS {
+        eventually("the member takes writes", || Ok(write_test_key(&lab, host).is_ok())).context(host)?;
+    }
+    lab.heal_link("A", "B")?;
+    running.wait()?.ok().map(drop)
+}
+
+fn moves(lab: &Lab) -> usize {
+    timer_logs(lab).matches("The leadership moved").count()
+}
+
+fn lossy(loss_percent: f64) -> Delay {
+    Delay {
+        loss_percent,
+        ..Delay::ms(10.0)
+    }
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow cuts"]
+fn the_leader_returns_over_a_poor_line_but_not_to_a_lossy_route() -> Result<()> {
+    let lab = three_hosts("route-lossy").start()?;
+    let _terraform = bootstrap(&lab, &with_timer(&lab)?)?;
+    move_leader_to(&lab, &HOSTS, "c1")?;
+    lab.set_link_delay("A", "B", lossy(25.0))?;
+    eventually("a timer decides", || {
+        Ok(moves(&lab) > 0 || timer_logs(&lab).contains("loses too many packets"))
+    })?;
+    ensure!(moves(&lab) == 0, "{}", timer_logs(&lab));
+    lab.set_all_link_delays(Delay {
+        ms: 75.0,
+        jitter_ms: 15.0,
+        loss_percent: 1.0,
+    })?;
+    wait_for_log(&lab, "c1", "The leadership moved")
+}
+
+#[test]
+#[ignore = "a measurement: tests/slow broken-route"]
+fn how_often_a_lossy_follower_moves_the_leader() -> Result<()> {
+    let lab = three_hosts("route-follower").start()?;
+    let _terraform = bootstrap(&lab, &with_timer(&lab)?)?;
+    for site in ["B", "C"] {
+        lab.set_link_delay("A", site, lossy(40.0))?;
+    }
+    std::thread::sleep(Duration::from_secs(600));
+    eprintln!("moves in ten minutes with a lossy follower: {}", moves(&lab));
+    ensure!(moves(&lab) <= 1, "{}", timer_logs(&lab));
+    Ok(())
 }
 
 /// The CPU time of the timer's script and of the programs that it has run.

@@ -22,6 +22,8 @@ use crate::etcd::binary_version;
 use crate::etcd::config::{READ_CONFIG_FUNCTIONS, effective_quota_bytes};
 use crate::etcd::restore::{DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision};
 use crate::etcd::version::Version;
+use crate::fleet::members::cuts;
+use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
 use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
 use crate::store::store_selection::VerifiedLocalSnapshot;
@@ -91,6 +93,7 @@ fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
         stopped_member_revision: database_revision(output).filter(is_plausible_revision),
         record: record(),
         old_machine_has_data: false,
+        is_cut_from_a_peer: false,
     }
 }
 
@@ -159,11 +162,21 @@ impl Backend for SnapshotRollbackBackend<'_> {
             self.old_machines_with_cluster_data(&rollback.old_token)
         );
 
+        let dialer = EtcdClient::new(connections, prior_cluster, self.planned_topology, None);
+        let listens =
+            |name: &str| matches!(servers.get(name), Some(ObservedServer::Reachable(state)) if state.member.is_running);
+        let cuts = cuts::dial(
+            &dialer,
+            |name| inspections.get(name).is_some_and(Result::is_ok),
+            listens,
+        )
+        .await;
         let mut rollback_facts_by_server = BTreeMap::new();
         for (name, outcome) in inspections {
             match outcome {
                 Ok(mut observed) => {
                     observed.old_machine_has_data = old_machines.contains(&name);
+                    observed.is_cut_from_a_peer = !cuts.reaches_all(&name);
                     rollback_facts_by_server.insert(name, observed);
                 }
                 Err(error) => {

@@ -41,7 +41,9 @@ use crate::fleet::members::cluster_turn::{ClusterTurnError, take_cluster_lock};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
-use crate::fleet::members::{cuts, data_comparison, observe_service, stale_connections, start_progress};
+use crate::fleet::members::{
+    cuts, data_comparison, leader_transfer, observe_service, stale_connections, start_progress,
+};
 use crate::host::Host;
 
 /// The observed state of the member's server, with the plan that turns it into the desired state.
@@ -136,6 +138,12 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
 
     async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
         data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+    }
+
+    async fn rescue_stranded_member(&self) {
+        if let Ok(etcd_client) = self.context.etcd_client() {
+            leader_transfer::rescue_stranded_member(etcd_client).await;
+        }
     }
 
     async fn move_leader_away_from_own_member(&self, survey: &Survey) {

@@ -104,6 +104,8 @@ pub struct RollbackServerFacts {
     pub record: Option<RollbackRecordOnServer>,
     /// Whether the server has new addresses, and a machine at the old ones still has data of the old cluster.
     pub old_machine_has_data: bool,
+    /// Whether the route to another server is known to be broken, so that its member could not join this one.
+    pub is_cut_from_a_peer: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -311,6 +313,7 @@ fn choose_first_server<'a>(
         (
             server.installed_member_if_startable().is_none(),
             server.rollback_facts.staged_bytes == 0,
+            server.rollback_facts.is_cut_from_a_peer,
             rollback.outbound_servers.contains(server.name),
             !member_observation.is_running,
             !rollback.preferred_servers.contains(server.name),

@@ -15,7 +15,7 @@ use crate::membership::member::{
 };
 use crate::membership::member_list::MemberList;
 use crate::reconcile::backend_traits::{ClusterServerScripts, VoterDataComparison, compare_voter_data_once_per_run};
-use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, StaleConnectionCloseTimer};
+use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, RepairTimer};
 use crate::reconcile::cluster_session::ClusterSession;
 use crate::reconcile::start_watch::StartWatch;
 
@@ -108,7 +108,8 @@ async fn restart_member_unless_new_leader<B: Backend>(
     limits: &DeadlineAndCancellation,
 ) -> Result<RestartOutcome, MaintenanceError<B::Error>> {
     let retry_deadline = limits.deadline.at().min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
-    let mut stale_timer = StaleConnectionCloseTimer::start();
+    let mut stale_timer = RepairTimer::start();
+    let mut rescue_timer = RepairTimer::start();
     let mut memory = MemberRunMemory {
         others_await_restart,
         ..MemberRunMemory::default()
@@ -141,7 +142,10 @@ async fn restart_member_unless_new_leader<B: Backend>(
                 backend.move_leader_away_from_own_member(&survey).await;
                 Ok(None)
             }
-            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < retry_deadline => Ok(None),
+            Step::Refuse(refusal) if refusal.is_transient() && Instant::now() < retry_deadline => {
+                rescue_timer.run_if_due(backend.rescue_stranded_member()).await;
+                Ok(None)
+            }
             Step::Refuse(refusal) => Err(to_error(refusal)),
             _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
@@ -150,9 +154,7 @@ async fn restart_member_unless_new_leader<B: Backend>(
             return Ok(outcome);
         }
 
-        stale_timer
-            .close_stale_connections_if_due(backend.close_stale_connections(None))
-            .await;
+        stale_timer.run_if_due(backend.close_stale_connections(None)).await;
         limits.sleep_unless_interrupted(RETRY_INTERVAL).await?;
     }
 }
@@ -191,7 +193,8 @@ async fn restart_and_wait_until_healthy<B: Backend>(
 ) -> Result<(), MaintenanceError<B::Error>> {
     let started_at = Instant::now();
     limits.deadline.record_progress();
-    let mut stale_timer = StaleConnectionCloseTimer::start();
+    let mut stale_timer = RepairTimer::start();
+    let mut rescue_timer = RepairTimer::start();
     backend
         .restart(server, survey)
         .await
@@ -200,6 +203,7 @@ async fn restart_and_wait_until_healthy<B: Backend>(
     let mut last_port_check = Instant::now();
     let mut start_watch = StartWatch::new(&limits.deadline);
     while let Err(reason) = backend.check_ready_after_restart(server, survey).await {
+        rescue_timer.run_if_due(backend.rescue_stranded_member()).await;
         start_watch
             .observe_if_due(backend.observe_and_report_start(server))
             .await;
@@ -216,9 +220,7 @@ async fn restart_and_wait_until_healthy<B: Backend>(
                 backend.restart_timeout_error(server, reason),
             ));
         }
-        stale_timer
-            .close_stale_connections_if_due(backend.close_stale_connections(None))
-            .await;
+        stale_timer.run_if_due(backend.close_stale_connections(None)).await;
         limits.sleep_unless_interrupted(HEALTH_POLL_INTERVAL).await?;
     }
     backend.report_restarted(server, started_at.elapsed());

@@ -30,6 +30,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
             let turn = ClusterChangeTurn::wait_and_take(self.session, &self.limits.deadline).await;
             self.cluster_change_turn = Some(turn.map_err(ReconcileMemberError::TimedOutWaitingForTurn)?);
             if !std::mem::replace(&mut self.has_had_turn, true) {
+                self.rescue_timer = RepairTimer::start();
                 self.limits.deadline.record_progress();
             }
         }
@@ -104,6 +105,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
         &mut self,
         refusal: MemberRefusal,
     ) -> Result<(), ReconcileMemberError<B::Error>> {
+        if refusal.is_transient() {
+            self.rescue_stranded_member_if_due().await;
+        }
         self.release_turn_and_cluster_lock().await;
         // It would wait for the one that did not come back.
         if refusal.is_transient() {
@@ -141,7 +145,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         // A stale connection may be the reason for the wait.
         timers
             .stale_connection_timer
-            .close_stale_connections_if_due(self.backend.close_stale_connections(None))
+            .run_if_due(self.backend.close_stale_connections(None))
             .await;
         self.transient_refusal_timers = Some(timers);
         self.sleep(RETRY_INTERVAL).await?;
@@ -171,7 +175,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         };
         TransientRefusalTimers {
             deadline: self.limits.deadline.at().min(now + timeout),
-            stale_connection_timer: StaleConnectionCloseTimer::start(),
+            stale_connection_timer: RepairTimer::start(),
         }
     }
 
@@ -186,6 +190,18 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let is_blocked = self.backend.too_many_voters_cannot_start(&repairable).await;
         self.last_quorum_possible_check_at = Some(Instant::now());
         is_blocked
+    }
+
+    async fn rescue_stranded_member_if_due(&mut self) {
+        if self
+            .cluster_change_turn
+            .as_ref()
+            .is_some_and(ClusterChangeTurn::holds_cluster_lock)
+        {
+            self.rescue_timer
+                .run_if_due(self.backend.rescue_stranded_member())
+                .await;
+        }
     }
 
     /// Records this member as overdue if it holds the turn and has been waiting for long, so that the members that wait
@@ -206,11 +222,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
             return Ok(());
         };
         let deadline = Instant::now() + PEER_HEALTH_WAIT_TIMEOUT.min(self.limits.time_remaining() / 2);
-        let mut stale_timer = StaleConnectionCloseTimer::start();
+        let mut stale_timer = RepairTimer::start();
         while self.backend.any_peer_has_stale_member_list(survey).await && Instant::now() < deadline {
-            stale_timer
-                .close_stale_connections_if_due(self.backend.close_stale_connections(None))
-                .await;
+            stale_timer.run_if_due(self.backend.close_stale_connections(None)).await;
             self.sleep(FAST_POLL_INTERVAL).await?;
         }
         Ok(())
@@ -229,7 +243,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         let started_at = Instant::now();
-        let mut stale_timer = StaleConnectionCloseTimer::start();
+        let mut stale_timer = RepairTimer::start();
         let mut start_watch = StartWatch::new(&self.limits.deadline);
         loop {
             let must_catch_up = self.has_restarted || self.run_memory.accepted_data_from_other_machine;
@@ -254,10 +268,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
             }
 
             self.record_if_slow_while_blocking_others(started_at);
+            self.rescue_stranded_member_if_due().await;
             // etcd waits on a stale connection as long as the kernel does, and sends into it meanwhile.
-            stale_timer
-                .close_stale_connections_if_due(backend.close_stale_connections(None))
-                .await;
+            stale_timer.run_if_due(backend.close_stale_connections(None)).await;
             self.sleep_while_member_is_running(FAST_POLL_INTERVAL).await?;
             let start = start_watch
                 .observe_if_due(backend.observe_and_report_start(&self.desired.server))
@@ -280,7 +293,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let started_at = Instant::now();
         let mut deadline = self.limits.deadline.at().min(started_at + VERIFY_CONNECTIONS_TIMEOUT);
         let (mut pause, max_pause) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
-        let mut stale_timer = StaleConnectionCloseTimer::start();
+        let mut stale_timer = RepairTimer::start();
         let mut last_missing = None;
         loop {
             let missing = match backend
@@ -308,6 +321,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     .min(Instant::now() + VERIFY_CONNECTIONS_TIMEOUT);
             }
             self.record_if_slow_while_blocking_others(started_at);
+            self.rescue_stranded_member_if_due().await;
             if Instant::now() >= deadline {
                 return Err(backend
                     .peers_not_connected_error(started_at.elapsed(), missing)
@@ -315,9 +329,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
                     .into());
             }
             last_missing = Some(missing);
-            stale_timer
-                .close_stale_connections_if_due(backend.close_stale_connections(None))
-                .await;
+            stale_timer.run_if_due(backend.close_stale_connections(None)).await;
             self.sleep_while_member_is_running(pause).await?;
             pause = (pause * 2).min(max_pause);
         }

@@ -115,16 +115,16 @@ fn detect_timer_drift(member: &MemberModel, layout: &Layout, observed: &Observed
     drift
 }
 
-/// Extends a script so that it installs or removes the leader timer. The old timer is always removed first, since a run
+/// Extends a script so that it installs or removes the leader timer. The old timer is always stopped first, since a run
 /// of it in progress has the old list of servers.
 fn add_install_or_remove_steps(script: Script, member: &MemberModel, layout: &Layout) -> Script {
     let script = script
         .set("cluster", layout.cluster().as_str())
-        .include(REMOVE_LEADER_TIMER_FUNCTION)
-        .line("remove_leader_timer \"$cluster\"");
+        .include(REMOVE_LEADER_TIMER_FUNCTION);
     let Some(files) = desired_files(member, layout) else {
-        return script;
+        return script.line("remove_leader_timer \"$cluster\"");
     };
+    let script = script.line("remove_leader_units \"$cluster\"");
     files
         .iter()
         .fold(script, |script, file| file.add_write_steps(script, layout))

@@ -37,6 +37,20 @@ impl EtcdAdmin for SimulatedMemberBackend<'_> {
         self.simulation.lock().find_voter_data_divergence(survey)
     }
 
+    async fn rescue_stranded_member(&self) {
+        let mut simulation = self.simulation.lock();
+        let Some(survey) = simulation.survey_members(&self.plan.cluster_servers, self.plan.server) else {
+            return;
+        };
+        let rescuers = self.member_list(&survey).rescuers();
+        if let Some(leader) = survey.leader
+            && !rescuers.is_empty()
+            && !self.is_k3s
+        {
+            simulation.move_leader(survey.cluster_index, leader, |id| rescuers.contains(&id.into()));
+        }
+    }
+
     async fn move_leader_away_from_own_member(&self, survey: &MemberSurvey) {
         self.simulation.move_leader_away_from(survey, survey.own_id).await;
     }
