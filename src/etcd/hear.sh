@@ -36,6 +36,7 @@ hear() {
       next
     }
     counter("bytes_received") && counter("lastrcv") < SILENT_AFTER_MS { heard[remote] = 1 }
+    # A stream sends only when it is dialed, so the time since then is its age.
     counter("lastsnd") > STREAM_MIN_AGE_MS && counter("lastrcv") < STREAM_MAX_GAP_MS { streams[remote]++ }
     END {
       count = split(peers, list, " ")

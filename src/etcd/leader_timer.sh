@@ -17,8 +17,8 @@
 # All keys of a member are on one lease. The member revokes it as soon as a condition fails, and it expires if the member dies.
 # Other servers may run an older version of this script, so the formats of `request` and `offers` must not change.
 #
-# Files in /run outlast a restart of the script:
-#   NOTES.cut      This server gave up the leadership in a rescue. It offers no return until the broken route has held.
+# Files in /run outlast a restart of the script, but no reboot:
+#   NOTES.cut      This server gave up the leadership in a rescue. It allows no return until the broken route has held.
 #   NOTES.next     The earliest time for this server's next return.
 #   NOTES.pause    The pause after a return, the time of a return that is not judged yet or else 0, and the preferred servers then.
 #   NOTES.said     The last message.
@@ -254,6 +254,13 @@ precise_time() {
   echo "$seconds$hundredths"
 }
 
+has_route_held() {
+  if [ -e "$notes.cut" ]; then
+    say_not_moved 'the route that was broken has not held for five minutes'
+    return 1
+  fi
+}
+
 # Publishing
 
 # Deletes all keys of this member, the lock included.
@@ -303,11 +310,7 @@ note_request() {
 }
 
 may_offer_return() {
-  if ! has_passed "$STEADY_BEFORE_RETURN" "$all_steady_since"; then
-    return 1
-  fi
-  if [ -e "$notes.cut" ]; then
-    say_not_moved 'the route that was broken has not held for five minutes'
+  if ! has_passed "$STEADY_BEFORE_RETURN" "$all_steady_since" || ! has_route_held; then
     return 1
   fi
   if [ "$loss" = high ]; then
@@ -402,7 +405,7 @@ choose_goal() {
     say_not_moved "this server tried a return less than $((return_pause / 60)) minutes ago"
     return 1
   fi
-  has_passed "$TERM_AGE_BEFORE_RETURN" "$term_since"
+  has_passed "$TERM_AGE_BEFORE_RETURN" "$term_since" && has_route_held
 }
 
 # The request comes earlier than the move, so that the offers are there in time.
@@ -531,6 +534,7 @@ lead() {
   fi
   move_leader
   next_status=0
+  # Whatever the outcome, the request and the lock have to go.
   return 1
 }
 

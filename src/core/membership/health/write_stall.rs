@@ -21,7 +21,7 @@ impl fmt::Display for WriteStall {
         write!(
             f,
             "reads pass, but the leader commits no write. Either large packets from {leader} don't reach the other members (the path has a smaller MTU, \
-             and a firewall drops ICMP), or the leader's disk stalls"
+             and a firewall drops ICMP), or the leader's disk stalls, or its uplink is too thin for the load"
         )?;
         if self.leader_server.is_none() || self.healthy_followers < quorum(self.voters) {
             return write!(f, ". Repair the path or the disk, and writes resume");
@@ -31,7 +31,8 @@ impl fmt::Display for WriteStall {
             f,
             ". `etcdctl move-leader` fails while the other members lack the leader's last entries. If writes still fail and {leader} still \
              leads, move the leadership: run `{}` as root on {leader}. \
-             Then repair the path or the disk, and run `terraform apply`, which starts that member again",
+             Then repair the path or the disk, and run `terraform apply`, which starts that member again. If the uplink is the cause, \
+             first remove its network from `leader_networks`, if it is there",
             self.stop_leader_command
         )
     }
