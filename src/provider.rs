@@ -38,6 +38,7 @@ use crate::config::accepted_warnings::AcceptedWarnings;
 use crate::config::provider::PROVIDER;
 use crate::config::refusals::refusal_applies_to_destroy;
 use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
+use crate::fleet::repeated_plans::FirstPlanWarnings;
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
 use crate::fleet::{run_notes, terraform_command};
 use crate::plugin::block::{
@@ -97,12 +98,14 @@ pub fn provider() -> impl Provider {
         ))],
         connections,
         accepted_warnings: Mutex::default(),
+        first_plan_warnings: FirstPlanWarnings::default(),
     }
 }
 
 struct EtcdProvider {
     connections: Arc<Connections>,
     accepted_warnings: Mutex<AcceptedWarnings>,
+    first_plan_warnings: FirstPlanWarnings,
     resources: Vec<Box<dyn Resource>>,
     data_sources: Vec<Box<dyn DataSource>>,
     functions: Vec<Box<dyn Function>>,
@@ -168,6 +171,11 @@ impl Provider for EtcdProvider {
 
     fn on_refresh(&self) {
         run_notes::note_that_process_refreshed();
+    }
+
+    fn on_plan(&self, resource_type: &str, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) {
+        self.first_plan_warnings
+            .record_or_repeat(resource_type, prior, private, diagnostics);
     }
 
     /// Drops accepted warnings, and during a destroy the diagnostics that don't concern it. A destroy begins with a

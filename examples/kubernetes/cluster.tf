@@ -25,4 +25,8 @@ resource "etcd_member" "this" {
   cluster  = etcd_cluster.main
   server   = each.key
   version  = "3.6.16"
+
+  # `kubeadm reset` deletes everything in /var/lib/etcd.
+  data_dir  = "/var/lib/etcd-members/main"
+  snapshots = { schedule = "hourly", directory = "/var/lib/etcd-snapshots/main" }
 }

@@ -9,6 +9,7 @@
 
 pub mod members;
 pub mod newest_terraform_objects;
+pub mod repeated_plans;
 pub mod run_notes;
 pub mod servers;
 pub mod shell_fragments;

@@ -2,10 +2,13 @@
 //!
 //! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
 
+mod advice;
 mod diagnose;
 mod files;
 pub(crate) mod lockout_protection;
 mod scripts;
+
+pub use advice::broken_link_advice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -11,8 +11,9 @@ use crate::host::platform;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TerraformCommand {
     is_destroy: bool,
+    has_minimal_refresh_option: bool,
     has_refresh_false_option: bool,
-    plans_each_block_once_per_process: bool,
+    has_one_plan_per_process: bool,
     has_replace_option_for_k3s_server: bool,
     has_replace_option_for_cluster: bool,
 }
@@ -50,18 +51,24 @@ impl TerraformCommand {
         let is_destroy = name == Some("destroy") || switch("destroy") == Some(true);
         Self {
             is_destroy,
+            has_minimal_refresh_option: switch("minimal-refresh") == Some(true),
             has_refresh_false_option: switch("refresh") == Some(false),
-            plans_each_block_once_per_process: matches!(name, Some("plan" | "apply")) && !is_destroy,
+            has_one_plan_per_process: matches!(name, Some("plan" | "apply")) && !is_destroy,
             has_replace_option_for_k3s_server: replaces("etcd_k3s_server."),
             has_replace_option_for_cluster: replaces("etcd_cluster."),
         }
     }
 }
 
-/// Whether Terraform's command line has `-refresh=false`; `None` if it is unknown. The apply of a saved plan refreshes
-/// nothing either, but does not have that option.
-pub fn has_refresh_false_option() -> Option<bool> {
-    PARENT_TERRAFORM_COMMAND.map(|command| command.has_refresh_false_option)
+/// Whether Terraform's command line lets it plan resources without a refresh; `None` if it is unknown. The apply of a
+/// saved plan refreshes nothing either, but has no such option.
+pub fn may_skip_refresh() -> Option<bool> {
+    PARENT_TERRAFORM_COMMAND.map(|command| command.has_refresh_false_option || command.has_minimal_refresh_option)
+}
+
+/// Whether Terraform refreshes only the resources whose plan has a change, and then plans those again.
+pub(crate) fn has_minimal_refresh_option() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_minimal_refresh_option)
 }
 
 /// Whether Terraform's command is a destroy. Terraform first makes a normal plan, and a refusal there would stop the
@@ -81,9 +88,9 @@ pub(crate) fn has_replace_option_for_cluster() -> bool {
     PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_replace_option_for_cluster)
 }
 
-/// Whether Terraform plans each block once in a process. `terraform test` may keep one process for all its runs.
-pub(crate) fn plans_each_block_once_per_process() -> bool {
-    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.plans_each_block_once_per_process)
+/// Whether this process serves at most one plan. `terraform test` may keep one process for all its runs.
+pub(crate) fn has_one_plan_per_process() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_one_plan_per_process)
 }
 
 #[cfg(test)]
@@ -107,12 +114,12 @@ mod tests {
         ] {
             let command = parse(line, ("", ""));
             assert_eq!(
-                (command.is_destroy, command.plans_each_block_once_per_process),
+                (command.is_destroy, command.has_one_plan_per_process),
                 (destroys, !destroys),
                 "{line}"
             );
         }
-        assert!(!parse("terraform test", ("", "")).plans_each_block_once_per_process);
+        assert!(!parse("terraform test", ("", "")).has_one_plan_per_process);
     }
 
     #[test]

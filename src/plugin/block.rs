@@ -309,6 +309,9 @@ pub trait Provider: Send + Sync {
     /// Called when this process refreshes a resource. A process that only plans a destroy never gets this call.
     fn on_refresh(&self) {}
 
+    /// Called after the plan of a create or an update, with the state and the private state that it began with.
+    fn on_plan(&self, _resource_type: &str, _prior: &Value, _private: &[u8], _diagnostics: &mut Diagnostics) {}
+
     /// Selects the diagnostics of a resource's plan that are passed to Terraform. `planned` is null for the plan of a
     /// delete.
     fn filter_plan_diagnostics(&self, diagnostics: Diagnostics, _prior: &Value, _planned: &Value) -> Diagnostics {

@@ -12,6 +12,7 @@ mod newer_features;
 mod other_calls;
 mod process;
 mod remembered;
+mod repeated_plans;
 mod schemas;
 mod terraform;
 mod upgrades;

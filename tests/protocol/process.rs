@@ -74,8 +74,25 @@ struct StartedProvider {
 }
 
 async fn start_provider(client: &ClientIdentity) -> StartedProvider {
+    start_with(Command::new(PROVIDER_BINARY), client).await
+}
+
+/// Runs a test against a provider whose parent has the command line of a `terraform plan`.
+pub(crate) async fn during_plan<T>(test: impl AsyncFnOnce(&mut ProviderClient<Channel>) -> T) -> T {
+    let identity = ClientIdentity::new();
+    let mut parent = Command::new("sh");
+    parent.args(["-c", r#""$0" 2>/dev/null; exit"#, PROVIDER_BINARY, "plan"]);
+    let mut started = start_with(parent, &identity).await;
+    let channel = connect(&started, &identity).await.unwrap();
+    let result = test(&mut ProviderClient::new(channel.clone())).await;
+    GrpcControllerClient::new(channel).shutdown(Empty {}).await.unwrap();
+    started.process.wait().await.unwrap();
+    result
+}
+
+async fn start_with(mut command: Command, client: &ClientIdentity) -> StartedProvider {
     let directory = tempfile::tempdir().unwrap();
-    let mut process = Command::new(PROVIDER_BINARY)
+    let mut process = command
         .env(MAGIC_COOKIE.0, MAGIC_COOKIE.1)
         .env("PLUGIN_CLIENT_CERT", &client.pem)
         .env("PLUGIN_PROTOCOL_VERSIONS", "5,6")

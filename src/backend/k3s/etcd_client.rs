@@ -14,7 +14,7 @@ use crate::core::membership::peers::connectivity::{self, ConnectedPeers};
 use crate::core::topology::k3s_address_translation::{K3S_ETCD_CLIENT_AND_PEER_PORTS, K3sAddressTranslation};
 use crate::core::topology::raft_timing::{K3S_ELECTION_TIMEOUT_MS, peer_connection_idle_timeout_ms};
 use crate::etcd::api::{ApiTarget, ClientTlsCredentials, HttpPageClient};
-use crate::etcd::certificates::are_all_expired;
+use crate::etcd::certificates::parse;
 use crate::etcd::metrics::{Metrics, disconnected_peers_by_member};
 use crate::fleet::members::stale_connections::StaleConnectionCloser;
 use crate::fleet::servers::connections::Connections;
@@ -62,7 +62,8 @@ pub async fn borrow_client_certificate(
         let now = clock::now();
         read_certificate_and_is_k3s_running(&host)
             .await
-            .filter(|(tls, _)| !are_all_expired(&tls.cert_pem, now))
+            // k3s appends its CA to the certificate.
+            .filter(|(tls, _)| parse(&tls.cert_pem).is_ok_and(|first| first.not_after > now))
     });
     let borrowed = join_all(queries).await.into_iter().flatten();
     Some(borrowed.min_by_key(|(_, runs)| !runs)?.0)

@@ -11,6 +11,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
 use crate::core::access::AccessRefusal;
 use crate::core::reconcile::cluster_session::SharedPlanInfo;
+use crate::fleet::repeated_plans::object_identity;
 use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
@@ -65,7 +66,8 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
 
     let mut diagnostics = Diagnostics::new();
     if stays || (prior.is_null() && !private.has_flag(PrivateFlag::ResourceStaysInConfig)) {
-        diagnostics.extend(detect_duplicate_block(connections, &planned_entity, &planned));
+        let identity = object_identity(&prior, &request.private);
+        diagnostics.extend(detect_duplicate_block(connections, &planned_entity, &planned, identity));
     }
     if stays && !is_movable && entity_name(&planned).is_unknown() {
         let resource_description = prior_entity.to_string();
@@ -162,11 +164,20 @@ fn declare_prefix(plan_info: &SharedPlanInfo, prefix: &str, planned: &Value) -> 
 
 /// Registers the block's entity for this plan, and returns a diagnostic if a second block manages the same one. If the
 /// plan can't detect that, the create of a key does.
-fn detect_duplicate_block(connections: &Connections, entity: &KeyOrAuthEntity, planned: &Value) -> Option<Diagnostic> {
-    if entity_name(planned).is_unknown() || !terraform_command::plans_each_block_once_per_process() {
+fn detect_duplicate_block(
+    connections: &Connections,
+    entity: &KeyOrAuthEntity,
+    planned: &Value,
+    object_identity: Option<String>,
+) -> Option<Diagnostic> {
+    if entity_name(planned).is_unknown() || !terraform_command::has_one_plan_per_process() {
         return None;
     }
     let session = connections.cluster_session(&cluster_token_or_name_and_addresses(planned)?);
+    let declaration = object_identity.map(|object| format!("{object} declares {entity}"));
+    if declaration.is_some_and(|key| !session.once_per_run.mark_reported_if_first_in_run(&key)) {
+        return None;
+    }
     if let Some(prefix) = planned.known(KEY_PREFIX.prefix()) {
         let refusal = declare_prefix(&session.shared_plan_info, prefix, planned).err()?;
         return Some(error_diagnostic("Two blocks manage the same keys", &refusal.into()).at(KEY_PREFIX.prefix()));

@@ -49,7 +49,7 @@ pub fn deletable_other_keys(prior: &Value, planned: &Value) -> BTreeSet<String> 
 pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value, private: &[u8]) -> Option<Diagnostic> {
     let private = PrivateState::decode(private);
     let is_second_plan_of_replacement = prior.is_null() && private.has_flag(PrivateFlag::ResourceStaysInConfig);
-    if is_second_plan_of_replacement || !terraform_command::plans_each_block_once_per_process() {
+    if is_second_plan_of_replacement || !terraform_command::has_one_plan_per_process() {
         return None;
     }
     let names = [
@@ -129,7 +129,7 @@ fn record_keys(connections: &Connections, cluster: &str, planned: &PlannedKeys) 
 /// block may have deleted the key by then, so a refusal would only keep it from being written again.
 fn is_repeated_in_apply() -> bool {
     let applies_saved_plan =
-        run_notes::no_process_has_refreshed() && terraform_command::has_refresh_false_option() == Some(false);
+        run_notes::no_process_has_refreshed() && terraform_command::may_skip_refresh() == Some(false);
     applies_saved_plan
         || (!run_notes::this_process_has_refreshed()
             && run_notes::is_noted_by_other_process(&RunNoteSubject::UnknownKeys))

@@ -67,8 +67,8 @@ pub(super) fn record_and_check_member_plan(
     let session = connections.cluster_session(token_in_state.as_deref().unwrap_or(token));
     let finding = session.member_plans.record_and_check(server, plan)?;
     // An apply plans creates and deposed objects again, without the calls that show which addresses stay.
-    let is_apply = !session.shared_plan_info.has_refreshed_members()
-        && terraform_command::has_refresh_false_option() != Some(true);
+    let is_apply =
+        !session.shared_plan_info.has_refreshed_members() && terraform_command::may_skip_refresh() != Some(true);
     if is_apply || terraform_command::is_destroy() {
         return None;
     }

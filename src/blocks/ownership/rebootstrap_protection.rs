@@ -15,6 +15,7 @@ use crate::config::schema::server::SERVER;
 use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -139,7 +140,11 @@ pub fn record_and_check_create_or_keep(
     if !prior.is_null() {
         if cluster_has_data(connections, types, prior) {
             connections.with_planned_clusters(types.cluster_resource_type, |clusters| {
-                clusters.record_retained_cluster(cluster_token(types, prior), to_planned_cluster(prior))
+                let token = cluster_token(types, prior);
+                let is_second_plan = terraform_command::has_minimal_refresh_option() && clusters.retains(token);
+                if !is_second_plan {
+                    clusters.record_retained_cluster(token, to_planned_cluster(prior));
+                }
             });
         }
         return refuse_cluster_at_two_addresses(connections, types, prior, ObjectPlan::CreateOrKeep);

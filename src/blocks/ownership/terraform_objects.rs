@@ -11,6 +11,7 @@ use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -88,7 +89,10 @@ impl MemberResourceType {
                 connections
                     .cluster_session(token)
                     .shared_plan_info
-                    .await_planned_cluster_outcome(run_notes::no_process_has_refreshed())
+                    .await_planned_cluster_outcome(
+                        run_notes::no_process_has_refreshed()
+                            || (terraform_command::has_minimal_refresh_option() && !terraform_command::is_destroy()),
+                    )
                     .await
             }
             None => PlannedClusterOutcome::MayBeDestroyed,

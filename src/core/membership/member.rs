@@ -5,6 +5,7 @@
 mod adoption;
 mod data_ownership;
 mod downgrade;
+pub mod file_access;
 pub mod join_and_restart_order;
 pub mod join_checks;
 mod observation;

@@ -1,14 +1,16 @@
 //! Finds the connections between members that can't be opened. Dialing takes seconds, so it is done only for members
 //! that show a symptom.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use futures::future::join_all;
 
 use super::etcd_client::EtcdClient;
 use crate::core::topology::DialResult;
+use crate::core::topology::ssh_links::SshLinkTraffic;
 use crate::fleet::servers::dialing::{self, DialTarget};
+use crate::fleet::ssh_links::broken_link_advice;
 
 /// The maximum number of closed connections that a message lists.
 const MAX_CLOSED_PORTS_IN_MESSAGE: usize = 12;
@@ -18,6 +20,8 @@ pub struct ClosedPeerPort {
     pub source_server: String,
     pub target: DialTarget,
     pub dial_result: DialResult,
+    /// Describes the SSH link, if `target` is the local end of one.
+    link: Option<String>,
 }
 
 impl fmt::Display for ClosedPeerPort {
@@ -26,7 +30,11 @@ impl fmt::Display for ClosedPeerPort {
             source_server,
             target,
             dial_result,
+            link,
         } = self;
+        if let Some(link) = link {
+            return write!(f, "{source_server} does not reach {} over {link}", target.server_name);
+        }
         write!(
             f,
             "{source_server} does not reach {}, which it dials at {} port {}: {dial_result}",
@@ -44,6 +52,13 @@ pub async fn find_closed_ports(
     let connections = etcd_client.connections;
     let cluster = etcd_client.cluster;
     let topology = etcd_client.topology();
+    // The member addresses only affect the local ends of links.
+    let no_addresses = BTreeMap::new();
+    let traffic = if etcd_client.is_for_k3s() {
+        SshLinkTraffic::K3sWithMemberAddresses(&no_addresses)
+    } else {
+        SshLinkTraffic::EtcdPeers
+    };
     let dials = cluster.servers.iter().map(|(from, server)| {
         let peers = cluster.servers.keys().filter(|to| *to != from && should_dial(from, to));
         let targets = peers.filter_map(|to| {
@@ -63,6 +78,7 @@ pub async fn find_closed_ports(
                     .filter(|outcome| !matches!(outcome, DialResult::Open(_)))?;
                 let from = from.clone();
                 Some(ClosedPeerPort {
+                    link: broken_link_advice(topology, traffic, &from, &target.server_name),
                     source_server: from,
                     target,
                     dial_result: outcome,

@@ -416,6 +416,10 @@ impl<'a> EtcdClient<'a> {
         names
     }
 
+    pub(super) fn is_for_k3s(&self) -> bool {
+        self.identification_method == MemberIdentificationMethod::Address
+    }
+
     /// Whether the members of this cluster dial each other by the provider's names alone.
     pub(super) fn members_dial_peers_by_name(&self) -> bool {
         self.identification_method == MemberIdentificationMethod::StableName

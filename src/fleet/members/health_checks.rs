@@ -15,7 +15,7 @@ use super::member_states::{MemberStates, format_as_lines, observe_member_states}
 use super::observe_service;
 use super::survey::{Survey, survey_cluster_for_member};
 use super::warnings::MemberWarning;
-use super::write_probe::{BackgroundWriteProbe, WriteProbeError, probe_write};
+use super::write_probe::{BackgroundWriteProbe, WRITE_PROBE_TASK, WriteProbeError, probe_write};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
@@ -196,21 +196,39 @@ impl ClusterHealthChecks<'_> {
         members: &[Member],
     ) -> Option<Diagnostic> {
         let probe = probe?;
-        let (leader_server, failure) = if status.has_leader() {
-            let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
-            let mut failure = probe.wait_for_error().await?;
-            if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
-                // A follower that is behind can't tell.
-                failure = self.write_probe_error(leader_server.as_ref()?).await?;
-            }
-            (leader_server, failure)
-        } else {
+        if !status.has_leader() {
             // The other members may have a leader, and their refreshes send no probe.
-            let mut survey = self.survey().await?;
-            let leader_server = survey.servers_by_member_id.remove(&survey.leader_id)?;
-            let failure = self.write_probe_error(&leader_server).await?;
-            (Some(leader_server), failure)
-        };
+            return self.probe_writes_through_leader().await;
+        }
+        let leader_server = self.etcd_client.servers_by_member_id(members).remove(&status.leader_id);
+        let mut failure = probe.wait_for_error().await?;
+        if !matches!(failure, WriteProbeError::WritesStalled) && !status.is_leader() {
+            // A follower that is behind can't tell.
+            failure = self.write_probe_error(leader_server.as_ref()?).await?;
+        }
+        self.warning_for_probe_error(leader_server, failure).await
+    }
+
+    /// Sends the run's write probe in place of a member that gave no status. The other refreshes may be over by now.
+    pub async fn probe_writes_unless_done(&self) -> Option<Diagnostic> {
+        if !self.is_first_report_in_run(WRITE_PROBE_TASK) {
+            return None;
+        }
+        self.probe_writes_through_leader().await
+    }
+
+    async fn probe_writes_through_leader(&self) -> Option<Diagnostic> {
+        let mut survey = self.survey().await?;
+        let leader_server = survey.servers_by_member_id.remove(&survey.leader_id)?;
+        let failure = self.write_probe_error(&leader_server).await?;
+        self.warning_for_probe_error(Some(leader_server), failure).await
+    }
+
+    async fn warning_for_probe_error(
+        &self,
+        leader_server: Option<String>,
+        failure: WriteProbeError,
+    ) -> Option<Diagnostic> {
         if !matches!(failure, WriteProbeError::WritesStalled) {
             return None;
         }

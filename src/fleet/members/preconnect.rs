@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
-use super::write_probe::BackgroundWriteProbe;
+use super::write_probe::{BackgroundWriteProbe, WRITE_PROBE_TASK};
 use crate::config::model::cluster::ClusterModel;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::topology::Topology;
@@ -86,7 +86,12 @@ impl FirstRefreshResponses {
     pub async fn query(session: &ClusterSession, api: MemberApi, time_limit: Duration) -> Option<Self> {
         let write_probe = BackgroundWriteProbe::start_once_per_run(session, &api);
         let members = async { Ok(api.members(time_limit).await.unwrap_or_default()) };
-        let (status, members) = tokio::try_join!(api.status(time_limit), members).ok()?;
+        let Ok((status, members)) = tokio::try_join!(api.status(time_limit), members) else {
+            if write_probe.is_some() {
+                session.once_per_run.unmark(WRITE_PROBE_TASK);
+            }
+            return None;
+        };
         Some(Self {
             api,
             status,

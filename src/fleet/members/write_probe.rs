@@ -16,6 +16,9 @@ use super::survey::QUERY_TIMEOUT;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::api::{Alarm, ApiError, MemberApi};
 
+/// The key under which a run notes that it has sent its probe.
+pub(super) const WRITE_PROBE_TASK: &str = "write probe";
+
 /// Why a write probe did not succeed.
 #[derive(Debug)]
 pub enum WriteProbeError {
@@ -84,7 +87,7 @@ impl BackgroundWriteProbe {
     pub fn start_once_per_run(session: &ClusterSession, api: &MemberApi) -> Option<Self> {
         session
             .once_per_run
-            .mark_reported_if_first_in_run("write probe")
+            .mark_reported_if_first_in_run(WRITE_PROBE_TASK)
             .then(|| {
                 let api = api.clone();
                 let probing = tokio::spawn(async move { probe_write(&api, QUERY_TIMEOUT).await.err() });

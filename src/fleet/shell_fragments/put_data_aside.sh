@@ -2,6 +2,8 @@
 # Data that lay in a place of its own is found at the usual one too, by a link.
 put_data_aside() {
   at=$(mounts at "$2") || exit 4
+  # Like a mount point, a link of root's says which disk the next member is to use.
+  if [ -L "$2" ] && [ -z "$(others_write "${2%/*}")" ]; then at=$2; fi
   kept=$2.removed-$4
   if has_disk_in "$2"; then
     # Only a destroy comes this far. The data stays in place, and no later user with the same ID gets it.
@@ -20,8 +22,7 @@ put_data_aside() {
         (enter "./${2##*/}" "$3"; close_folders .)
         put_aside "./${2##*/}" "$3" "./${2##*/}.removed-$4"
       else
-        # A link of root's is renamed, and the data stays where it leads.
-        if [ -L "$2" ]; then (enter "$2" "$3"; close_folders .; make_roots); else close_folders "$2"; fi
+        close_folders "$2"
         put_aside "$2" "$3" "$kept"
       fi
     )
@@ -30,7 +31,7 @@ put_data_aside() {
     kept=$2/member.removed-$4
     (
       # Another user may decide what the path leads to.
-      if [ -n "$(others_write "${2%/*}")" ]; then enter "$2" "$3"; else cd -P -- "$2"; fi
+      if [ -L "$2" ] || [ -n "$(others_write "${2%/*}")" ]; then enter "$2" "$3"; else cd -P -- "$2"; fi
       close_folders .
       put_aside ./member "$3" "./member.removed-$4"
     )

@@ -80,8 +80,9 @@ nothing_mounted_in() {
   if [ -n "$3" ] && [ "$4" = delete_data ]; then nothing_mounted_below "$1" "$2" "$3"; else nothing_mounted_below "$1" "$2"; fi
 }
 # delete_data DATA USER: deletes the data directory of a member. Data that was taken over may be in a folder of another user's. That user can put a link
-# in its place. So nothing is deleted if the folder is not USER's. A link of root's leads to the data, and goes with it.
+# in its place. So nothing is deleted if the folder is not USER's. A link and its emptied folder stay, like a mount point.
 delete_data() {
+  if [ -L "$1" ] && [ ! -e "$1/member" ]; then return 0; fi
   if [ ! -L "$1" ] && [ -z "$(others_write "${1%/*}")" ]; then
     close_folders "$1"
     delete_trees "$1"
@@ -92,8 +93,7 @@ delete_data() {
     close_folders .
     delete_trees .
   )
-  rmdir "$(readlink -f -- "$1")" 2>/dev/null || true
-  if [ -L "$1" ]; then rm -f "$1"; fi
+  if [ ! -L "$1" ]; then rmdir "$1" 2>/dev/null || true; fi
 }
 # remove_member CLUSTER STAMP MODE: stops the member of this cluster on this server and takes away what was installed
 # for it: units, user, configuration, certificates, binaries that no other member uses. The data directory is renamed

@@ -33,6 +33,11 @@ pub fn restart(unit: &str) -> String {
     format!("systemctl restart {unit}")
 }
 
+/// Like [`stop_on_any_init_system`], for a restart.
+pub fn restart_on_any_init_system(service: &str) -> String {
+    format!("{} || rc-service {service} restart", restart(service))
+}
+
 /// Returns the command that clears a unit's failed state. Otherwise systemd lists the unit as failed even after its
 /// file is removed.
 pub fn reset_failed(unit: &str) -> String {

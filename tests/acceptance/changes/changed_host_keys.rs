@@ -132,3 +132,26 @@ fn the_advice_on_the_key_of_a_bastion_works() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advice_works_if_all_servers_have_new_keys() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("key-all")).only_hosts(&hosts).start()?;
+    let terraform = bootstrap_with_test_key(&lab, &Configuration::new(&lab, &hosts, ETCD_VERSION)?)?;
+    for host in hosts {
+        lab.exec(host, "rm /etc/ssh/ssh_host_* && ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key && systemctl restart ssh")?.ok()?;
+    }
+    let plan = terraform.run_with_codes("plan", &[])?;
+    ensure!(
+        plan.flat_text()
+            .contains("`-replace` for each server, and with ETCD_ALLOW_UNREACHABLE=true"),
+        "{plan}"
+    );
+    let HostKeyAdvice(mut lines) = HostKeyAdvice::from_failed_apply(&terraform)?;
+    lines.retain(|line| !line.starts_with("terraform"));
+    lines.push("ETCD_ALLOW_UNREACHABLE=true terraform apply -replace='ADDRESS'".to_owned());
+    HostKeyAdvice(lines).run_commands(&terraform, &hosts)?;
+    ensure!(run_etcdctl(&lab, "b1", "get kept")?.contains("yes"));
+    terraform.assert_empty_plan()
+}

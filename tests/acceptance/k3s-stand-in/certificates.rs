@@ -140,7 +140,10 @@ impl Ca {
         desired.extended_key_usages = usages.to_vec();
         desired.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         let key = KeyPair::generate()?;
-        write_private_file(&format!("{file}.crt"), &desired.signed_by(&key, &issuer)?.pem())?;
+        write_private_file(
+            &format!("{file}.crt"),
+            &(desired.signed_by(&key, &issuer)?.pem() + &self.certificate),
+        )?;
         write_private_file(&format!("{file}.key"), &key.serialize_pem())
     }
 }

@@ -138,3 +138,62 @@ fn the_users_k3s_stays_in_the_providers_directory() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_refused_downgrade_leaves_the_binary_of_an_upgrade_controller() -> Result<()> {
+    let lab = k3s_lab("k3s-controller", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let one = K3sConfiguration::new(&lab, &["a1"])?.with_server("version", "null");
+    let uploaded = one
+        .clone()
+        .with_server("install", format!("{{ upload = {:?} }}", k3s_binary()?));
+    terraform.converge(&uploaded.render())?;
+    let path = run_on(&lab, "a1", "cat /etc/etcd-k3s/main/binary")?;
+    run_on(
+        &lab,
+        "a1",
+        &format!(
+            "cp {path} /opt/k3s-new; printf '\\nversion:v1.37.1' >>/opt/k3s-new; install /opt/k3s-new {path}; systemctl restart k3s"
+        ),
+    )?;
+    let before = (binary_checksum(&lab, &path)?, k3s_process(&lab)?);
+    for _ in 0..2 {
+        terraform
+            .run_with_codes("apply", &[])?
+            .expect_refusal("k3s-version-downgrade", &[])?;
+    }
+    ensure!((binary_checksum(&lab, &path)?, k3s_process(&lab)?) == before);
+    run_on(&lab, "a1", "test ! -e /etc/etcd-k3s/main/restart-pending")?;
+    terraform
+        .converge(&one.with_server("install", r#"{ host_path = "/opt/k3s-new" }"#).render())
+        .map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn v1_37_needs_v1_36_2_first() -> Result<()> {
+    let lab = k3s_lab("k3s-etcd-37", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let with = |version: &str| {
+        run_on(
+            &lab,
+            "a1",
+            &format!("install -D {K3S_BINARY} /opt/{version}/k3s; echo {version} >/opt/{version}/k3s.version"),
+        )?;
+        anyhow::Ok(
+            K3sConfiguration::new(&lab, &["a1"])?
+                .with_server("version", hcl_string(version))
+                .with_server("install", format!("{{ host_path = \"/opt/{version}/k3s\" }}"))
+                .render(),
+        )
+    };
+    terraform.converge(&with("v1.36.1+k3s1")?)?;
+    let newest = with("v1.37.0+k3s1")?;
+    terraform.write_file("main.tf", &newest)?;
+    terraform
+        .run_with_codes("plan", &[])?
+        .expect_refusal("k3s-version-etcd-too-old", &["v1.36.2"])?;
+    terraform.converge(&with("v1.36.2+k3s1")?)?;
+    terraform.converge(&newest).map(drop)
+}

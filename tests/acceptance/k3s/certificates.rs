@@ -14,7 +14,7 @@ fn set_certificate_days_left(lab: &Lab, host: &str, days: i32) -> Result<()> {
         ("peer-server-client", "peer-ca"),
     ] {
         let script = format!(
-            "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {ca}.crt $d/ca.crt; cp {ca}.key $d/ca.key; {}",
+            "set -eu; cd /var/lib/rancher/k3s/server/tls/etcd; d=$(mktemp -d); cp {ca}.crt $d/ca.crt; cp {ca}.key $d/ca.key; {}; cat {ca}.crt >>{file}.crt",
             reissue_script(file, days)
         );
         let output = lab.exec(host, &script)?.ok()?;
@@ -127,4 +127,22 @@ fn expiring_certificates_and_triggers_cause_rolling_restarts() -> Result<()> {
     ensure!(code == 1 && text.contains("quorum loss"), "{text}");
     ensure!(k3s_processes(&lab, &HOSTS[..2])? == before, "k3s was restarted");
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn an_expired_client_certificate_is_not_borrowed() -> Result<()> {
+    let lab = k3s_lab("k3s-borrow", &HOSTS)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.converge(&K3sConfiguration::new(&lab, &HOSTS)?.render())?;
+    lab.power_off("b1")?;
+    set_certificate_days_left(&lab, "a1", -1)?;
+    let before = k3s_processes(&lab, &HOSTS[..2])?;
+    let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
+    ensure!(
+        code == 1 && k3s_processes(&lab, &HOSTS[..2])? == before,
+        "a needed voter was restarted: {text}"
+    );
+    lab.power_on("b1")?;
+    terraform.apply().map(drop)
 }

@@ -14,10 +14,12 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// Bootstraps a cluster in which a stall lasts as long as the test needs. Once a stalled stream is closed, etcd sends
 /// its entries on the stream of the heartbeats. That stream stalls too, and the follower loses its leader.
-fn bootstrap_with_leader_a1(lab: &Lab) -> Result<ClusterFixture<'_>> {
+fn bootstrap_with_leader_a1(lab: &Lab, has_tls: bool) -> Result<ClusterFixture<'_>> {
     // etcd closes a stream whose send buffer is full. With the default size, that takes about a minute.
     run_on(lab, "a1", "echo 4096 4194304 4194304 >/proc/sys/net/ipv4/tcp_wmem")?;
-    let stock = Configuration::new(lab, &HOSTS, TESTED_ETCD_VERSION)?.with_cluster("close_silent_connections", "false");
+    let stock = Configuration::new(lab, &HOSTS, TESTED_ETCD_VERSION)?
+        .with_cluster("close_silent_connections", "false")
+        .with_cluster("tls", format!("{{ enabled = {has_tls} }}"));
     let fixture = ClusterFixture::bootstrap_with_config(lab, &HOSTS, &stock)?;
     move_leader_to(lab, &HOSTS, "a1")?;
     Ok(fixture)
@@ -45,7 +47,7 @@ fn reports_stalled_writes(observed: &Value) -> bool {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stalled")).only_hosts(&HOSTS).start()?;
-    let fixture = bootstrap_with_leader_a1(&lab)?;
+    let fixture = bootstrap_with_leader_a1(&lab, true)?;
     let terraform = &fixture.terraform;
     terraform.write_file("status.tf", STATUS_HCL)?;
     let large = large_write();
@@ -112,7 +114,7 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_without_a_leader_does_not_hide_stalled_writes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stall-cut")).only_hosts(&HOSTS).start()?;
-    let fixture = bootstrap_with_leader_a1(&lab)?;
+    let fixture = bootstrap_with_leader_a1(&lab, true)?;
     for site in ["A", "B"] {
         lab.cut_link(site, "C")?;
     }
@@ -137,4 +139,25 @@ fn a_member_without_a_leader_does_not_hide_stalled_writes() -> Result<()> {
     // b1 alone is no quorum.
     ensure!(!plan.flat_text().contains("systemctl stop"), "{plan}");
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_member_without_a_status_does_not_hide_stalled_writes() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("stall-mute"))
+        .only_hosts(&HOSTS)
+        .start()?;
+    // Without TLS, the kernel completes a connection to a stopped process.
+    let fixture = bootstrap_with_leader_a1(&lab, false)?;
+    run_on(&lab, "c1", "systemctl kill -s STOP etcd-main")?;
+    lab.drop_large_packets("a1", "b1", 1300)?;
+    ensure!(
+        run_etcdctl(&lab, "a1", &large_write()).is_err(),
+        "the large write passed"
+    );
+    fixture
+        .terraform
+        .run_with_codes("plan", &[r#"-target=etcd_member.this["c1"]"#])?
+        .expect_warning("writes-stalled", &["from a1"])
+        .map(drop)
 }

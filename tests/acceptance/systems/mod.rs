@@ -5,6 +5,7 @@ mod distributions;
 mod machines;
 mod odd_servers;
 mod openrc;
+mod other_tools;
 mod own_machines;
 mod slow_machines;
 mod slow_starts;

@@ -47,6 +47,7 @@ pub(crate) struct MemberApplyContext<'a> {
     pub was_ever_in_quorum: bool,
     /// Whether the plan, which had observed this machine, promised that the member does not restart.
     pub plan_promised_no_restart: bool,
+    pub plan_repairs_permissions: bool,
     /// Whether the last refresh found that the member's data belongs to the member of another server.
     pub may_have_another_members_data: bool,
     /// The checksum and source of the binary that the member is to run.

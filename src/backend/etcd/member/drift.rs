@@ -4,6 +4,7 @@ use super::DecodedMember;
 use super::drift_entry::{Drift, DriftEntry, DriftKind, PROCESS_DRIFT_KEY};
 use super::observation::ObservedMemberServer;
 use super::parts::{MEMBER_PARTS, PartContext};
+use super::permissions::faulty_files;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 
 /// Returns the differences between what was observed on the member's server and what the member's state says.
@@ -30,6 +31,16 @@ pub(crate) fn detect_drift(decoded: &DecodedMember, observed: &ObservedMemberSer
         .filter_map(|part| part.compare_with_desired(context).ok())
     {
         drift.extend(differences.drift);
+    }
+    for file in faulty_files(decoded, observed)
+        .iter()
+        .filter(|file| file.repair.is_some())
+    {
+        let faults: Vec<String> = file.faults.iter().map(ToString::to_string).collect();
+        drift.insert(
+            format!("access to {}", file.path),
+            DriftEntry::with_detail(DriftKind::WrongPermissions, faults.join(", ")),
+        );
     }
     let token_file = format!("{}/token", decoded.layout.etc_dir());
     if let Some(mount_point) = &observed.data.missing_mount {

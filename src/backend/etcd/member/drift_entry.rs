@@ -12,8 +12,10 @@ pub(super) const PROCESS_DRIFT_KEY: &str = "process";
 pub(crate) enum DriftKind {
     /// A file or directory is missing.
     FileMissing,
-    /// A file has other contents, another mode or another owner.
+    /// A file has other contents.
     FileDiffers,
+    /// A file's owner or mode keeps etcd out, or lets other users in.
+    WrongPermissions,
     /// A file exists that the configuration does not call for.
     FileShouldNotExist,
     BinaryMissing,
@@ -57,7 +59,8 @@ pub(crate) enum DriftKind {
 }
 
 impl DriftKind {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
+        Self::WrongPermissions,
         Self::FileMissing,
         Self::FileDiffers,
         Self::FileShouldNotExist,
@@ -88,6 +91,7 @@ impl DriftKind {
         match self {
             Self::FileMissing => "missing",
             Self::FileDiffers => "differs",
+            Self::WrongPermissions => "permissions",
             Self::FileShouldNotExist => "not-wanted",
             Self::BinaryMissing => "program-missing",
             Self::BinaryDiffers => "program-differs",

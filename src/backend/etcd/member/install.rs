@@ -11,7 +11,7 @@ use super::errors::MemberApplyError;
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
 use super::parts::scheduled_snapshots;
-use super::{DecodedMember, binary};
+use super::{DecodedMember, binary, permissions};
 use crate::core::membership::member::StartMode;
 use crate::fleet::members::survey::Survey;
 use crate::host::hosts_file::restore_watcher;
@@ -50,6 +50,23 @@ impl MemberApplyContext<'_> {
     /// writes that file.
     pub(super) fn add_hosts_file_watcher_steps(&self, script: Script) -> Script {
         restore_watcher::add_steps_to_start_watcher(script, &self.decoded.topology, &self.decoded.member.server)
+    }
+
+    /// Repairs owners and modes. This needs neither a quorum nor a restart, since etcd reads its keys at each handshake.
+    pub(super) async fn repair_permissions(&self, host: &Host) -> Result<(), MemberApplyError> {
+        let files = permissions::faulty_files(self.decoded, &self.observe(host).await?);
+        host.run_checked(&permissions::repair_script(&files)).await?;
+        let remaining = permissions::faulty_files(self.decoded, &self.observe(host).await?);
+        match remaining.iter().find_map(|file| Some((&file.path, file.repair?))) {
+            Some((path, repair)) => Err(MemberApplyError::PathInaccessible {
+                server: self.decoded.member.server.clone(),
+                problem_and_remedy: format!(
+                    "{path} has a second hard link, or can't be changed. Check the file, and run `chown {}:{} {path} && chmod {:o} {path}`",
+                    repair.uid, repair.gid, repair.mode
+                ),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Replaces the expired certificates on the server, and returns a new observation. This needs no restart, since

@@ -17,6 +17,7 @@ pub(crate) mod observe;
 pub(crate) mod outcome;
 pub(crate) mod parts;
 pub(crate) mod peers;
+pub(crate) mod permissions;
 mod reconcile_backend;
 pub(crate) mod removal;
 pub(crate) mod service;

@@ -51,6 +51,7 @@ pub(crate) struct ObservedMemberServer {
     pub file_checksums: BTreeMap<String, String>,
     /// The server's processor type, as `uname -m` prints it.
     pub uname_machine: String,
+    pub has_kubeadm: bool,
     pub config_file_contents: Option<String>,
     /// The server's certificates in PEM, by file name without extension.
     pub certificate_pems_by_name: BTreeMap<String, String>,
@@ -135,6 +136,7 @@ pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
             .filter(|(_, path)| !certificates::is_damaged_key(output, path))
             .map(|(checksum, path)| (path.to_owned(), checksum.to_owned()))
             .collect(),
+        has_kubeadm: output.value("kubeadm").is_some(),
         uname_machine: text("machine").unwrap_or_default(),
         config_file_contents: output.multiline_value("config").map(str::to_owned),
         certificate_pems_by_name: certificates::all_reported_pems(output),

@@ -21,6 +21,7 @@ if [ -n "$former" ]; then
   if [ -f "$etc/adopted-from" ]; then tell former-data "$(file_setting data "$etc/adopted-from")"; fi
 fi
 if has_package_of_etcd; then tell package yes; fi
+if command -v kubeadm >/dev/null || [ -x /usr/local/bin/kubeadm ] || [ -x /opt/bin/kubeadm ]; then tell kubeadm yes; fi
 if [ -f "/etc/sysctl.d/60-etcd-$cluster.conf" ]; then
   tell tcp-retries2 "$(cat /proc/sys/net/ipv4/tcp_retries2)"
 fi
@@ -80,6 +81,13 @@ set --
 for file in $files; do if [ -f "$file" ]; then set -- "$@" "$file"; fi; done
 if [ $# -gt 0 ]; then
   sha256sum "$@" 2>/dev/null | sed -n 's/^\([0-9a-f]*\) [ *]/\1 /p' | tell_lines file
+  if [ -f "$etc/token" ] && [ -f "$etc/etcd.yaml" ] && [ ! -e "$etc/adopting" ]; then
+    stat -c '%u %g %f %n' "$etc" "$etc/pki" "$@" 2>/dev/null | tell_lines permissions
+    awk -F '[:\t]+' -v user="$user" '
+      $1 == user && !seen[FILENAME]++ { print substr(FILENAME, 6) "=" $3; fflush() }
+      FILENAME ~ /status/ && $1 ~ /^(Uid|Gid|Groups)$/ { print $1 "=" $2 }' /etc/passwd /etc/group "/proc/$main/status" 2>/dev/null |
+      tell_pairs ids.
+  fi
 fi
 tell machine "$(uname -m)"
 if [ -n "$binary" ]; then
@@ -108,11 +116,8 @@ if [ -n "$obstacles$binary" ]; then
   if [ -f "$etc/token" ] && [ -f "$etc/etcd.yaml" ] && [ ! -e "$etc/adopting" ]; then installed=yes; fi
   # An adoption opens the member's folders, or moves its data.
   if [ -z "$former" ] || [ -n "$installed" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
-  if [ -n "$installed" ]; then
-    case $(find "$etc" "$etc/etcd.yaml" "$data/" -prune ! -user "$user" ! -group "$user" 2>/dev/null) in
-      "$etc"*) tell other-owner "$etc has a different owner now. Run on the server: chown -hR root:$user $etc" ;;
-      ?*) if [ $content = member ]; then tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data"; fi ;;
-    esac
+  if [ -n "$installed" ] && [ $content = member ] && [ -n "$(find "$data/" -prune ! -user "$user" ! -group "$user" 2>/dev/null)" ]; then
+    tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data/"
   fi
   if [ -n "$closed" ]; then
     case $closed in *'(root:'*) why= ;; *) why="chown root:root ${closed%% *} && " ;; esac

@@ -39,6 +39,7 @@ pub(crate) struct MemberApplyOutcome {
     /// The last observation of the service that closes silent connections.
     pub reconnect_service_state: ObservedReconnectService,
     pub lacks_etcdctl: bool,
+    pub has_kubeadm: bool,
     /// The mount point of the member's snapshot directory, if nothing is mounted there.
     pub unmounted_snapshot_mount_point: Option<String>,
 }

@@ -65,7 +65,7 @@ pub(super) async fn install_binary(
         server: server.server.clone(),
         why,
     };
-    let path = place_binary(host, server, time_limit).await?;
+    let path = place_binary(host, server, "", time_limit).await?;
     let ObservedK3sInstallation {
         binary_version: actual,
         binary_path_writable_by_non_root: writable_path,
@@ -94,8 +94,48 @@ pub(super) async fn install_binary(
     }
 }
 
-/// Uploads or downloads the binary, unless it is preinstalled. Returns its path as a plan knows it.
-async fn place_binary(host: &Host, server: &K3sServerModel, time_limit: Duration) -> Result<String, K3sApplyError> {
+/// The version of the configured binary, if its install would overwrite another one. An upgrade controller replaces the
+/// binary in place, and that file is the only record of the version that has run.
+pub(super) async fn version_of_replacement(
+    host: &Host,
+    server: &K3sServerModel,
+    time_limit: Duration,
+) -> Result<Option<String>, K3sApplyError> {
+    const SUFFIX: &str = ".candidate";
+    let is_preinstalled = server
+        .install
+        .as_ref()
+        .is_some_and(|install| install.host_path.is_some());
+    let Some((path, checksum)) = desired_path_and_checksum(server).filter(|_| !is_preinstalled) else {
+        return Ok(None);
+    };
+    if !observe_installation(host, server, &path)
+        .await?
+        .binary_checksum_differs(checksum.as_deref())
+    {
+        return Ok(None);
+    }
+
+    place_binary(host, server, SUFFIX, time_limit).await?;
+    let candidate = prepare_binary_dir(host, &path).await? + SUFFIX;
+    let version = observe_installation(host, server, &candidate).await?.binary_version;
+    host.run_checked(
+        &Script::new("removing the copy of k3s")
+            .set("copy", candidate)
+            .line(r#"remove_files "$copy""#),
+    )
+    .await?;
+    Ok(version)
+}
+
+/// Uploads or downloads the binary, unless it is preinstalled. Returns its path as a plan knows it. The name
+/// of the written file ends with `suffix`.
+async fn place_binary(
+    host: &Host,
+    server: &K3sServerModel,
+    suffix: &str,
+    time_limit: Duration,
+) -> Result<String, K3sApplyError> {
     let install = &server.install.clone().unwrap_or_default();
     let failed = |why: String| K3sApplyError::BinaryInstallFailed {
         server: server.server.clone(),
@@ -119,7 +159,7 @@ async fn place_binary(host: &Host, server: &K3sServerModel, time_limit: Duration
             let path = binary_path_for_checksum(&checksum);
             let upload = Upload {
                 local_path: local.into(),
-                remote_path: prepare_binary_dir(host, &path).await?,
+                remote_path: prepare_binary_dir(host, &path).await? + suffix,
                 mode: 0o755,
                 sha256: checksum,
                 skip_if_present: true,
@@ -134,7 +174,7 @@ async fn place_binary(host: &Host, server: &K3sServerModel, time_limit: Duration
         } => {
             let checksum = checksum.to_ascii_lowercase();
             let path = binary_path_for_checksum(&checksum);
-            let remote_path = prepare_binary_dir(host, &path).await?;
+            let remote_path = prepare_binary_dir(host, &path).await? + suffix;
             fetch(format!(
                 "fetch_k3s {} {} {}",
                 quote(url),
@@ -147,7 +187,7 @@ async fn place_binary(host: &Host, server: &K3sServerModel, time_limit: Duration
         _ => {
             let version = server.version.as_deref().unwrap_or_default();
             let path = release::install_path(version);
-            let remote_path = prepare_binary_dir(host, &path).await?;
+            let remote_path = prepare_binary_dir(host, &path).await? + suffix;
             fetch(format!(
                 "fetch_release {} {}",
                 quote(&release::download_base_url(version)),

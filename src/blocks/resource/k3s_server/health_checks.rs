@@ -137,6 +137,9 @@ async fn check_member(
             diagnostics.extend(checks.stalled_writes_warning(write_probe, &status, &members).await);
         }
         None => {
+            if installation.is_running() {
+                diagnostics.extend(Box::pin(checks.probe_writes_unless_done()).await);
+            }
             if !installation.is_running() && installation.member_id_in_data.is_some() {
                 let survey = checks.survey_allowing_for_election(server, None).await;
                 damage = survey.and_then(|survey| {

@@ -149,6 +149,7 @@ impl<'a> DecodedApplyRequest<'a> {
             prior_member: data_without_token::prior_member_from_state(prior, &decoded_member.member),
             was_ever_in_quorum: self.was_ever_in_quorum(),
             plan_promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private_state),
+            plan_repairs_permissions: drift::has_wrong_permissions(prior),
             may_have_another_members_data: drift::has_copied_data(prior),
             expected_binary: expected_binary::from_state_and_plan(prior, planned),
             address_changes: address_changes::detect_address_changes(
@@ -239,6 +240,9 @@ impl<'a> DecodedApplyRequest<'a> {
                 outcome.lacks_etcdctl,
                 outcome.unmounted_snapshot_mount_point.as_deref(),
             ));
+        }
+        if self.request.prior_state.is_null() && outcome.has_kubeadm {
+            diagnostics.extend(super::other_tools::kubeadm_warning(&self.request.planned_state));
         }
         diagnostics.append(moved_peers_not_dialed_warning(member, &outcome.peer_redial_warnings));
         diagnostics.append(data_without_token::possibly_stale_data_warning(

@@ -156,6 +156,10 @@ pub(super) fn has_reconnect_service_drift(state: &Value) -> bool {
         .is_null()
 }
 
+pub(super) fn has_wrong_permissions(state: &Value) -> bool {
+    has_drift_of_any_kind(state, &[DriftKind::WrongPermissions])
+}
+
 fn reconnect_service_drift_key(state: &Value) -> String {
     reconnect::unit_name(state.known(MEMBER.cluster().name()).unwrap_or_default())
 }

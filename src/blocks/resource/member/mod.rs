@@ -20,6 +20,7 @@ mod import;
 mod join_checks;
 mod member_removal;
 mod metrics;
+mod other_tools;
 mod ownership;
 mod plan;
 mod quota;

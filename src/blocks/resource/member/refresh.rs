@@ -10,7 +10,7 @@ use super::state::{self, format_rfc3339};
 use super::warnings::Warning;
 use super::{
     DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, adoption, auxiliary_services, decode_member,
-    drift,
+    drift, other_tools,
 };
 use crate::backend::etcd::member::binary;
 use crate::backend::etcd::member::drift::detect_drift;
@@ -27,7 +27,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::{self, unreachable};
-use crate::host::{Host, server_text_sanitizing};
+use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use health::HealthRefresh;
@@ -217,15 +217,8 @@ fn server_warnings(state: &Value, decoded: &DecodedMember, observed: &ObservedMe
     if observed.data.state == DataDirState::RunningWithDeletedWal {
         warnings.push(MemberWarning::MemberRunsWithDeletedWal { server }.into());
     }
-    for problem in observed
-        .access
-        .inaccessible_path
-        .iter()
-        .chain(&observed.access.wrong_owner)
-    {
-        let reason = server_text_sanitizing::to_single_line(problem);
-        warnings.push(Warning::MemberCannotAccessFiles { server, reason }.into());
-    }
+    warnings.append(other_tools::access_warnings(decoded, observed));
+    warnings.extend(other_tools::kubeadm_warning(state).filter(|_| observed.has_kubeadm));
     warnings.append(auxiliary_services::auxiliary_service_warnings(
         decoded,
         &observed.reconnect_service_state,

@@ -17,6 +17,24 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         reason: String,
     },
+    MemberIdsChanged {
+        server: &'a str,
+        advice: String,
+    },
+    MemberFilesUnreadable {
+        server: &'a str,
+        paths: Vec<String>,
+    },
+    KeyExposed {
+        server: &'a str,
+        paths: Vec<String>,
+    },
+    DataInKubeadmDirectory {
+        server: &'a str,
+        cluster: &'a str,
+        has_data: bool,
+        has_snapshots: bool,
+    },
     #[strum(serialize = "v2-keys-lost")]
     V2ApiKeysWouldBeLost,
     #[strum(serialize = "folder-reset-at-boot")]
@@ -189,6 +207,54 @@ impl From<Warning<'_>> for Diagnostic {
                      Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Import and adoption\"."
                 );
                 Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
+            }
+            Warning::MemberIdsChanged { server, advice } => {
+                let detail =
+                    format!("On server {server}, {advice}. Until then, the provider writes no file of this member.");
+                Diagnostic::warning(
+                    code,
+                    format!("The member on {server} runs with an old user or group ID"),
+                    detail,
+                )
+            }
+            Warning::MemberFilesUnreadable { server, paths } => {
+                let detail = format!(
+                    "The owner or mode of {} keeps etcd out, so the member may refuse new connections, and can't start. Run `terraform apply`, \
+                     which repairs that without a restart. Then exempt these files from the tool that changed them.",
+                    paths.join(", ")
+                );
+                Diagnostic::warning(code, format!("etcd on {server} can't read its files"), detail)
+            }
+            Warning::KeyExposed { server, paths } => {
+                let detail = format!(
+                    "The owner or mode of {} lets other users read it. `terraform apply` repairs that, but can't take back a copy. Unless you \
+                     trust every user who could enter that directory, replace the key. For a TLS key, see \"Rotate the CAs\" in the guide \"TLS\".",
+                    paths.join(", ")
+                );
+                Diagnostic::warning(code, format!("A secret key on {server} is exposed"), detail)
+            }
+            Warning::DataInKubeadmDirectory {
+                server,
+                cluster,
+                has_data,
+                has_snapshots,
+            } => {
+                let mut detail = format!(
+                    "kubeadm is installed on {server}, and `kubeadm reset` deletes everything in /var/lib/etcd."
+                );
+                if has_data {
+                    detail += &format!(
+                        " The member's data is there. Set `data_dir` of one member at a time to \"/var/lib/etcd-members/{cluster}\", and run \
+                         `terraform taint` for that member and `terraform apply`. A single-member cluster needs a second server first."
+                    );
+                }
+                if has_snapshots {
+                    detail += &format!(
+                        " The snapshots are there. Set `snapshots.directory` to \"/var/lib/etcd-snapshots/{cluster}\", apply, and move the existing \
+                         snapshots into that directory."
+                    );
+                }
+                Diagnostic::warning(code, format!("kubeadm can delete etcd's data on {server}"), detail)
             }
             Warning::V2ApiKeysWouldBeLost => {
                 let detail = "`enable-v2` is on. A recovery or a restore keeps only the keys of the v3 API. If clients use the v2 API, first save \

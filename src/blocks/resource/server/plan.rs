@@ -127,7 +127,7 @@ impl ServerResource {
         };
         // The protocol does not show whether this plan is part of an apply. One with `-refresh=false` must not wait for
         // a dead server.
-        let max_wait = match terraform_command::has_refresh_false_option() {
+        let max_wait = match terraform_command::may_skip_refresh() {
             Some(true) => None,
             None if run_notes::no_process_has_refreshed() => create_timeout_or(UPDATE_CONNECT_TIMEOUT),
             _ => create_timeout_or(DEFAULT_CREATE_TIMEOUT),

@@ -52,6 +52,10 @@ impl ClustersInPlan {
         self.retained_with_tokens.push((token.to_owned(), cluster));
     }
 
+    pub fn retains(&self, token: &str) -> bool {
+        self.retained_with_tokens.iter().any(|(retained, _)| retained == token)
+    }
+
     /// Records that the plan creates a cluster. Returns the bootstrapped cluster whose place it would take, if any.
     pub fn record_create_and_find_predecessor(&mut self, cluster: PlannedCluster) -> Option<PlannedCluster> {
         let destroyed = self

@@ -2,9 +2,12 @@
 //! (<https://docs.k3s.io/upgrades>).
 
 const LAST_WITH_ETCD_35: (u32, u32) = (1, 33);
-const FIRST_WITH_ETCD_36: (u32, u32) = (1, 34);
 /// The first patch release of [`LAST_WITH_ETCD_35`] that has etcd 3.5.26.
 const FIRST_PATCH_WITH_ETCD_3526: u32 = 8;
+
+const LAST_WITH_ETCD_36: (u32, u32) = (1, 36);
+/// The first patch release of [`LAST_WITH_ETCD_36`] that has etcd 3.6.11 or later.
+const FIRST_PATCH_WITH_ETCD_3611: u32 = 2;
 
 /// Why k3s can't change from one version to another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
@@ -12,7 +15,8 @@ const FIRST_PATCH_WITH_ETCD_3526: u32 = 8;
 pub enum VersionRefusal {
     /// The new version has an earlier minor version.
     #[error(
-        "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote"
+        "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote. If an upgrade \
+         controller has raised the version, remove that controller, and set `version` or `install` to the version that runs"
     )]
     #[strum(serialize = "downgrade")]
     Downgrade,
@@ -24,6 +28,11 @@ pub enum VersionRefusal {
     )]
     #[strum(serialize = "source-too-old")]
     MustRunEtcd3526First,
+    #[error(
+        "k3s v1.37 has etcd 3.7, which needs a cluster that has run etcd 3.6.11. Install v1.36.2 or a later v1.36 on all servers first"
+    )]
+    #[strum(serialize = "etcd-too-old")]
+    MustRunEtcd3611First,
     /// The upgrade would skip at least one minor version.
     #[error("k3s must be upgraded one minor version at a time. Install {next_minor} on all servers first")]
     #[strum(serialize = "skips-minor")]
@@ -68,13 +77,13 @@ pub fn check_upgrade(from: &str, to: &str, has_etcd: bool) -> Result<(), Version
         .split(['.', '+', '-'])
         .nth(2)
         .and_then(|patch| patch.parse::<u32>().ok());
-    let upgrades_etcd = has_etcd
-        && parse_major_minor(from) == Some(LAST_WITH_ETCD_35)
-        && parse_major_minor(to) == Some(FIRST_WITH_ETCD_36);
-    if upgrades_etcd && patch.is_some_and(|patch| patch < FIRST_PATCH_WITH_ETCD_3526) {
-        Err(VersionRefusal::MustRunEtcd3526First)
-    } else {
-        Ok(())
+    if !has_etcd || parse_major_minor(to) <= parse_major_minor(from) {
+        return Ok(());
+    }
+    match parse_major_minor(from).zip(patch) {
+        Some((LAST_WITH_ETCD_35, ..FIRST_PATCH_WITH_ETCD_3526)) => Err(VersionRefusal::MustRunEtcd3526First),
+        Some((LAST_WITH_ETCD_36, ..FIRST_PATCH_WITH_ETCD_3611)) => Err(VersionRefusal::MustRunEtcd3611First),
+        _ => Ok(()),
     }
 }
 

@@ -42,6 +42,11 @@ impl OncePerRunTracker {
             .insert(key.to_owned())
     }
 
+    /// Leaves the task with this `key` to the next call.
+    pub fn unmark(&self, key: &str) {
+        lock_ignoring_poison(&self.state).reported_message_keys.remove(key);
+    }
+
     /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if
     /// another call has reserved it.
     pub fn reserve_writing_bootstrapped_marker(&self, server: &str) -> bool {

@@ -52,7 +52,9 @@ pub(super) fn advice(target: &SshTarget, expected: ExpectedKeySource<'_>, new_ke
             };
             format!(
                 "The old key is pinned in Terraform's state. If the fingerprints are equal, run:\n{commands}\n  {environment}terraform apply \
-                 -replace='ADDRESS'\n\n{address_hint}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine.\n\nIf you \
+                 -replace='ADDRESS'\n\n{address_hint}, as `terraform state list` shows it. Replacing an etcd_server deletes nothing on a machine. If all \
+                 servers of a cluster have new keys, first run the commands for known_hosts for each server. Then run one apply with a `-replace` \
+                 for each server, and with ETCD_ALLOW_UNREACHABLE=true in the environment, since the refresh knows only the old keys.\n\nIf you \
                  can't pass `-replace`, write the key into {config_location}:{attribute}Then run `terraform apply`"
             )
         }

@@ -74,13 +74,16 @@ impl Service {
             });
         }
 
+        let prior_private = change.private.clone();
         let block = Arc::clone(&entry);
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { block.implementation(&*provider).plan(&context, change).await }.boxed()
         };
-        let response = self
+        let mut response = self
             .run_in_task_catching_panics("PlanResourceChange", &request.type_name, task)
             .await?;
+        self.provider
+            .on_plan(entry.name, &prior_state, &prior_private, &mut response.diagnostics);
         self.encode_plan(&entry, response, &stored_state, &prior_state, &saved_values)
     }
 

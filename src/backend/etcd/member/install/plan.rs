@@ -9,7 +9,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::parts::{
     self, ApplyOnlyInputs, InstallStage, MEMBER_PARTS, MemberPart, PartContext, certificates, configuration,
 };
-use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::backend::etcd::member::{DecodedMember, binary, permissions};
 use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::host::{Script, server_text_sanitizing};
@@ -93,8 +93,16 @@ impl MemberApplyContext<'_> {
             let reasons = restart_reasons.into_iter().collect();
             return Err(MemberApplyError::UnplannedRestartNeeded(member.server.clone(), reasons));
         }
+        let is_up_to_date = parts_needing_steps.is_empty() && files.iter().all(|file| file.is_up_to_date(observed));
+        // Each install sets the owners.
+        if !is_up_to_date && let Some(problem_and_remedy) = permissions::outdated_process_advice(layout, observed) {
+            return Err(MemberApplyError::PathInaccessible {
+                server: member.server.clone(),
+                problem_and_remedy,
+            });
+        }
         Ok(InstallPlan {
-            is_up_to_date: parts_needing_steps.is_empty() && files.iter().all(|file| file.is_up_to_date(observed)),
+            is_up_to_date,
             files,
             certificates,
             rendered_etcd_config,

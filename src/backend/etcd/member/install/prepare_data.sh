@@ -14,8 +14,12 @@ fi
   # A change of `.` reaches no other folder, even if the path is replaced.
   cd -P -- "$data"
   if [ "$(stat -c %u .)" != "$(id -u "$user")" ]; then
-    # Only root may decide the target of a link.
-    if [ -L "$data" ]; then only_roots "$data"; else only_roots "${data%/*}"; fi
+    # Only root may decide the target of a link. The target itself may belong to the deleted user of an earlier member.
+    if [ ! -L "$data" ]; then
+      only_roots "${data%/*}"
+    elif [ "$(others_write "$data")" != "$(stat -c '%n %u:%g 700' "$(pwd -P)")" ]; then
+      only_roots "$data"
+    fi
   fi
   chown "$user:$user" .
   chmod 0700 .

@@ -29,6 +29,9 @@ impl MemberApplyContext<'_> {
     /// [`MemberApplyError`]. After any error, the next apply continues from the state that was reached.
     pub(crate) async fn run(&mut self) -> Result<MemberApplyOutcome, MemberApplyError> {
         let host = self.connect().await?.with_deadline(self.deadline.clone());
+        if self.plan_repairs_permissions {
+            Box::pin(self.repair_permissions(&host)).await?;
+        }
         let upload_time = Box::pin(self.upload_binaries(&host)).await?;
         self.deadline.exclude(upload_time);
         let host = host.with_deadline(self.deadline.clone());
@@ -219,6 +222,7 @@ impl MemberApplyContext<'_> {
             peer_redial_warnings,
             data_accepted_without_token,
             reconnect_service_state: observed.reconnect_service_state,
+            has_kubeadm: observed.has_kubeadm,
             lacks_etcdctl: observed.binary.lacks_etcdctl,
             unmounted_snapshot_mount_point: observed.scheduled_snapshots.unmounted_snapshot_mount_point,
         }

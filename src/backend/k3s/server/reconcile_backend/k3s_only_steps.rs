@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use super::K3sServerBackend;
 use crate::backend::k3s::observe;
 use crate::backend::k3s::server::apply_context::PlannedRestart;
+use crate::backend::k3s::server::binary::version_of_replacement;
 use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
@@ -107,6 +108,9 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
     ) -> Result<ObservedK3sInstallation, K3sApplyError> {
         let cluster = &self.context.server.cluster.name;
         self.context.check_start_requirements(self.host, observed).await?;
+        self.check_version_change()
+            .await
+            .inspect_err(|_| self.binary_fetch_guard.finish(observed.is_running()))?;
         let is_restart_planned = self.context.planned_restart == PlannedRestart::ByRestartTriggers
             || (self.context.planned_restart == PlannedRestart::ShownInPlan && observed.needs_restart_to_renew_certs());
         if observed.is_running()
@@ -121,17 +125,7 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
                 .run_checked(&install::mark_restart_pending_script(cluster))
                 .await?;
         }
-        let to = &self.install_binary_and_await_other_servers(observed).await?.version;
-        if let Some(from) = self.context.prior_version {
-            check_upgrade(from, to, self.context.server.has_embedded_etcd()).map_err(|refusal| {
-                K3sApplyError::VersionChangeRefused {
-                    server: self.server_name().to_owned(),
-                    from_version: from.to_owned(),
-                    to_version: to.clone(),
-                    refusal,
-                }
-            })?;
-        }
+        self.install_binary_and_await_other_servers(observed).await?;
         self.context.write_rotated_token(self.host).await?;
         if observed.is_running() && observed.has_outdated_guard_script(cluster) {
             self.host
@@ -181,5 +175,28 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
 
     async fn record_started_with_current_files(&self) -> Result<(), K3sApplyError> {
         self.context.check_running_and_clear_pending_restart(self.host).await
+    }
+}
+
+impl K3sServerBackend<'_, '_> {
+    /// Refuses a version that can't follow the last one, before anything that k3s uses is changed.
+    async fn check_version_change(&self) -> Result<(), K3sApplyError> {
+        let server = self.context.server;
+        let Some(from) = self.context.prior_version else {
+            return Ok(());
+        };
+        let to = if let Some(version) = &server.version {
+            version.clone()
+        } else if let Some(version) = version_of_replacement(self.host, server, self.context.time_remaining()).await? {
+            version
+        } else {
+            self.ensure_binary_installed().await?.version.clone()
+        };
+        check_upgrade(from, &to, server.has_embedded_etcd()).map_err(|refusal| K3sApplyError::VersionChangeRefused {
+            server: server.server.clone(),
+            from_version: from.to_owned(),
+            to_version: to,
+            refusal,
+        })
     }
 }

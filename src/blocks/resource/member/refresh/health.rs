@@ -8,6 +8,7 @@ use crate::ambient::clock;
 use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::data::copies::detect_copied_member_data;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
+use crate::backend::etcd::member::permissions::paths_with_fault;
 use crate::blocks::resource::member::distant_leader_warning::leader_far_from_majority_warning;
 use crate::blocks::resource::member::health_checks::{MemberHealthChecks, StartupOutcome};
 use crate::blocks::resource::member::warnings::Warning;
@@ -15,6 +16,7 @@ use crate::blocks::resource::member::{ETCD_QUERY_TIMEOUT, drift};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{MEMBER, MemberModel};
 use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
+use crate::core::membership::member::file_access::AccessFault;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
 use crate::etcd::api::Status;
@@ -52,7 +54,19 @@ impl HealthRefresh<'_> {
             }
             // The member may still be part of a quorum: a client that verifies its expired certificate can't find out.
             StartupOutcome::Unresponsive if !expired.is_empty() => {}
-            StartupOutcome::Unresponsive => warnings.append(self.examine_unresponsive(state).await),
+            // The same holds for a member that can't read its key.
+            StartupOutcome::Unresponsive
+                if !paths_with_fault(self.checks.decoded_member, self.observed, AccessFault::Unreadable).is_empty() => {
+            }
+            StartupOutcome::Unresponsive => {
+                let checks = self.checks.cluster_health_checks();
+                let (findings, stall) = tokio::join!(
+                    self.examine_unresponsive(state),
+                    Box::pin(checks.probe_writes_unless_done())
+                );
+                warnings.append(findings);
+                warnings.extend(stall);
+            }
             StartupOutcome::Responded(response) => {
                 warnings.append(self.record_status(state, &response).await);
                 warnings.append(self.record_membership(state, *response).await);
