@@ -127,7 +127,7 @@ fn a_failed_return_doubles_the_pause_up_to_a_day_and_an_hour_resets_it() {
     assert!(cluster.run(50).is_some());
     for minutes in [10, 20, 1440] {
         if minutes == 1440 {
-            // This stands for six more failures.
+            // Six more failures would leave this note.
             let note = cluster.dirs[C].path().join("terraform-provider-etcd.leader-main.pause");
             std::fs::write(note, format!("76800 {} a1 b1\n", cluster.seconds)).unwrap();
         }

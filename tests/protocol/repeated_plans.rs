@@ -12,7 +12,7 @@ use crate::process::during_plan;
 
 /// The attributes of a member in a state that has its whole `cluster`.
 fn member() -> Json {
-    let state: Json = serde_json::from_str(include_str!("states/0.1.0/terraform.tfstate")).unwrap();
+    let state: Json = serde_json::from_str(include_str!("states/schema-0/terraform.tfstate")).unwrap();
     let members = state["resources"]
         .as_array()
         .unwrap()

@@ -117,7 +117,7 @@ if [ -n "$obstacles$binary" ]; then
   # An adoption opens the member's folders, or moves its data.
   if [ -z "$former" ] || [ -n "$installed" ]; then closed=$(closed_to "$user" /etc/etcd "${binary%/*}" "${data%/*}"); fi
   if [ -n "$installed" ] && [ $content = member ] && [ -n "$(find "$data/" -prune ! -user "$user" ! -group "$user" 2>/dev/null)" ]; then
-    tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data/"
+    tell other-owner "$data has a different owner now. Run on the server: chown -hR $user:$user $data"
   fi
   if [ -n "$closed" ]; then
     case $closed in *'(root:'*) why= ;; *) why="chown root:root ${closed%% *} && " ;; esac

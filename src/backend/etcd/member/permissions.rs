@@ -87,7 +87,7 @@ pub(super) fn repair_script(files: &[FaultyFile]) -> Script {
             continue;
         };
         // A link, or a file with a second name, may lead to a file that is not the member's.
-        // The copy puts the new owner and mode on the disk, and is out of reach for whoever has the old file open.
+        // The copy puts the new owner and mode on the disk, and is out of reach for a process that has the old file open.
         script = script.line(format!(r#"file={}; only_roots "${{file%/*}}""#, quote(&file.path)))
 .line(format!(r#"find "$file" -prune '(' -type d -o -type f -links 1 ')' -exec chown {uid}:{gid} {{}} ';' -exec chmod {mode:o} {{}} ';'"#)).line(r#"if [ -f "$file" ] && [ "$(stat -c %h "$file")" = 1 ]; then cp -pP "$file" "$file.$$.new"; replace_file "$file.$$.new" "$file"; else sync_names "$file/."; fi"#);
     }
