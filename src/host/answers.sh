@@ -22,5 +22,27 @@ tell_file() {
   printf %s "${tell_mark-}$1:=" $(base64 <"$2") "$IFS"
   IFS=$told_ifs
 }
+# tell_pem KEY FILE: the same for a certificate or a key, without a process. `|` marks the end of each line. Any other content takes the usual way.
+tell_pem() {
+  if [ ! -f "$2" ]; then return 0; fi
+  told_text=
+  while IFS= read -r told; do
+    case $told in *[!A-Za-z0-9+/=\ -]*) break ;; esac
+    told_text="$told_text$told|"
+    if [ ${#told_text} -gt 20000 ]; then told=long; break; fi
+  done <"$2"
+  if [ -n "$told" ]; then tell_file "$1" "$2"; else tell "$1|" "$told_text"; fi
+}
+# tell_text KEY TEXT: like tell_lines for a short text, without the process of a pipe.
+tell_text() {
+  told_text=$2 told_break='
+'
+  while [ -n "$told_text" ]; do
+    told=${told_text%%"$told_break"*}
+    tell_each "$1" "$told"
+    told_text=${told_text#"$told"}
+    told_text=${told_text#"$told_break"}
+  done
+}
 # tell_first_line KEY FILE: the same for its first line, without blanks around it. Sets `line`, and starts no process.
 tell_first_line() { if [ -f "$2" ] && { read -r line || true; } 2>/dev/null <"$2"; then tell "$1" "$line"; fi; }

@@ -54,6 +54,8 @@ struct ReportedValue {
 enum Encoding {
     Plain,
     Base64,
+    /// Plain text with `|` at the end of each line.
+    Lines,
 }
 
 impl ReportedValue {
@@ -65,6 +67,8 @@ impl ReportedValue {
             let bytes = STANDARD.decode(value);
             let bytes = bytes.map_err(|_| ReportParseError::InvalidBase64(key.to_owned()))?;
             String::from_utf8_lossy(&bytes).into_owned()
+        } else if encoding == Encoding::Lines {
+            value.replace('|', "\n")
         } else {
             value.to_owned()
         };
@@ -110,7 +114,9 @@ impl ReportedValues {
         let (key, value) = line.split_once('=').ok_or_else(malformed)?;
         let (key, encoding) = match key.strip_suffix(':') {
             Some(key) => (key, Encoding::Base64),
-            None => (key, Encoding::Plain),
+            None => key
+                .strip_suffix('|')
+                .map_or((key, Encoding::Plain), |key| (key, Encoding::Lines)),
         };
         let is_list = key.ends_with("[]");
         let key = key.strip_suffix("[]").unwrap_or(key);
@@ -247,6 +253,27 @@ mod tests {
         let (answers, rest) = ReportedValues::parse(&String::from_utf8_lossy(&ran.stdout), "mark-");
         assert_eq!(rest, "", "{shell:?}");
         answers.unwrap()
+    }
+
+    #[test]
+    fn a_pem_file_arrives_intact_however_it_was_saved() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let long = "YWJj\n".repeat(5000);
+        for text in [
+            "-----BEGIN X-----\nYQ+/==\n\n",
+            "",
+            "a\ncut",
+            "a\r\n",
+            "\u{feff}a\n",
+            " a|b\n",
+            &long,
+        ] {
+            std::fs::write(&file, text).unwrap();
+            for shell in installed_shells_for_tests() {
+                let answers = values_reported_by_shell(shell, "tell_pem a \"$1\"", &[file.path().as_os_str()]);
+                assert_eq!(answers.multiline_value("a"), Some(text), "{shell:?}");
+            }
+        }
     }
 
     proptest! {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{AccessError, CONNECT_TIMEOUT, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
 use crate::etcd::api::MemberApi;
@@ -88,6 +88,27 @@ impl TargetCluster<'_> {
             *connection.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(reason.clone())));
         }
         result
+    }
+
+    /// Runs the linearizable reads of a refresh. They prove the quorum themselves, so an open connection is used at once.
+    pub async fn read_for_refresh<T, F: Future<Output = Result<T, AccessError>>>(
+        &self,
+        read: impl Fn(MemberApi) -> F,
+    ) -> Result<T, AccessError> {
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
+        fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
+        // While another block connects, this one waits with it.
+        let last_attempt = connection
+            .last_connection_attempt
+            .try_lock()
+            .ok()
+            .and_then(|attempt| attempt.clone());
+        if let Some((_, Ok(api))) = last_attempt
+            && let Ok(Ok(result)) = timeout(QUERY_TIMEOUT, read(api)).await
+        {
+            return Ok(result);
+        }
+        read(self.connect_for_refresh().await?).await
     }
 
     /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only

@@ -23,6 +23,7 @@ use crate::etcd::api::{
 use crate::etcd::certificates::Ca;
 use crate::etcd::metrics::Metrics;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
+use crate::fleet::servers::cluster_shared_state::{ConnectionsByMember, MemberConnections};
 use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::host::Host;
 
@@ -80,20 +81,13 @@ pub struct EtcdClient<'a> {
     pub(super) cluster: &'a ClusterModel,
     topology: &'a Topology,
     tls: Option<ClientTlsCredentials>,
-    connections_by_server: Mutex<BTreeMap<String, Arc<MemberConnections>>>,
+    connections_by_server: ConnectionsByMember,
     identification_method: MemberIdentificationMethod,
     /// The names of the servers by the peer URLs of their members.
     servers_by_peer_url: BTreeMap<String, String>,
     /// The member ID with which each server's member last responded, by server name.
     last_member_id_by_server: Mutex<BTreeMap<String, u64>>,
     member_list_lacks_majority: AtomicBool,
-}
-
-/// The open connections to one member. A caller waits for a connection that another one is making.
-struct MemberConnections {
-    running_port_lookup: RunningClientPortLookup,
-    grpc_api: tokio::sync::Mutex<Option<MemberApi>>,
-    http_client: tokio::sync::OnceCell<HttpPageClient>,
 }
 
 impl<'a> EtcdClient<'a> {
@@ -114,10 +108,40 @@ impl<'a> EtcdClient<'a> {
                 None => MemberIdentificationMethod::StableName,
             },
             servers_by_peer_url: servers_by_peer_url(topology),
-            connections_by_server: Mutex::default(),
+            connections_by_server: Arc::default(),
             last_member_id_by_server: Mutex::default(),
             member_list_lacks_majority: AtomicBool::new(false),
         }
+    }
+
+    /// Shares the connections with the other clients of this run that do so. All of them must be etcd's user root.
+    #[must_use]
+    pub fn with_shared_connections(mut self) -> Self {
+        let trusted_cas = self.tls.as_ref().map(|tls| tls.ca_pem.clone());
+        if let Ok(shared) = self
+            .connections
+            .shared_etcd_connection(self.cluster.token(), trusted_cas)
+        {
+            self.connections_by_server = Arc::clone(&shared.connections_by_member);
+        }
+        self
+    }
+
+    /// Makes the next query of this member dial anew, as it must after a restart or new certificates.
+    pub fn forget_connections(&self, name: &str) {
+        self.connections_by_server
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&self.connection_key(name));
+    }
+
+    /// With `ignore_changes`, two resources may know one server at different addresses.
+    fn connection_key(&self, name: &str) -> String {
+        let server = self.cluster.servers.get(name);
+        format!(
+            "{name} {:?}",
+            server.map(|server| (&server.private_address, &server.public_address, server.client_port))
+        )
     }
 
     pub fn leader_preference(&self) -> LeaderPreference {
@@ -286,7 +310,7 @@ impl<'a> EtcdClient<'a> {
                 http_client: tokio::sync::OnceCell::default(),
             })
         };
-        Arc::clone(by_server.entry(name.to_owned()).or_insert_with(create))
+        Arc::clone(by_server.entry(self.connection_key(name)).or_insert_with(create))
     }
 
     /// Connects to a member's API as soon as its client port is open, and retries until canceled. The handshake ends

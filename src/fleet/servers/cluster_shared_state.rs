@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::cluster_session::ClusterSession;
-use crate::etcd::api::MemberApi;
+use crate::etcd::api::{HttpPageClient, MemberApi, RunningClientPortLookup};
 
 #[derive(Default)]
 pub(super) struct ClusterSharedState {
@@ -22,6 +22,8 @@ pub(super) struct ClusterSharedState {
 /// the others wait for the outcome.
 #[derive(Default)]
 pub struct SharedEtcdConnection {
+    /// The connections that the updates of the members share.
+    pub connections_by_member: ConnectionsByMember,
     /// When the last connection attempt ended, with the member that responded or the reason why none did.
     pub last_connection_attempt: Mutex<Option<(Instant, Result<MemberApi, String>)>>,
     /// When a refresh gave up on reaching the cluster, and why.
@@ -35,4 +37,13 @@ pub enum ClusterOutage {
     /// The client certificates of etcd's user root have expired.
     RootUserCertificatesExpired,
     NoQuorum(String),
+}
+
+pub type ConnectionsByMember = Arc<std::sync::Mutex<BTreeMap<String, Arc<MemberConnections>>>>;
+
+/// The open connections to one member. A caller waits for a connection that another one is making.
+pub struct MemberConnections {
+    pub running_port_lookup: RunningClientPortLookup,
+    pub grpc_api: Mutex<Option<MemberApi>>,
+    pub http_client: tokio::sync::OnceCell<HttpPageClient>,
 }

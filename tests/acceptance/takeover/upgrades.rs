@@ -272,6 +272,7 @@ const PREPARE_SERVER_SCRIPT: &str = "set -eu
     useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin etcd-main
     install -d -m 700 -o etcd-main -g etcd-main /var/lib/etcd/main
     chown -R root:etcd-main /etc/etcd/main; chmod -R u=rwX,g=rX,o= /etc/etcd/main; chmod 755 /etc/etcd/main/guard
+    find /etc/etcd/main -name operator.key | xargs -r chmod 600
     systemctl daemon-reload; systemctl enable etcd-main";
 
 /// Checks that the provider that was just built takes the cluster over: it may rewrite its own files, and restarts a

@@ -11,7 +11,8 @@ if [ -f "$etc/rollback" ]; then tell_pairs rollback. <"$etc/rollback"; fi
 if [ -e "$etc/adopting" ]; then tell adopting yes; fi
 if [ -f "$etc/founded" ] && { [ -z "$line" ] || ! names_another "$etc/founded" "$line"; }; then tell founded yes; fi
 if [ -f "$etc/founding.yaml" ]; then
-  tell founding "$(config_value initial-cluster "$etc/founding.yaml")"
+  config_read initial-cluster "$etc/founding.yaml"
+  tell founding "$configured"
 fi
 held=
 if has_log "$data"; then held=yes; else tell_missing_mount "$data/member"; fi
@@ -29,8 +30,11 @@ for aside in "/var/lib/etcd/$cluster".removed-*; do
   done
   break
 done
-if [ -d "$data" ]; then find_aside "$data/" -maxdepth 1 -name 'member.before-*' -type d | tell_lines aside; fi
+if [ -d "$data" ] && [ -n "$(exec find "$data/" -maxdepth 1 -name 'member.before-*' -print -quit 2>/dev/null)" ]; then
+  find_aside "$data/" -maxdepth 1 -name 'member.before-*' -type d | tell_lines aside
+fi
 main=$(service_value MainPID "etcd-$cluster.service" 2>/dev/null) || main=0
 tell unit.MainPID "${main:-0}"
 report_ports "$ports" "${main:-0}"
-member_name=$(config_value name "$etc/etcd.yaml")
+config_read name "$etc/etcd.yaml"
+member_name=$configured

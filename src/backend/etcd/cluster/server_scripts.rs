@@ -145,7 +145,7 @@ async fn run_observe_script(
             .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
             .line("lend \"$etc/pki\"");
         script =
-            script.line("tell_file peer-ca \"$etc/pki/peer-ca.crt\"; tell_file client-ca \"$etc/pki/client-ca.crt\"");
+            script.line("tell_pem peer-ca \"$etc/pki/peer-ca.crt\"; tell_pem client-ca \"$etc/pki/client-ca.crt\"");
     }
     if let Some(preflight) = preflight {
         script = preflight.add_check_and_listener_steps(script, server);

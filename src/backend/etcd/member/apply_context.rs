@@ -89,7 +89,19 @@ impl MemberApplyContext<'_> {
             &self.decoded.topology,
             tls,
         );
-        Ok(self.etcd_client.get_or_init(|| etcd_client))
+        // Initial members query each other at the same time, and must not queue behind one connection.
+        Ok(self.etcd_client.get_or_init(|| match self.exists_in_terraform_state {
+            true => etcd_client.with_shared_connections(),
+            false => etcd_client,
+        }))
+    }
+
+    pub(super) fn forget_own_connections(&self) {
+        if self.exists_in_terraform_state
+            && let Ok(etcd_client) = self.etcd_client()
+        {
+            etcd_client.forget_connections(&self.decoded.member.server);
+        }
     }
 
     pub(super) fn member_list_editor(&self) -> Result<MemberListEditor<'_>, MemberApplyError> {

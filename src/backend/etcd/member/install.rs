@@ -85,6 +85,7 @@ impl MemberApplyContext<'_> {
             script = file.add_write_steps(script, &self.decoded.layout);
         }
         host.run_checked(&script).await?;
+        self.forget_own_connections();
         Ok(self.observe(host).await?)
     }
 
@@ -213,6 +214,7 @@ impl MemberApplyContext<'_> {
         };
         let script = observe::add_observe_steps(script, member, layout, options);
         let output = host.run_checked(&script).await?;
+        self.forget_own_connections();
         self.check_config_was_accepted(&output)?;
         let mut installed = observation::parse_observation(&output);
         installed.binary = installed.binary.completed_from(&observed.binary);

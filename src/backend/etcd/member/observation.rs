@@ -132,6 +132,7 @@ pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
         file_checksums: output
             .values("file")
             .filter_map(|line| line.split_once(' '))
+            .map(|(checksum, path)| (checksum, path.trim_start_matches([' ', '*'])))
             // A damaged key counts as missing, and so is issued again.
             .filter(|(_, path)| !certificates::is_damaged_key(output, path))
             .map(|(checksum, path)| (path.to_owned(), checksum.to_owned()))

@@ -80,9 +80,9 @@ fi
 set --
 for file in $files; do if [ -f "$file" ]; then set -- "$@" "$file"; fi; done
 if [ $# -gt 0 ]; then
-  sha256sum "$@" 2>/dev/null | sed -n 's/^\([0-9a-f]*\) [ *]/\1 /p' | tell_lines file
+  tell_text file "$(exec sha256sum "$@" 2>/dev/null)"
   if [ -f "$etc/token" ] && [ -f "$etc/etcd.yaml" ] && [ ! -e "$etc/adopting" ]; then
-    stat -c '%u %g %f %n' "$etc" "$etc/pki" "$@" 2>/dev/null | tell_lines permissions
+    tell_text permissions "$(exec stat -c '%u %g %f %n' "$etc" "$etc/pki" "$@" 2>/dev/null)"
     awk -F '[:\t]+' -v user="$user" '
       $1 == user && !seen[FILENAME]++ { print substr(FILENAME, 6) "=" $3; fflush() }
       FILENAME ~ /status/ && $1 ~ /^(Uid|Gid|Groups)$/ { print $1 "=" $2 }' /etc/passwd /etc/group "/proc/$main/status" 2>/dev/null |

@@ -42,10 +42,13 @@ impl KeyResource {
     }
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        TargetCluster::from_block(&self.connections, &request.state)?
+            .read_for_refresh(|api| Self::read_key(api, request))
+            .await
+    }
+
+    async fn read_key(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = TargetCluster::from_block(&self.connections, state)?
-            .connect_for_refresh()
-            .await?;
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (entry, record) = tokio::try_join!(
             api.get_key_entry(key_name(state), LATEST_REVISION, REFRESH_TIMEOUT),

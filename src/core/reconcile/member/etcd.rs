@@ -84,6 +84,8 @@ pub trait Backend: super::Backend {
     async fn peer_port_refuses_joining_servers(&self, survey: &Self::MemberSurvey) -> bool;
     /// Adds the member as a learner, and waits until the others can resolve its name.
     async fn add_learner(&self, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
+    /// Whether the member says that it leads. That is only a hint, which no quorum has confirmed.
+    async fn leads_by_own_status(&self) -> bool;
     /// Adds the desired peer URL to the member's entry in the member list, and keeps the existing URLs.
     async fn add_peer_url(&self, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
     /// Makes the desired peer URL the only one in the member's entry in the member list.
@@ -132,6 +134,13 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
         run.query_versions_if_minor_changes().await?;
 
         let step = next_step(&observed, &run.run_memory, &run.desired.member);
+        if step == Step::ObserveCluster
+            && run.may_yield_before_its_turn(&observed)
+            && run.backend.leads_by_own_status().await
+            && run.others_await_restart()
+        {
+            return Ok(Step::LetOthersRestartFirst);
+        }
         run.record_peers_refusing_joining_server(&step).await;
         if !run.run_memory.servers_refusing_connections.is_empty()
             || (step == Step::ObserveCluster && run.try_survey_without_cluster_lock(&observed).await?)
@@ -203,6 +212,17 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
 }
 
 impl<B: Backend> MemberReconciler<'_, B> {
+    /// Whether a restart is all that the member needs its first turn for. A leader then saves the lock and two surveys
+    /// by waiting for the others at once.
+    fn may_yield_before_its_turn(&self, observed: &ObservedMember) -> bool {
+        let desired = &self.desired.member;
+        let changes_routes = desired.peer_addresses_changed || desired.listed_peer_url_may_differ;
+        self.pending_restart_guard.is_some()
+            && !self.has_had_turn
+            && !changes_routes
+            && observed.adoption_stage.is_none()
+    }
+
     /// Returns the observed state for the next decision. If the member needs a restart, this first fetches its binary,
     /// so that the download happens before the member takes its turn.
     async fn fetch_binary_and_get_observed_member(&mut self) -> Result<ObservedMember, ReconcileMemberError<B::Error>> {

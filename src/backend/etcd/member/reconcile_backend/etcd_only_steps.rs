@@ -172,6 +172,16 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
             .await
     }
 
+    async fn leads_by_own_status(&self) -> bool {
+        let Ok(etcd_client) = self.context.etcd_client() else {
+            return false;
+        };
+        self.context
+            .query_status_requiring_leader(etcd_client)
+            .await
+            .is_ok_and(|status| status.is_leader())
+    }
+
     async fn add_learner(&self, survey: &Survey) -> Result<(), MemberApplyError> {
         let free_bytes = room_for_new_member(self.host, self.context.decoded.layout.data_dir().as_str(), false).await;
         self.context.member_list_editor()?.add_learner(survey, free_bytes).await

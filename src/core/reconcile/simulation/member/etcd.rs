@@ -109,6 +109,14 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         })
     }
 
+    async fn leads_by_own_status(&self) -> bool {
+        self.simulation.simulate_latency().await;
+        let simulation = self.simulation.lock();
+        simulation.machines[self.plan.server]
+            .data_if_running()
+            .is_some_and(|data| simulation.cluster_histories[data.cluster_index].leader == Some(data.member_id))
+    }
+
     async fn add_learner(&self, survey: &MemberSurvey) -> Result<(), CallError> {
         let has_certificates = self.simulation.lock().machines[self.plan.server]
             .installed_settings
