@@ -338,7 +338,7 @@ impl<'a> EtcdClient<'a> {
         }
     }
 
-    async fn connect_http(&self, name: &str, time_limit: Duration) -> Result<(), EtcdClientError> {
+    pub async fn connect_http(&self, name: &str, time_limit: Duration) -> Result<(), EtcdClientError> {
         let connections = self.member_connections(name);
         let client = self.http_page_client(&connections, name, time_limit).await?;
         client.connect(time_limit).await?;

@@ -86,7 +86,12 @@ impl MemberApplyContext<'_> {
         etcd_client: &EtcdClient<'_>,
         caught_up: bool,
     ) -> Result<Status, EtcdClientError> {
-        let status = self.query_status_requiring_leader(etcd_client).await?;
+        // The check of the peer connections follows, and finds its connection open.
+        let (status, _) = tokio::join!(
+            self.query_status_requiring_leader(etcd_client),
+            Box::pin(etcd_client.connect_http(&self.decoded.member.server, HEALTH_CHECK_TIMEOUT))
+        );
+        let status = status?;
         if caught_up && !status.is_learner {
             // A linearizable read waits until the member has applied what the leader has committed.
             let api = etcd_client
