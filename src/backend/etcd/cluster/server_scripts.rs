@@ -401,7 +401,7 @@ mod tests {
         has_log() { false; }
         service_value() { :; }
         report_ports() { :; }
-        config_value() { :; }
+        config_read() { configured=; }
     "#;
 
     /// A warning advises the user to delete the reported directories, so another user must not be able to choose them.

@@ -243,6 +243,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         let started_at = Instant::now();
+        self.rescue_timer = RepairTimer::start();
         let mut stale_timer = RepairTimer::start();
         let mut start_watch = StartWatch::new(&self.limits.deadline);
         loop {
@@ -291,6 +292,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     ) -> Result<B::PeerConnectionVerification, ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         let started_at = Instant::now();
+        self.rescue_timer = RepairTimer::start();
         let mut deadline = self.limits.deadline.at().min(started_at + VERIFY_CONNECTIONS_TIMEOUT);
         let (mut pause, max_pause) = VERIFY_CONNECTIONS_BACKOFF_RANGE;
         let mut stale_timer = RepairTimer::start();
