@@ -127,7 +127,7 @@ impl<'a> EtcdClient<'a> {
         self
     }
 
-    /// Makes the next query of this member dial anew, as it must after a restart or new certificates.
+    /// Makes the next query of this member dial again, as it must after a restart or new certificates.
     pub fn forget_connections(&self, name: &str) {
         self.connections_by_server
             .lock()
