@@ -80,9 +80,9 @@ nothing_mounted_in() {
   if [ -n "$3" ] && [ "$4" = delete_data ]; then nothing_mounted_below "$1" "$2" "$3"; else nothing_mounted_below "$1" "$2"; fi
 }
 # delete_data DATA USER: deletes the data directory of a member. Data that was taken over may be in a folder of another user's. That user can put a link
-# in its place. So nothing is deleted if the folder is not USER's. A link and its emptied folder stay, like a mount point.
+# in its place. So nothing is deleted if the folder is not USER's. Root's link and its emptied folder stay, like a mount point.
 delete_data() {
-  if [ -L "$1" ] && [ ! -e "$1/member" ]; then return 0; fi
+  if [ -L "$1" ] && [ "$(stat -c %u "$1")" = 0 ] && [ ! -e "$1/member" ]; then return 0; fi
   if [ ! -L "$1" ] && [ -z "$(others_write "${1%/*}")" ]; then
     close_folders "$1"
     delete_trees "$1"
