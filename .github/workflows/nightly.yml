@@ -23,6 +23,7 @@ jobs:
           - power-cuts
           - life
           - regroupings
+          - harmless-edits
           - vms
           - ten-clusters
           - many-keys

@@ -72,10 +72,10 @@ async fn start_provider(client: &ClientIdentity) -> StartedProvider {
 }
 
 /// Runs a test against a provider whose parent has the command line of a `terraform plan`.
-pub(crate) async fn during_plan<T>(test: impl AsyncFnOnce(&mut ProviderClient<Channel>) -> T) -> T {
+pub(crate) async fn during_plan<T>(options: &[&str], test: impl AsyncFnOnce(&mut ProviderClient<Channel>) -> T) -> T {
     let identity = ClientIdentity::new();
     let mut parent = Command::new("sh");
-    parent.args(["-c", r#""$0" 2>/dev/null; exit"#, PROVIDER_BINARY, "plan"]);
+    parent.args(["-c", r#""$0" 2>/dev/null; exit"#, PROVIDER_BINARY, "plan"]).args(options);
     let mut started = start_with(parent, &identity).await;
     let channel = connect(&started, &identity).await.unwrap();
     let result = test(&mut ProviderClient::new(channel.clone())).await;

@@ -18,7 +18,15 @@ fn member() -> Json {
 }
 
 /// Plans one change for each of the objects. Returns the summaries of each plan's diagnostics.
-async fn plan_each(
+async fn plan_each(type_name: &str, attributes: Json, change: (&str, Value), objects: &[&str]) -> Vec<String> {
+    plan_each_with(&[], type_name, attributes, change, objects).await
+}
+
+/// An object that is tainted, or that the refresh did not find.
+const NO_PRIOR_STATE: &str = "";
+
+async fn plan_each_with(
+    options: &[&str],
     type_name: &str,
     attributes: Json,
     (name, new_value): (&str, Value),
@@ -27,7 +35,7 @@ async fn plan_each(
     let provider = provider();
     let schema = Provider::resources(&provider).iter().find(|block| block.name() == type_name).unwrap().schema();
     let value_type = object_type_of_attributes(&schema.attributes);
-    during_plan(async |client| {
+    during_plan(options, async |client| {
         let request = upgrade_resource_state::Request {
             type_name: type_name.into(),
             version: 0,
@@ -41,7 +49,10 @@ async fn plan_each(
         for object in objects {
             let request = plan_resource_change::Request {
                 type_name: type_name.into(),
-                prior_state: prior_state.clone(),
+                prior_state: match *object {
+                    NO_PRIOR_STATE => encode(&Value::Null, &value_type).ok(),
+                    _ => prior_state.clone(),
+                },
                 proposed_new_state: config.clone(),
                 config: config.clone(),
                 prior_private: json!({ "version": 1, "object": object }).to_string().into(),
@@ -81,4 +92,23 @@ async fn a_second_plan_repeats_the_warnings_of_the_first() {
     let plans = plan_each("etcd_member", member(), ("version", "3.7.3".into()), &["0a", "0a", "0b"]).await;
     let warns: Vec<bool> = plans.iter().map(|summaries| summaries.contains("converts its data")).collect();
     assert_eq!(warns, [true, true, false], "{plans:?}");
+}
+
+#[tokio::test]
+async fn a_second_plan_without_a_prior_state_is_no_second_block() {
+    let key = json!({ "cluster": member()["cluster"], "id": "main/k", "key": "k", "value": "old" });
+    let prefix = json!({ "cluster": member()["cluster"], "id": "main//p/", "prefix": "/p/", "values": {} });
+    for (type_name, attributes, change) in [
+        ("etcd_key", key, ("value", Value::from("new"))),
+        ("etcd_key_prefix", prefix, ("values", Value::object([("k", Value::from("new"))]))),
+    ] {
+        let plan = async |options: &[&str], objects: [&str; 2]| {
+            plan_each_with(options, type_name, attributes.clone(), change.clone(), &objects).await.concat()
+        };
+        for first in [NO_PRIOR_STATE, "0a"] {
+            assert_eq!(plan(&["-minimal-refresh"], [first, NO_PRIOR_STATE]).await, "");
+            assert!(plan(&[], [first, NO_PRIOR_STATE]).await.starts_with("Two blocks manage"));
+        }
+        assert!(plan(&["-minimal-refresh"], ["0a", "0b"]).await.starts_with("Two blocks manage"));
+    }
 }

@@ -3,6 +3,7 @@
 mod bytes;
 mod delete_watch;
 mod deletes;
+mod harmless_edits;
 mod logins;
 mod other_keys;
 mod owners;

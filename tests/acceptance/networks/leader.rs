@@ -153,6 +153,17 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn a_plan_without_a_refresh_names_the_programs_that_the_timer_lacks() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("lead-norefresh")).only_hosts(&["a1"]).start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
+    run_on(&lab, "a1", "mv /bin/ss /bin/hidden")?;
+    let near = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("leader_networks", r#"["A"]"#);
+    terraform.write_file("main.tf", &near.render())?;
+    terraform.run_with_codes("plan", &["-refresh=false"])?.expect_warning(TOOLS_MISSING_CODE, &["iproute2"]).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lead-tools")).only_hosts(&["a1"]).start()?;
     let near = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?
