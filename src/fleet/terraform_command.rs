@@ -29,9 +29,10 @@ impl TerraformCommand {
         let given = || arguments.iter().skip(1).map(String::as_str);
         let name = given().find(|argument| matches!(*argument, "plan" | "apply" | "destroy" | "test"));
         let command_options = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
-        let added = [variable("TF_CLI_ARGS"), command_options];
-        let added = added.iter().flatten().flat_map(|text| text.split_whitespace());
-        let all_arguments: Vec<&str> = added.chain(given()).collect();
+        // Terraform inserts each variable right after the command's name, and the command's own variable last.
+        let added = [command_options, variable("TF_CLI_ARGS")];
+        let added: Vec<String> = added.iter().flatten().flat_map(|text| shlex::Shlex::new(text)).collect();
+        let all_arguments: Vec<&str> = added.iter().map(String::as_str).chain(given()).collect();
         let options: Vec<&str> = all_arguments
             .iter()
             .filter_map(|argument| argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')))
@@ -121,5 +122,18 @@ mod tests {
         assert!(!parse("terraform apply", ("TF_CLI_ARGS_plan", "-destroy")).is_destroy);
         assert!(parse("terraform destroy", ("TF_CLI_ARGS", "-refresh=false")).has_refresh_false_option);
         assert!(!parse("terraform plan -refresh", ("TF_CLI_ARGS", "-refresh=false")).has_refresh_false_option);
+    }
+
+    #[test]
+    fn tf_cli_args_are_split_as_by_a_shell() {
+        assert!(parse("terraform plan", ("TF_CLI_ARGS", "'-destroy'")).is_destroy);
+        assert!(!parse("terraform plan", ("TF_CLI_ARGS", "-var 'note=no -destroy here'")).is_destroy);
+        assert!(!parse("terraform plan", ("TF_CLI_ARGS", r#"-refresh="true""#)).has_refresh_false_option);
+    }
+
+    #[test]
+    fn tf_cli_args_win_over_those_of_the_command() {
+        let variable = |name: &str| Some(format!("-refresh={}", name == "TF_CLI_ARGS_plan"));
+        assert!(TerraformCommand::parse(&["terraform".into(), "plan".into()], variable).has_refresh_false_option);
     }
 }
