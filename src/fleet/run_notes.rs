@@ -4,13 +4,15 @@
 //! A function whose name begins with `note` writes. The notes may be missing, as for a saved plan on another machine.
 
 mod file;
+mod index;
+mod note;
 
 use std::sync::atomic::Ordering;
 use std::sync::{LazyLock, OnceLock};
 
 use crate::core::access::regrouping::{PlannedKeys, Regrouping};
 use file::RunNotesFile;
-pub(crate) use file::{RunNoteEvent, RunNoteSubject};
+pub(crate) use note::{RunNoteEvent, RunNoteSubject};
 
 /// This run's notes, opened at the first refresh or plan: Terraform starts the provider several times in each run,
 /// often only for its schema.
@@ -47,8 +49,7 @@ pub(crate) fn append_note_and_find_opposite_plan(
 pub(crate) fn note_planned_keys(cluster: &str, keys: &PlannedKeys) -> Option<Regrouping> {
     let subject = RunNoteSubject::Keys { cluster: cluster.to_owned(), planned: keys.clone() };
     append_note(&subject, RunNoteEvent::from_is_delete(!keys.is_gain()));
-    let opposite_plans = notes_file()?.keys_of_other_processes(cluster, RunNoteEvent::from_is_delete(keys.is_gain()));
-    Regrouping::gravest(opposite_plans.iter().filter_map(|other| keys.conflict(other)))
+    notes_file()?.conflict_with_other_processes(cluster, keys)
 }
 
 /// Notes that this process refreshes resources, so its plan is not that of `terraform destroy` alone.

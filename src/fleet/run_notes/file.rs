@@ -1,121 +1,21 @@
 //! The file of a run's notes: one line of JSON for each, in a private temporary directory.
 
+use std::collections::HashMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
+use super::index::NoteIndex;
+use super::note::{RunNote, RunNoteEvent, RunNoteSubject};
 use crate::ambient::clock;
-use crate::core::access::regrouping::PlannedKeys;
-use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
+use crate::core::access::regrouping::{PlannedKeys, Regrouping};
 use crate::host::platform;
 
 /// How long a run's notes are kept, and so the longest that a plan may take. Older files are deleted.
 const MAX_NOTES_AGE: Duration = Duration::from_secs(60 * 60);
-
-/// What a note records about its subject: that a plan deletes it, that a plan creates or keeps it, or that the apply
-/// has done so.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum RunNoteEvent {
-    /// A plan deletes the subject.
-    Goes,
-    /// A plan creates or keeps the subject.
-    Comes,
-    /// The subject was deleted or created, so earlier notes on it no longer count.
-    Done,
-}
-
-impl RunNoteEvent {
-    pub(crate) fn from_is_delete(is_delete: bool) -> Self {
-        if is_delete { Self::Goes } else { Self::Comes }
-    }
-}
-
-/// The resource or fact that a run note is about.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum RunNoteSubject {
-    /// A new or bootstrapped cluster of this resource type. Notes on clusters that share a server are about the same
-    /// subject.
-    Cluster {
-        #[serde(rename = "block")]
-        resource_type: String,
-        cluster: PlannedCluster,
-    },
-    ClusterWithToken(String),
-    /// A cluster that replaces the one with this name. Terraform does not reveal which object a create replaces, so a
-    /// successor is known only by its name.
-    SuccessorOfCluster(String),
-    /// The planned delete of any resource that belongs to a cluster.
-    DeleteInCluster,
-    /// A key, a user, a role or the authentication setting in a cluster.
-    Stored {
-        kind: String,
-        #[serde(rename = "token")]
-        cluster_token: String,
-        name: String,
-    },
-    /// A resource that an import may have put at two addresses, by its key in
-    /// [`crate::fleet::newest_terraform_objects`].
-    Twins {
-        #[serde(rename = "thing")]
-        resource_key: String,
-        #[serde(rename = "imported_stays")]
-        imported_object_is_kept: bool,
-    },
-    /// The keys that a block gains or gives up in a cluster.
-    Keys {
-        cluster: String,
-        planned: PlannedKeys,
-    },
-    /// A block whose keys are not known until the apply.
-    UnknownKeys,
-    /// A Terraform object, by its ID.
-    Object(String),
-    NewServer(String),
-    Refresh,
-}
-
-impl RunNoteSubject {
-    fn is_same_subject(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Cluster { resource_type, cluster }, Self::Cluster { resource_type: other_type, cluster: other }) => {
-                resource_type == other_type && cluster.shares_servers(other)
-            }
-            _ => self == other,
-        }
-    }
-
-    /// The name of the cluster, if the subject is one. It distinguishes clusters that share a server, which are
-    /// finished one by one.
-    fn cluster_name(&self) -> Option<&str> {
-        match self {
-            Self::Cluster { cluster, .. } => Some(&cluster.name),
-            _ => None,
-        }
-    }
-
-    /// A text that every line with a note on this subject contains, to filter lines before they are parsed.
-    fn line_prefilter_text(&self) -> String {
-        match self {
-            Self::Cluster { resource_type, .. } => resource_type.clone(),
-            _ => serde_json::to_string(self).unwrap_or_default(),
-        }
-    }
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct RunNote {
-    #[serde(rename = "process")]
-    process_id: u32,
-    /// Whether the process that wrote the note had refreshed resources.
-    #[serde(rename = "refreshed")]
-    had_refreshed: bool,
-    subject: RunNoteSubject,
-    event: RunNoteEvent,
-}
 
 /// The file to which all provider processes of one Terraform run append their notes.
 #[derive(Debug)]
@@ -124,6 +24,8 @@ pub(super) struct RunNotesFile {
     process_id: u32,
     /// Whether this process has refreshed resources.
     pub(super) this_process_has_refreshed: AtomicBool,
+    /// What has been read of this file, and of the files of earlier runs.
+    indexes: Mutex<HashMap<PathBuf, NoteIndex>>,
 }
 
 impl RunNotesFile {
@@ -139,6 +41,7 @@ impl RunNotesFile {
             path: dir.join(format!("{}.plans", platform::parent()?)),
             process_id: std::process::id(),
             this_process_has_refreshed: AtomicBool::new(false),
+            indexes: Mutex::default(),
         })
     }
 
@@ -152,34 +55,37 @@ impl RunNotesFile {
         // The run's ID comes from a saved plan, and must not lead out of the directory.
         let is_name = run.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let file = is_name.then(|| self.path.with_file_name(format!("{run}.plans")))?;
-        let text = fs::read_to_string(file).ok()?;
-        notes_about(&text, subject).last().map(|note| note.event)
+        self.look_up(&file, |notes| notes.about(subject).next_back().map(|note| note.event))
     }
 
     /// Whether no process of this run has noted a refresh.
     pub(super) fn no_process_has_refreshed(&self) -> bool {
-        notes_about(&self.read_to_string(), &RunNoteSubject::Refresh).next().is_none()
+        self.look_up(&self.path, |notes| notes.about(&RunNoteSubject::Refresh).next().is_none())
     }
 
     pub(super) fn is_noted_by_other_process(&self, subject: &RunNoteSubject) -> bool {
-        notes_about(&self.read_to_string(), subject).any(|note| note.process_id != self.process_id)
+        self.look_up(&self.path, |notes| notes.about(subject).any(|note| note.process_id != self.process_id))
     }
 
-    /// The keys that other processes plan to gain or to give up in a cluster.
-    pub(super) fn keys_of_other_processes(&self, wanted_cluster: &str, event: RunNoteEvent) -> Vec<PlannedKeys> {
-        let text = self.read_to_string();
-        // Only the wanted notes are parsed, since a plan may have thousands of blocks.
-        let line_end = format!("]}}}}}},\"event\":{}}}", serde_json::to_string(&event).unwrap_or_default());
-        let others = notes_containing(&text, line_end).filter(|note| note.process_id != self.process_id);
-        let keys = others.filter_map(|note| match note.subject {
-            RunNoteSubject::Keys { cluster, planned } if cluster == wanted_cluster => Some(planned),
-            _ => None,
-        });
-        keys.collect()
+    /// The gravest conflict of these keys with what other processes plan to gain or to give up in the cluster.
+    pub(super) fn conflict_with_other_processes(&self, cluster: &str, keys: &PlannedKeys) -> Option<Regrouping> {
+        let subject = RunNoteSubject::Keys { cluster: cluster.to_owned(), planned: keys.clone() };
+        self.look_up(&self.path, |notes| {
+            Regrouping::gravest(notes.about(&subject).filter_map(|note| match &note.subject {
+                RunNoteSubject::Keys { planned, .. } if note.process_id != self.process_id => keys.conflict(planned),
+                _ => None,
+            }))
+        })
     }
 
-    fn read_to_string(&self) -> String {
-        fs::read_to_string(&self.path).unwrap_or_default()
+    /// Answers from the current notes of a file. A file that can't be read has none.
+    fn look_up<T>(&self, path: &Path, answer: impl FnOnce(&NoteIndex) -> T) -> T {
+        let mut indexes = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = indexes.entry(path.to_owned()).or_default();
+        if index.catch_up(path).is_err() {
+            *index = NoteIndex::default();
+        }
+        answer(index)
     }
 
     pub(super) fn append(&self, subject: &RunNoteSubject, event: RunNoteEvent) -> io::Result<()> {
@@ -207,7 +113,7 @@ impl RunNotesFile {
             RunNoteEvent::Done => return Vec::new(),
         };
         let mut pending: Vec<RunNote> = Vec::new();
-        for note in notes_about(&self.read_to_string(), subject) {
+        for note in self.look_up(&self.path, |notes| notes.about(subject).cloned().collect::<Vec<_>>()) {
             match note.event {
                 RunNoteEvent::Done => {
                     pending.retain(|earlier| earlier.subject.cluster_name() != note.subject.cluster_name())
@@ -226,20 +132,6 @@ impl RunNotesFile {
     }
 }
 
-/// Parses the notes on `subject` in a file's text. Only lines that may match are parsed, since a run has several notes
-/// for each key, user and role.
-fn notes_about<'a>(text: &'a str, subject: &'a RunNoteSubject) -> impl Iterator<Item = RunNote> + 'a {
-    notes_containing(text, subject.line_prefilter_text()).filter(move |note| note.subject.is_same_subject(subject))
-}
-
-fn notes_containing(text: &str, needle: String) -> impl Iterator<Item = RunNote> + '_ {
-    memchr::memmem::find_iter(text.as_bytes(), &needle)
-        .into_owned()
-        .map(|offset| text[..offset].rfind('\n').map_or(0, |end| end + 1))
-        .filter_map(|start| text[start..].lines().next())
-        .filter_map(|line| serde_json::from_str::<RunNote>(line).ok())
-}
-
 fn delete_expired_files(dir: &Path) {
     let now = clock::system_time();
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -254,9 +146,15 @@ fn delete_expired_files(dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 
     fn notes_file_in(dir: &Path, process_id: u32, refreshed: bool) -> RunNotesFile {
-        RunNotesFile { path: dir.join("1.plans"), process_id, this_process_has_refreshed: AtomicBool::new(refreshed) }
+        RunNotesFile {
+            path: dir.join("1.plans"),
+            process_id,
+            this_process_has_refreshed: AtomicBool::new(refreshed),
+            indexes: Mutex::default(),
+        }
     }
 
     #[test]
@@ -268,9 +166,27 @@ mod tests {
             PlannedKeys { block: KeyBlock::Prefix("/".into()), fate: KeyFate::Dropped, keys: ["/a".to_owned()].into() };
         let subject = RunNoteSubject::Keys { cluster: "t".into(), planned: planned.clone() };
         first.append(&subject, RunNoteEvent::Goes).unwrap();
-        assert_eq!(second.keys_of_other_processes("t", RunNoteEvent::Goes), [planned]);
-        assert_eq!(second.keys_of_other_processes("u", RunNoteEvent::Goes), []);
-        assert_eq!(second.keys_of_other_processes("t", RunNoteEvent::Comes), []);
+        let gained = PlannedKeys { fate: KeyFate::Gained, ..planned.clone() };
+        assert_eq!(second.conflict_with_other_processes("t", &gained).unwrap().keys, ["/a"]);
+        assert_eq!(second.conflict_with_other_processes("u", &gained), None);
+        assert_eq!(second.conflict_with_other_processes("t", &planned), None);
+        assert_eq!(first.conflict_with_other_processes("t", &gained), None);
+    }
+
+    #[test]
+    fn a_note_is_parsed_once_when_its_line_is_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let notes = notes_file_in(dir.path(), 1, true);
+        notes.append(&RunNoteSubject::Refresh, RunNoteEvent::Done).unwrap();
+        let line = fs::read(&notes.path).unwrap();
+        let is_known_with = |contents: &[u8]| {
+            fs::write(&notes.path, contents).unwrap();
+            !notes.no_process_has_refreshed()
+        };
+        assert!(!is_known_with(&line[..10]));
+        assert!(is_known_with(&line));
+        assert!(is_known_with(&vec![b' '; line.len()]), "the line was read again");
+        assert!(!is_known_with(b""), "a shorter file is a new one");
     }
 
     fn cluster_subject(block: &str, name: &str, place: &str) -> RunNoteSubject {
