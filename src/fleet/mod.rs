@@ -6,11 +6,13 @@
 //! * [`shell_fragments`]: shell functions for a cluster's files on a server.
 //! * [`newest_terraform_objects`]: which Terraform object was created last in this process.
 //! * [`run_notes`], [`terraform_command`]: what the other processes of this run plan, and Terraform's command line.
+//! * `run_phase`: whether a call is part of a plan, an apply or a destroy.
 
 pub mod members;
 pub mod newest_terraform_objects;
 pub mod repeated_plans;
 pub mod run_notes;
+pub(crate) mod run_phase;
 pub mod servers;
 pub mod shell_fragments;
 pub mod ssh_links;

@@ -60,18 +60,18 @@ pub fn note_that_process_refreshed() {
 }
 
 /// Whether this process has refreshed resources. Otherwise it applies or destroys, or its run has `-refresh=false`.
-pub(crate) fn this_process_has_refreshed() -> bool {
+pub(super) fn this_process_has_refreshed() -> bool {
     notes_file().is_some_and(|notes| notes.this_process_has_refreshed.load(Ordering::Relaxed))
 }
 
 /// Whether no process of this run has refreshed. Without `-refresh=false`, one does before the first delete is planned,
 /// also for `terraform destroy`.
-pub fn no_process_has_refreshed() -> bool {
+pub(super) fn no_process_has_refreshed() -> bool {
     notes_file().is_some_and(RunNotesFile::no_process_has_refreshed)
 }
 
 /// Whether another process of this run has a note on the subject.
-pub(crate) fn is_noted_by_other_process(subject: &RunNoteSubject) -> bool {
+pub(super) fn is_noted_by_other_process(subject: &RunNoteSubject) -> bool {
     notes_file().is_some_and(|notes| notes.is_noted_by_other_process(subject))
 }
 

@@ -9,11 +9,11 @@ use std::sync::LazyLock;
 use crate::host::platform;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct TerraformCommand {
-    is_destroy: bool,
-    has_minimal_refresh_option: bool,
-    has_refresh_false_option: bool,
-    has_one_plan_per_process: bool,
+pub(super) struct TerraformCommand {
+    pub is_destroy: bool,
+    pub has_minimal_refresh_option: bool,
+    pub has_refresh_false_option: bool,
+    pub has_one_plan_per_process: bool,
     has_replace_option_for_k3s_server: bool,
     has_replace_option_for_cluster: bool,
 }
@@ -25,7 +25,7 @@ static PARENT_TERRAFORM_COMMAND: LazyLock<Option<TerraformCommand>> =
 impl TerraformCommand {
     /// Parses Terraform's arguments. `variable` reads environment variables, since Terraform takes further options from
     /// `TF_CLI_ARGS`.
-    fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
+    pub(super) fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<String>) -> Self {
         let given = || arguments.iter().skip(1).map(String::as_str);
         let name = given().find(|argument| matches!(*argument, "plan" | "apply" | "destroy" | "test"));
         let command_options = name.and_then(|name| variable(&format!("TF_CLI_ARGS_{name}")));
@@ -58,10 +58,8 @@ impl TerraformCommand {
     }
 }
 
-/// Whether Terraform's command line lets it plan resources without a refresh; `None` if it is unknown. The apply of a
-/// saved plan refreshes nothing either, but has no such option.
-pub fn may_skip_refresh() -> Option<bool> {
-    PARENT_TERRAFORM_COMMAND.map(|command| command.has_refresh_false_option || command.has_minimal_refresh_option)
+pub(super) fn parent_command() -> Option<TerraformCommand> {
+    *PARENT_TERRAFORM_COMMAND
 }
 
 /// Whether Terraform refreshes only the resources whose plan has a change, and then plans those again.

@@ -14,6 +14,7 @@ use crate::core::membership::terraform::object_id::{TerraformObjectId, is_supers
 use crate::etcd::api::keys::LATEST_REVISION;
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::run_phase;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -333,6 +334,7 @@ impl<'a> EntityOwnershipClaim<'a> {
         let should_save_object_id = is_create || own_id.is_some();
         let terraform_object_id = own_id.map_or_else(random_object_id, Ok)?;
         if is_create {
+            run_phase::record_create();
             entity.mark_applied_in_run_notes();
             record_object_event_in_run_notes(Some(&terraform_object_id), RunNoteEvent::Comes);
         }

@@ -11,6 +11,7 @@ use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX};
 use crate::core::access::AccessRefusal;
 use crate::core::access::regrouping::{KeyBlock, KeyFate, PlannedKeys, Regrouping};
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::Diagnostic;
@@ -79,7 +80,9 @@ pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value, p
         record(prior, fate, &before - &kept),
     ];
     let conflict = Regrouping::gravest(conflicts.into_iter().flatten())?;
-    (planned.is_null() || !is_repeated_in_apply()).then(|| diagnostic(conflict))
+    // In an apply the other block may have deleted the key, so a refusal would only keep it from being written again.
+    let is_too_late = RunPhase::of_subject(&RunNoteSubject::UnknownKeys).may_reveal_key_names();
+    (planned.is_null() || !is_too_late).then(|| diagnostic(conflict))
 }
 
 fn key_block(block: &Value) -> Option<KeyBlock> {
@@ -96,16 +99,6 @@ fn record_keys(connections: &Connections, cluster: &str, planned: &PlannedKeys) 
     let in_process = connections.cluster_session(cluster).shared_plan_info.record_planned_keys(planned);
     let with_alias = run_notes::note_planned_keys(cluster, planned);
     Regrouping::gravest(in_process.into_iter().chain(with_alias))
-}
-
-/// Whether Terraform plans the block again during the apply, with names that the plan may not have known. The other
-/// block may have deleted the key by then, so a refusal would only keep it from being written again.
-fn is_repeated_in_apply() -> bool {
-    let applies_saved_plan =
-        run_notes::no_process_has_refreshed() && terraform_command::may_skip_refresh() == Some(false);
-    applies_saved_plan
-        || (!run_notes::this_process_has_refreshed()
-            && run_notes::is_noted_by_other_process(&RunNoteSubject::UnknownKeys))
 }
 
 fn diagnostic(regrouping: Regrouping) -> Diagnostic {

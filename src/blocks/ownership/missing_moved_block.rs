@@ -10,8 +10,8 @@ use crate::config::warnings::SharedWarning;
 use crate::core::membership::servers::machine_replacement::MachinePlan;
 use crate::core::membership::terraform::missing_moved_block::{MemberObjectPlan, MissingMovedBlock};
 use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -63,9 +63,7 @@ pub(super) fn record_and_check_member_plan(
     let session = connections.cluster_session(token_in_state.as_deref().unwrap_or(token));
     let finding = session.member_plans.record_and_check(server, plan)?;
     // An apply plans creates and deposed objects again, without the calls that show which addresses stay.
-    let is_apply =
-        !session.shared_plan_info.has_refreshed_members() && terraform_command::may_skip_refresh() != Some(true);
-    if is_apply || terraform_command::is_destroy() {
+    if !RunPhase::of_cluster(&session).shows_member_plan() {
         return None;
     }
     Some(match finding {

@@ -10,8 +10,8 @@ use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -82,10 +82,7 @@ impl MemberResourceType {
                 connections
                     .cluster_session(token)
                     .shared_plan_info
-                    .await_planned_cluster_outcome(
-                        run_notes::no_process_has_refreshed()
-                            || (terraform_command::has_minimal_refresh_option() && !terraform_command::is_destroy()),
-                    )
+                    .await_planned_cluster_outcome(RunPhase::current().may_keep_unrefreshed_cluster())
                     .await
             }
             None => PlannedClusterOutcome::MayBeDestroyed,
@@ -173,7 +170,7 @@ fn record_plan_and_detect_alias_duplicate(resource_key: &str, is_imported: bool,
         resource_key: resource_key.to_owned(),
         imported_object_is_kept: is_imported != is_delete,
     };
-    if run_notes::this_process_has_refreshed() {
+    if RunPhase::current().plans_beside_aliases() {
         return run_notes::append_note_and_find_opposite_plan(&subject, RunNoteEvent::from_is_delete(is_delete))
             .is_some();
     }

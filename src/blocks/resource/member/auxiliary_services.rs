@@ -10,6 +10,7 @@ use crate::backend::etcd::member::parts::reconnect_service;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
 use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -53,7 +54,7 @@ pub(super) async fn check_server_has_leader_timer_tools(
         networks.is_some_and(|networks| !networks.is_empty())
     };
     // Terraform plans again during the apply, which then observes the server anyway.
-    let is_apply = |token| !connections.cluster_session(token).shared_plan_info.has_refreshed_members();
+    let is_apply = |token| !RunPhase::of_cluster(&connections.cluster_session(token)).shows_member_plan();
     if has_timer(prior) || !has_timer(planned) || planned.known(MEMBER.cluster().token()).is_some_and(is_apply) {
         return None;
     }

@@ -7,8 +7,8 @@ use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
 use crate::config::schema::timeouts;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
+use crate::fleet::run_phase::{RunPhase, UnrefreshedPlan};
 use crate::fleet::servers::connections::{ConnectMode, ConnectionError};
-use crate::fleet::terraform_command;
 use crate::host::ConnectError;
 use crate::plugin::block::PlanRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -68,7 +68,7 @@ impl ServerResource {
     async fn closed_ssh_port_warning(&self, config: &Value) -> Option<Diagnostic> {
         let server = config.known(SERVER.name())?;
         let subject = RunNoteSubject::NewServer(server.to_owned());
-        let is_repeated_plan = run_notes::is_noted_by_other_process(&subject);
+        let is_repeated_plan = RunPhase::of_subject(&subject).repeats_plan();
         run_notes::append_note(&subject, RunNoteEvent::Comes);
         let route_fields =
             [SERVER.public_address().untyped(), SERVER.private_address().untyped(), SERVER.ssh().untyped()];
@@ -102,12 +102,10 @@ impl ServerResource {
 
         let create_timeout_or =
             |default| Some(timeouts::valid_timeout_or_default(prior, SERVER_RESOURCE.timeouts().create(), default));
-        // The protocol does not show whether this plan is part of an apply. One with `-refresh=false` must not wait for
-        // a dead server.
-        let max_wait = match terraform_command::may_skip_refresh() {
-            Some(true) => None,
-            None if run_notes::no_process_has_refreshed() => create_timeout_or(UPDATE_CONNECT_TIMEOUT),
-            _ => create_timeout_or(DEFAULT_CREATE_TIMEOUT),
+        let max_wait = match RunPhase::current().unrefreshed_plan() {
+            UnrefreshedPlan::RefreshSkipped => None,
+            UnrefreshedPlan::Unknown => create_timeout_or(UPDATE_CONNECT_TIMEOUT),
+            UnrefreshedPlan::InApply => create_timeout_or(DEFAULT_CREATE_TIMEOUT),
         };
         let connection = self.connections.connect_with(
             &server,
