@@ -42,7 +42,9 @@ pub fn deletable_other_keys(prior: &Value, planned: &Value) -> BTreeSet<String> 
 pub(super) fn check(connections: &Connections, prior: &Value, planned: &Value, private: &[u8]) -> Option<Diagnostic> {
     let private = PrivateState::decode(private);
     let is_second_plan_of_replacement = prior.is_null() && private.has_flag(PrivateFlag::ResourceStaysInConfig);
-    if is_second_plan_of_replacement || !terraform_command::has_one_plan_per_process() {
+    // The successor has taken its keys, and the delete spares them.
+    let is_superseded = planned.is_null() && RunPhase::current().deletes_after_create();
+    if is_second_plan_of_replacement || is_superseded || !terraform_command::has_one_plan_per_process() {
         return None;
     }
     let names = [
