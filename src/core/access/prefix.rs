@@ -348,6 +348,7 @@ impl<'a> Claim<'a> {
 
         let action = match stored {
             None => Action::Release,
+            Some(_) if plan.operation == Operation::Delete && self.stays_configured(key) => Action::Release,
             Some(_) if !is_planned && self.has_other_owner(key) => Action::Release,
             Some(_) if !is_planned => {
                 decision.differing.push(key.to_owned());
@@ -368,6 +369,12 @@ impl<'a> Claim<'a> {
             taken_from: None,
             has_donor: false,
         });
+    }
+
+    /// Whether another prefix of this configuration has taken the key, as a successor does with `create_before_destroy`.
+    fn stays_configured(&self, key: &str) -> bool {
+        let mut others = self.records.prefixes.iter().filter(|record| !record.is_own);
+        others.any(|record| record.owner == Owner::OtherBlockInThisConfig && record.keys.contains(key))
     }
 
     fn has_other_owner(&self, key: &str) -> bool {
