@@ -154,6 +154,13 @@ fn detect_duplicate_block(
         return None;
     }
     let session = connections.cluster_session(&cluster_token_or_name_and_addresses(planned)?);
+    // The second plan of a tainted or vanished object has no identity, and looks like that of a second block.
+    if terraform_command::has_minimal_refresh_option() {
+        let is_first = session.once_per_run.mark_reported_if_first_in_run(&format!("a block declares {entity}"));
+        if !is_first && object_identity.is_none() {
+            return None;
+        }
+    }
     let declaration = object_identity.map(|object| format!("{object} declares {entity}"));
     if declaration.is_some_and(|key| !session.once_per_run.mark_reported_if_first_in_run(&key)) {
         return None;
