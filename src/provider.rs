@@ -190,6 +190,14 @@ impl Provider for EtcdProvider {
         relevant.filter_map(|diagnostic| accepted_warnings.filter(diagnostic, prior, planned)).collect()
     }
 
+    fn filter_refresh_diagnostics(&self, diagnostics: Diagnostics) -> Diagnostics {
+        let accepted_warnings = self.accepted_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        diagnostics
+            .into_iter()
+            .filter_map(|diagnostic| accepted_warnings.filter(diagnostic, &Value::Null, &Value::Null))
+            .collect()
+    }
+
     fn resources(&self) -> &[Box<dyn Resource>] {
         &self.resources
     }

@@ -14,10 +14,13 @@ enum Choice {
     Layout,
     Version,
     Tls,
+    /// Made on a server, so no plan changes it.
+    FileAccess,
 }
 
-const CHOICES: [(&str, Choice); 8] = [
+const CHOICES: [(&str, Choice); 9] = [
     ("even-servers", Choice::Layout),
+    ("key-shared", Choice::FileAccess),
     ("layout-critical-network", Choice::Layout),
     ("layout-even-voters", Choice::Layout),
     ("layout-few-relays", Choice::Layout),
@@ -35,6 +38,7 @@ impl Choice {
     /// The values with which a resource makes this choice.
     fn values(self, resource: &Value) -> Vec<&Value> {
         match self {
+            Self::FileAccess => Vec::new(),
             Self::Version => vec![resource.get(MEMBER.version())],
             Self::Tls => vec![resource.get(CLUSTER.tls().enabled())],
             Self::Layout => {

@@ -96,11 +96,19 @@ FOUND
     esac
   done
 )
-# only_roots FOLDER: ends the script if another user than root decides what FOLDER is.
+# take_back_advice FOUND [passable]: how to give root what others_write has found. A service that has to pass there may do so as the owner, so it
+# needs o+x first. That bit does not count for the directory's group, so the group changes too.
+take_back_advice() {
+  advised=${1% * *}
+  case $advised in *[!A-Za-z0-9._+@/-]*) advised=PATH ;; esac
+  if [ -n "${2-}" ]; then advised="chmod go-w,o+x $advised && chown root:root $advised"; else advised="chmod go-w $advised && chown root $advised"; fi
+  echo "Run \`$advised\` there, in this order and without -R"
+}
+# only_roots FOLDER [passable]: ends the script if another user than root decides what FOLDER is. `passable` says that a service has to pass there.
 only_roots() {
   others=$(others_write "$1")
   if [ -n "$others" ]; then
-    echo "another user than root can change what is in $1 ($others), and root works there. Make it root's alone (chown root:root, chmod go-w), and apply again. Nothing was changed there" >&2
+    echo "another user than root can change what is in $1 ($others), and root works there. $(take_back_advice "$others" "${2-}"), and apply again. Nothing was changed there" >&2
     exit 4
   fi
 }

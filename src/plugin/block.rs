@@ -300,6 +300,11 @@ pub trait Provider: Send + Sync {
     /// Called after the plan of a create or an update, with the state and the private state that it began with.
     fn on_plan(&self, _resource_type: &str, _prior: &Value, _private: &[u8], _diagnostics: &mut Diagnostics) {}
 
+    /// Selects the diagnostics of a resource's refresh that are passed to Terraform.
+    fn filter_refresh_diagnostics(&self, diagnostics: Diagnostics) -> Diagnostics {
+        diagnostics
+    }
+
     /// Selects the diagnostics of a resource's plan that are passed to Terraform. `planned` is null for the plan of a
     /// delete.
     fn filter_plan_diagnostics(&self, diagnostics: Diagnostics, _prior: &Value, _planned: &Value) -> Diagnostics {

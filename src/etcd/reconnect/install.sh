@@ -12,7 +12,7 @@ prepare_reconnect() {
   id etcd_reconnect >/dev/null 2>&1 ||
     useradd --system --user-group --no-create-home --home-dir /nonexistent --shell "$(command -v nologin || echo /bin/false)" etcd_reconnect || true
   (umask 022; mkdir -p /etc/etcd-reconnect)
-  only_roots /etc/etcd-reconnect
+  only_roots /etc/etcd-reconnect passable
 }
 # start_reconnect NAME: a service that can't start is no reason to fail.
 start_reconnect() {

@@ -1,5 +1,6 @@
 //! Mounts and permissions on a server.
 
+pub(crate) mod access;
 pub mod missing_mount;
 pub(super) mod mounts;
 pub(super) mod privilege_safety;

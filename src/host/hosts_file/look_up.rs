@@ -48,7 +48,7 @@ fn peer_endpoints_of_dns_named_servers(topology: &Topology) -> String {
     endpoints.collect::<Vec<String>>().join(" ")
 }
 
-fn lookup_script_path(cluster: &ClusterName) -> String {
+pub(crate) fn lookup_script_path(cluster: &ClusterName) -> String {
     format!("/etc/etcd/{cluster}/look-up")
 }
 

@@ -224,7 +224,9 @@ impl Service {
             new_state: Some(entry.encode("state that was read", &response.state)?),
             private: private.into(),
             new_identity,
-            diagnostics: protobuf_encoding::encode_diagnostics(response.diagnostics),
+            diagnostics: protobuf_encoding::encode_diagnostics(
+                self.provider.filter_refresh_diagnostics(response.diagnostics),
+            ),
             deferred: None,
         })
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod clocks;
 mod distributions;
+mod file_access;
 mod machines;
 mod odd_servers;
 mod openrc;

@@ -12,11 +12,11 @@ use crate::lab_prefix;
 const HOSTS: [&str; 2] = ["a1", "b1"];
 const B1: &str = r#"etcd_member.this["b1"]"#;
 
-fn lab_of(name: &str, hosts: &[&str]) -> Result<Lab> {
+pub(super) fn lab_of(name: &str, hosts: &[&str]) -> Result<Lab> {
     LabSpec::standard(&lab_prefix(name)).only_hosts(hosts).start()
 }
 
-fn run_advice(lab: &Lab, host: &str, text: &str, program: &str) -> Result<String> {
+pub(super) fn run_advice(lab: &Lab, host: &str, text: &str, program: &str) -> Result<String> {
     run_on(lab, host, text.split('`').find(|part| part.starts_with(program)).context("no command")?)
 }
 

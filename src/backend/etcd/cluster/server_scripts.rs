@@ -46,7 +46,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
 );
 /// Creates `$directory`, the cluster's directory in `/etc/etcd`.
 pub(super) const CREATE_CLUSTER_DIR_SCRIPT: &str =
-    "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd; mkdir -p \"$directory\"";
+    "umask 022; mkdir -p /etc/etcd; umask 077; only_roots /etc/etcd passable; mkdir -p \"$directory\"";
 const FAIL_IF_BOOTSTRAPPED_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("not_founded.sh"), &[READ_CONFIG_FUNCTIONS, HAS_WAL_FUNCTION]);
 const CLEANUP_SCRIPT: ShellFragment = ShellFragment::commands(

@@ -324,7 +324,7 @@ async fn upload_binaries(
     let prepare = Script::new("creating the directory for binaries")
         .set("directory", directory.as_str())
         .include(PRIVILEGE_FUNCTIONS)
-        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\"")
+        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\" passable")
         .include(BINARY_OWNERSHIP_FUNCTIONS)
         .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
     host.run_checked(&prepare).await?;
@@ -399,7 +399,7 @@ async fn download_on_server(
     let script = Script::new("fetching etcd")
         .with_fixed_timeout(time_limit)
         .include(PRIVILEGE_FUNCTIONS)
-        .line(format!("only_roots {}", quote(directory.as_str())))
+        .line(format!("only_roots {} passable", quote(directory.as_str())))
         .line(if force { remove_stamps } else { String::new() })
         .include(FETCH_ETCD_FUNCTION)
         .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));

@@ -4,7 +4,7 @@ use super::DecodedMember;
 use super::drift_entry::{Drift, DriftEntry, DriftKind, PROCESS_DRIFT_KEY};
 use super::observation::ObservedMemberServer;
 use super::parts::{MEMBER_PARTS, PartContext};
-use super::permissions::faulty_files;
+use super::permissions::judge_files;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 
 /// Returns the differences between what was observed on the member's server and what the member's state says.
@@ -25,7 +25,7 @@ pub(crate) fn detect_drift(decoded: &DecodedMember, observed: &ObservedMemberSer
     for differences in MEMBER_PARTS.iter().filter_map(|part| part.compare_with_desired(context).ok()) {
         drift.extend(differences.drift);
     }
-    for file in faulty_files(decoded, observed).iter().filter(|file| file.repair.is_some()) {
+    for file in judge_files(decoded, observed).iter().filter(|file| file.repair.is_some()) {
         let faults: Vec<String> = file.faults.iter().map(ToString::to_string).collect();
         drift.insert(
             format!("access to {}", file.path),

@@ -14,8 +14,9 @@ use super::parts::scheduled_snapshots;
 use super::{DecodedMember, binary, permissions};
 use crate::core::membership::member::StartMode;
 use crate::fleet::members::survey::Survey;
+use crate::host::file_system::access;
 use crate::host::hosts_file::restore_watcher;
-use crate::host::{Host, RunError, Script};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
 use plan::InstallPlan;
 use script::InstallScript;
 
@@ -49,9 +50,9 @@ impl MemberApplyContext<'_> {
 
     /// Repairs owners and modes. This needs neither a quorum nor a restart, since etcd reads its keys at each handshake.
     pub(super) async fn repair_permissions(&self, host: &Host) -> Result<(), MemberApplyError> {
-        let files = permissions::faulty_files(self.decoded, &self.observe(host).await?);
-        host.run_checked(&permissions::repair_script(&files)).await?;
-        let remaining = permissions::faulty_files(self.decoded, &self.observe(host).await?);
+        let files = permissions::judge_files(self.decoded, &self.observe(host).await?);
+        host.run_checked(&access::repair_script(&files)).await?;
+        let remaining = permissions::judge_files(self.decoded, &self.observe(host).await?);
         match remaining.iter().find_map(|file| Some((&file.path, file.repair?))) {
             Some((path, repair)) => Err(MemberApplyError::PathInaccessible {
                 server: self.decoded.member.server.clone(),
@@ -72,7 +73,10 @@ impl MemberApplyContext<'_> {
         plan: &InstallPlan,
     ) -> Result<ObservedMemberServer, MemberApplyError> {
         tracing::info!(server = self.decoded.member.server, "certificates have expired: new ones are installed first");
-        let mut script = Script::new("renewing certificates that have expired");
+        let mut script = Script::new("renewing certificates that have expired")
+            .set("pki", self.decoded.layout.pki_dir().as_str())
+            .include(PRIVILEGE_FUNCTIONS)
+            .line("only_roots \"$pki\" passable");
         for file in &plan.certificates.files_replacing_expired_certs {
             script = file.add_write_steps(script, &self.decoded.layout);
         }

@@ -11,6 +11,7 @@ mod diagnosis;
 pub(crate) mod drift;
 pub(crate) mod drift_entry;
 pub(crate) mod errors;
+mod file_kinds;
 mod install;
 pub(crate) mod observation;
 pub(crate) mod observe;

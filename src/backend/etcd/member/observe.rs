@@ -6,6 +6,7 @@ use super::derived_settings::MemberModel;
 use super::observation::service::ServiceProcess;
 use super::observation::{ObservedMemberServer, parse_observation};
 use super::parts::MEMBER_PARTS;
+use super::permissions;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
 use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
@@ -18,7 +19,7 @@ use crate::fleet::shell_fragments::{
     AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REPORT_BOOTSTRAP_PERMIT_FUNCTION,
     REPORT_CLIENT_CERT_AND_KEY_FUNCTION,
 };
-use crate::host::file_system::{missing_mount, tmpfiles_lockout};
+use crate::host::file_system::{access, missing_mount, tmpfiles_lockout};
 use crate::host::{
     ETCD_PACKAGE_CHECK_FUNCTION, Host, MOUNT_FUNCTIONS, PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, RunError,
     Script, ShellFragment,
@@ -33,6 +34,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
         ETCD_PACKAGE_CHECK_FUNCTION,
         PATH_USABILITY_SHELL_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
+        access::REPORT_FUNCTION,
         etcdctl_wrapper::WRAPPER_SYMLINK_SHELL_FUNCTIONS,
         READ_CONFIG_FUNCTIONS,
         binary_version::BINARY_VERSION_FUNCTIONS,
@@ -82,7 +84,9 @@ pub(crate) async fn observe(
 ) -> Result<ObservedMemberServer, RunError> {
     let script = Script::new("observing the member");
     let script = add_observe_steps(script, member, layout, options);
-    Ok(parse_observation(&host.run_checked(&script).await?))
+    let mut observed = parse_observation(&host.run_checked(&script).await?);
+    Box::pin(permissions::ask_open_questions(host, member, layout, &mut observed.access)).await?;
+    Ok(observed)
 }
 
 /// Extends a script so that it observes the member after its other steps, which saves a round trip.
@@ -108,7 +112,10 @@ pub(crate) fn add_observe_steps(
     let version = Version::parse(&member.version).ok().filter(|_| !has_host_path);
     let old_service = member.cluster.adopted_from.as_deref();
     let checksummed_parts = MEMBER_PARTS.iter().filter(|_| options.checksum_files);
-    let files: Vec<String> = checksummed_parts.flat_map(|part| part.file_paths_to_checksum(member, layout)).collect();
+    let files: Vec<String> =
+        checksummed_parts.flat_map(|part| part.managed_files(member, layout)).map(|file| file.path).collect();
+    let mut other_paths = permissions::paths_to_observe(member, layout);
+    other_paths.retain(|path| options.checksum_files && !files.contains(path));
     MEMBER_PARTS
         .iter()
         .fold(script, |script, part| part.add_observe_steps(script, member, layout, options.check_install_blockers))
@@ -126,6 +133,7 @@ pub(crate) fn add_observe_steps(
         .set("binary", options.binary_location)
         .set_flag("sum_can_wait", options.may_skip_binary_checksum)
         .set("files", files.join(" "))
+        .set("other_paths", Vec::from_iter(other_paths).join(" "))
         .set("with_key", if options.borrow_client_certificate { "yes" } else { "no" })
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .include(OBSERVE_SCRIPT)

@@ -1,4 +1,5 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
+# other_paths (whose owners and modes count, besides those of the files),
 # head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), schedule (where it is to be
 # seen whether something is in the way of it), reader, leader_timer (or empty), hex_port (its peer port as /proc has it, or empty).
 # Forks are dear on a small server, so loops do without them where they can.
@@ -82,7 +83,8 @@ for file in $files; do if [ -f "$file" ]; then set -- "$@" "$file"; fi; done
 if [ $# -gt 0 ]; then
   tell_text file "$(exec sha256sum "$@" 2>/dev/null)"
   if [ -f "$etc/token" ] && [ -f "$etc/etcd.yaml" ] && [ ! -e "$etc/adopting" ]; then
-    tell_text permissions "$(exec stat -c '%u %g %f %n' "$etc" "$etc/pki" "$@" 2>/dev/null)"
+    # shellcheck disable=SC2086 # These paths have no spaces.
+    tell_permissions $other_paths "$@"
     awk -F '[:\t]+' -v user="$user" '
       $1 == user && !seen[FILENAME]++ { print substr(FILENAME, 6) "=" $3; fflush() }
       FILENAME ~ /status/ && $1 ~ /^(Uid|Gid|Groups)$/ { print $1 "=" $2 }' /etc/passwd /etc/group "/proc/$main/status" 2>/dev/null |

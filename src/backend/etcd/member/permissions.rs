@@ -1,49 +1,66 @@
-//! Finds and repairs the owners and modes that another tool has changed on a member's files.
+//! Finds the owners and modes that another tool has changed on a member's files.
 
-use super::DecodedMember;
+use std::collections::BTreeSet;
+
+use super::derived_settings::MemberModel;
 use super::observation::ObservedMemberServer;
+use super::observation::access::ObservedAccess;
 use super::parts::MEMBER_PARTS;
-use crate::core::membership::member::file_access::{AccessFault, FileRole, Permissions};
+use super::{DecodedMember, file_kinds};
+use crate::core::membership::member::file_access::{AccessFault, ManagedFile, Verdict};
 use crate::etcd::layout::Layout;
-use crate::etcd::scheduled_snapshots::bucket::secret_key_file;
-use crate::host::shell_quoting::quote;
-use crate::host::{PRIVILEGE_FUNCTIONS, Script, manual_commands};
+use crate::etcd::reconnect;
+use crate::host::file_system::access::{self, StoppedService};
+use crate::host::hosts_file::look_up;
+use crate::host::unit_file_builder::unit_path;
+use crate::host::{Host, RunError, manual_commands};
 
-pub(crate) struct FaultyFile {
-    pub path: String,
-    pub faults: Vec<AccessFault>,
-    pub repair: Option<Permissions>,
+/// The lasting records in the cluster's directory, which root trusts. Permits are left out: a repair copies a file, and
+/// could so bring back one that the guard has just used up.
+const RECORDS: [&str; 7] = ["hosts", "token", "object", "founded", "adopted-from", "rollback", "snapshot-folder"];
+
+/// The files whose owners and modes count, each after its directory.
+fn managed_files(member: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+    let cluster = layout.cluster();
+    let mut files = vec![
+        file_kinds::DIRECTORY.at(layout.etc_dir()),
+        file_kinds::DIRECTORY.at(layout.pki_dir()),
+        file_kinds::CONFIGURATION.at(layout.join_config_file()),
+        file_kinds::PUBLIC_SCRIPT.with_root_group().at(look_up::lookup_script_path(cluster)),
+    ];
+    let units = look_up::unit_paths(cluster).into_iter().chain([unit_path(&reconnect::unit_name(cluster.as_str()))]);
+    files.extend(units.map(|path| file_kinds::PUBLIC_FILE.with_root_group().at(path)));
+    files.extend(
+        RECORDS.map(|name| file_kinds::PRIVATE_FILE.with_root_group().at(format!("{}/{name}", layout.etc_dir()))),
+    );
+    files.extend(MEMBER_PARTS.iter().flat_map(|part| part.managed_files(member, layout)));
+    files
 }
 
-fn role_of(layout: &Layout, path: &str) -> FileRole {
-    if [layout.config_file(), layout.start_guard_script_file()].iter().any(|file| file.as_str() == path) {
-        FileRole::Configuration
-    } else if path.ends_with("/operator.key") || path == secret_key_file(layout) {
-        FileRole::RootSecret
-    } else if path.ends_with("/operator.crt") || !layout.is_pki_file(path) {
-        FileRole::RootFile
-    } else if path.ends_with(".key") {
-        FileRole::MemberKey
-    } else {
-        FileRole::Certificate
-    }
+pub(super) fn paths_to_observe(member: &MemberModel, layout: &Layout) -> BTreeSet<String> {
+    managed_files(member, layout).into_iter().flat_map(|file| [file.directory().to_owned(), file.path]).collect()
 }
 
-/// The files with a fault, each after its directory.
-pub(crate) fn faulty_files(
-    DecodedMember { member, layout, .. }: &DecodedMember,
-    observed: &ObservedMemberServer,
-) -> Vec<FaultyFile> {
-    let directories =
-        [layout.etc_dir().to_string(), layout.pki_dir().to_string()].map(|path| (FileRole::Directory, path));
-    let files = MEMBER_PARTS.iter().flat_map(|part| part.file_paths_to_checksum(member, layout));
-    let judge = |(role, path): (FileRole, String)| {
-        let ids = observed.access.ids.as_ref()?;
-        let current = *observed.access.permissions_by_path.get(&path)?;
-        let faults = ids.faults(role, current);
-        (!faults.is_empty()).then(|| FaultyFile { path, faults, repair: ids.repair(role, current) })
-    };
-    directories.into_iter().chain(files.map(|path| (role_of(layout, &path), path))).filter_map(judge).collect()
+/// Completes an observation whose modes leave something open.
+pub(super) async fn ask_open_questions(
+    host: &Host,
+    member: &MemberModel,
+    layout: &Layout,
+    observed: &mut ObservedAccess,
+) -> Result<(), RunError> {
+    let Some(ids) = &observed.ids else { return Ok(()) };
+    let files = managed_files(member, layout);
+    let Some(questions) = ids.open_questions(&files, &observed.files) else { return Ok(()) };
+    let stopped =
+        (!observed.has_process).then(|| StoppedService { user: layout.system_user_name(), unit: layout.unit_name() });
+    let output = host.run_checked(&access::probe_script(&questions, ids, stopped)).await?;
+    observed.advice_by_foreign_directory = access::record_answers(&questions, &output, &mut observed.files);
+    Ok(())
+}
+
+pub(crate) fn judge_files(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Vec<Verdict> {
+    let Some(ids) = &observed.access.ids else { return Vec::new() };
+    ids.judge(&managed_files(&decoded.member, &decoded.layout), &observed.access.files)
 }
 
 pub(crate) fn paths_with_fault(
@@ -51,7 +68,7 @@ pub(crate) fn paths_with_fault(
     observed: &ObservedMemberServer,
     fault: AccessFault,
 ) -> Vec<String> {
-    faulty_files(decoded, observed)
+    judge_files(decoded, observed)
         .into_iter()
         .filter(|file| file.faults.contains(&fault))
         .map(|file| file.path)
@@ -65,18 +82,4 @@ pub(crate) fn outdated_process_advice(layout: &Layout, observed: &ObservedMember
             "the ID of the user or group {user} has changed since etcd started, so etcd would lose access to files that get the new ID. Run \
              this as root on one server at a time, and wait until its member is healthy: `chown -hR root:{user} {} && chown -hR {user}:{user} {}/ && ({})`",
 layout.etc_dir(), layout.data_dir(), manual_commands::restart_on_any_init_system(&format!("etcd-{}", layout.cluster()))))
-}
-
-pub(super) fn repair_script(files: &[FaultyFile]) -> Script {
-    let mut script = Script::new("repairing the owners and modes of the member's files").include(PRIVILEGE_FUNCTIONS);
-    for file in files {
-        let Some(Permissions { uid, gid, mode }) = file.repair else {
-            continue;
-        };
-        // A link, or a file with a second name, may lead to a file that is not the member's.
-        // The copy puts the new owner and mode on the disk, and is out of reach for a process that has the old file open.
-        script = script.line(format!(r#"file={}; only_roots "${{file%/*}}""#, quote(&file.path)))
-.line(format!(r#"find "$file" -prune '(' -type d -o -type f -links 1 ')' -exec chown {uid}:{gid} {{}} ';' -exec chmod {mode:o} {{}} ';'"#)).line(r#"if [ -f "$file" ] && [ "$(stat -c %h "$file")" = 1 ]; then cp -pP "$file" "$file.$$.new"; replace_file "$file.$$.new" "$file"; else sync_names "$file/."; fi"#);
-    }
-    script
 }

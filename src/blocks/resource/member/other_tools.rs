@@ -5,7 +5,7 @@ use std::path::Path;
 use super::DecodedMember;
 use super::warnings::Warning;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
-use crate::backend::etcd::member::permissions::{outdated_process_advice, paths_with_fault};
+use crate::backend::etcd::member::permissions::{judge_files, outdated_process_advice, paths_with_fault};
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::file_access::AccessFault;
 use crate::host::server_text_sanitizing::to_single_line;
@@ -29,6 +29,14 @@ pub(super) fn access_warnings(decoded: &DecodedMember, observed: &ObservedMember
     let paths = |fault| Some(paths_with_fault(decoded, observed, fault)).filter(|paths| !paths.is_empty());
     let mut warnings: Vec<Warning> = observed.access.inaccessible_path.iter().map(locked_out).collect();
     warnings.extend(paths(AccessFault::Exposed).map(|paths| Warning::KeyExposed { server, paths }));
+    let shared: Vec<String> =
+        judge_files(decoded, observed).into_iter().filter(|file| file.is_shared).map(|file| file.path).collect();
+    if !shared.is_empty() {
+        warnings.push(Warning::KeyShared { server, paths: shared });
+    }
+    for (directory, advice) in &observed.access.advice_by_foreign_directory {
+        warnings.push(Warning::DirectoryOfOtherUser { server, directory, advice });
+    }
     if let Some(advice) = outdated_process_advice(&decoded.layout, observed) {
         warnings.push(Warning::MemberIdsChanged { server, advice });
     } else {

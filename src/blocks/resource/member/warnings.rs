@@ -29,6 +29,15 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         paths: Vec<String>,
     },
+    KeyShared {
+        server: &'a str,
+        paths: Vec<String>,
+    },
+    DirectoryOfOtherUser {
+        server: &'a str,
+        directory: &'a str,
+        advice: &'a str,
+    },
     DataInKubeadmDirectory {
         server: &'a str,
         cluster: &'a str,
@@ -224,10 +233,27 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::KeyExposed { server, paths } => {
                 let detail = format!(
                     "The owner or mode of {} lets other users read it. `terraform apply` repairs that, but can't take back a copy. Unless you \
-                     trust every user who could enter that directory, replace the key. For a TLS key, see \"Rotate the CAs\" in the guide \"TLS\".",
+                     trust every user who could enter that directory, replace the key. For a TLS key, the quick way is to note the serial \
+                     number in the member's `certificate_serials`, delete the `.crt` file next to the key, apply, and then add the old serial \
+                     number to `tls.revoked`. See \"Owners and modes\" in the guide \"Troubleshooting\", or \"Rotate the CAs\" in the guide \"TLS\".",
                     paths.join(", ")
                 );
                 Diagnostic::warning(code, format!("A secret key on {server} is exposed"), detail)
+            }
+            Warning::KeyShared { server, paths } => {
+                let detail = format!(
+                    "A group or an ACL gives read access to {}. That stays until the provider writes the file again, as it does at a renewal. \
+                     If a program needs to reach etcd, the better way is an `etcd_client_certificate` of its own.",
+                    paths.join(", ")
+                );
+                Diagnostic::warning(code, format!("A secret key on {server} is shared"), detail)
+            }
+            Warning::DirectoryOfOtherUser { server, directory, advice } => {
+                let detail = format!(
+                    "On server {server}, a user other than root can change what is in {directory} {advice}. Then run `terraform apply`, which \
+                     repairs what is below. Until then, no apply repairs an owner or a mode there, and one that has to write there fails."
+                );
+                Diagnostic::warning(code, format!("Another user controls {directory} on {server}"), detail)
             }
             Warning::DataInKubeadmDirectory { server, cluster, has_data, has_snapshots } => {
                 let mut detail = format!(

@@ -39,7 +39,7 @@ if [ -n "$moves" ]; then
     "$from"/*) ;;
     *)
       (umask 022; mkdir -p "$place")
-      only_roots "$place"
+      only_roots "$place" passable
       ;;
   esac
   if [ "$(stat -c %d "$from/member")" != "$(stat -c %d "$place")" ]; then

@@ -10,7 +10,7 @@ if [ -n "$moves" ]; then
     # The folder that held the data becomes root's, and the data goes into one in it.
     "$from"/*) (its_own "$from"; chown "0:$user" .; chmod 0710 .); owner=0 ;;
   esac
-  only_roots "${data%/*}"
+  only_roots "${data%/*}" passable
   [ -d "$data" ] || mkdir "$data"
   (its_own "$from"; mv -T ./member "$data/member")
   chown "$user:$user" "$data"

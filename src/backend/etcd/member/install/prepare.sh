@@ -5,9 +5,12 @@ if ! id "$user" >/dev/null 2>&1; then
   useradd --system --user-group --no-create-home --home-dir /nonexistent --shell "$(command -v nologin || echo /bin/false)" "$user"
 fi
 if [ ! -d "${directory%/*}/" ]; then (umask 022; mkdir -p "${directory%/*}/"); fi
+only_roots "$directory" passable
 mkdir -p "$directory" "$pki"
-only_roots "$directory"
-chown root:"$user" "$directory" "$pki"
-chmod 0750 "$directory" "$pki"
+# An administrator may have opened the directories of an installed member to another reader.
+if [ -n "$new_unit" ] || [ -n "$(others_write "$pki")" ] || ! as_user "$user" 20 test -e "$pki/."; then
+  chown root:"$user" "$directory" "$pki"
+  chmod 0750 "$directory" "$pki"
+fi
 relabel "${directory%/*}" "$directory" "$pki"
 remove_files "$directory/resting"

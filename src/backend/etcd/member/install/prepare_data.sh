@@ -6,7 +6,7 @@ if [ ! -d "$data" ]; then
     echo "/var/lib/etcd belongs to $(stat -c %U /var/lib/etcd). If another etcd uses it, set data_dir to a different directory, such as /var/lib/etcd-members/${data##*/}. If not, run \`chown root:root /var/lib/etcd && chmod 755 /var/lib/etcd\`. Then apply again" >&2
     exit 4
   fi
-  only_roots "${data%/*}"
+  only_roots "${data%/*}" passable
   mkdir "$data"
   relabel "$data"
 fi
@@ -16,7 +16,7 @@ fi
   if [ "$(stat -c %u .)" != "$(id -u "$user")" ]; then
     # Only root may decide the target of a link. The target itself may belong to the deleted user of an earlier member.
     if [ ! -L "$data" ]; then
-      only_roots "${data%/*}"
+      only_roots "${data%/*}" passable
     elif [ "$(others_write "$data")" != "$(stat -c '%n %u:%g 700' "$(pwd -P)")" ]; then
       only_roots "$data"
     fi

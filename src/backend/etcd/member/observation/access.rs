@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::membership::member::file_access::{EtcdIds, Permissions};
+use crate::core::membership::member::file_access::{ObservedFiles, ServiceIds};
 use crate::host::ScriptOutput;
-use crate::host::file_system::tmpfiles_lockout;
+use crate::host::file_system::{access, tmpfiles_lockout};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedAccess {
@@ -13,8 +13,12 @@ pub(crate) struct ObservedAccess {
     /// A message about a data directory whose owner has changed, with the remedy.
     pub wrong_owner: Option<String>,
     /// `None` unless the member is installed, and its user is a local one.
-    pub ids: Option<EtcdIds>,
-    pub permissions_by_path: BTreeMap<String, Permissions>,
+    pub ids: Option<ServiceIds>,
+    /// Whether `ids` has the groups of a running etcd.
+    pub has_process: bool,
+    pub files: ObservedFiles,
+    /// The cause and the remedy for each directory that another user controls.
+    pub advice_by_foreign_directory: BTreeMap<String, String>,
     pub lockout_rule: Option<tmpfiles_lockout::DirLockoutRule>,
 }
 
@@ -24,32 +28,29 @@ impl ObservedAccess {
         Self {
             inaccessible_path: text("closed"),
             ids: parse_ids(output),
-            permissions_by_path: output.values("permissions").filter_map(parse_permissions).collect(),
+            has_process: process_uid(output).is_some(),
+            files: access::parse_report(output),
+            advice_by_foreign_directory: BTreeMap::new(),
             wrong_owner: text("other-owner"),
             lockout_rule: tmpfiles_lockout::DirLockoutRule::parse(output),
         }
     }
 }
 
-fn parse_ids(output: &ScriptOutput) -> Option<EtcdIds> {
+fn parse_ids(output: &ScriptOutput) -> Option<ServiceIds> {
     let number = |key: &str| output.value(key)?.parse::<u32>().ok();
     let (uid, gid) = (number("ids.passwd")?, number("ids.group")?);
-    // A process of root's has not become etcd yet.
-    let (process_uid, process_gids) = match number("ids.Uid").filter(|uid| *uid != 0) {
+    let (process_uid, process_gids) = match process_uid(output) {
         Some(uid) => {
             let groups = output.value("ids.Groups").unwrap_or_default().split_whitespace();
             (uid, groups.filter_map(|gid| gid.parse().ok()).chain(number("ids.Gid")).collect())
         }
         None => (uid, vec![gid]),
     };
-    Some(EtcdIds { uid, gid, process_uid, process_gids })
+    Some(ServiceIds { uid, gid, process_uid, process_gids })
 }
 
-/// Parses `stat -c '%u %g %f %n'`. The mode of a symbolic link means nothing.
-fn parse_permissions(line: &str) -> Option<(String, Permissions)> {
-    let mut fields = line.splitn(4, ' ');
-    let (uid, gid) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    let raw_mode = u32::from_str_radix(fields.next()?, 16).ok()?;
-    let is_link = raw_mode & 0o170_000 == 0o120_000;
-    (!is_link).then_some((fields.next()?.to_owned(), Permissions { uid, gid, mode: raw_mode & 0o777 }))
+/// A process of root's has not become etcd yet.
+fn process_uid(output: &ScriptOutput) -> Option<u32> {
+    output.value("ids.Uid")?.parse().ok().filter(|uid| *uid != 0)
 }

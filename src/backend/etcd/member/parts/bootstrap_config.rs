@@ -6,7 +6,9 @@ use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::etcd::layout::Layout;
 
 pub(super) struct BootstrapConfigPart;
@@ -16,8 +18,8 @@ impl MemberPart for BootstrapConfigPart {
         vec![MEMBER.cluster().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![layout.bootstrap_config_file().to_string()]
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        vec![file_kinds::CONFIGURATION.at(layout.bootstrap_config_file())]
     }
 
     fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
@@ -28,7 +30,7 @@ impl MemberPart for BootstrapConfigPart {
         {
             differences.desired_files.push(DesiredFile {
                 path: context.decoded.layout.bootstrap_config_file().to_string(),
-                mode: 0o640,
+                mode: file_kinds::CONFIGURATION.mode,
                 contents: render_configs(context.decoded)?.for_bootstrap.into(),
             });
         }

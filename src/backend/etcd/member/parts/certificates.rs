@@ -12,11 +12,13 @@ use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{CaModel, ClusterCas};
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::{FileKind, ManagedFile};
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
@@ -25,6 +27,16 @@ use crate::etcd::certificates::{
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
+
+#[derive(Clone, Copy)]
+struct LeafFileKinds {
+    certificate: FileKind,
+    key: FileKind,
+}
+
+const MEMBER_LEAF: LeafFileKinds = LeafFileKinds { certificate: file_kinds::CERTIFICATE, key: file_kinds::MEMBER_KEY };
+const OPERATOR_LEAF: LeafFileKinds =
+    LeafFileKinds { certificate: file_kinds::PRIVATE_FILE, key: file_kinds::ROOT_SECRET };
 
 pub(super) struct CertificatesPart;
 
@@ -38,11 +50,14 @@ impl MemberPart for CertificatesPart {
         ]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        let leaves = ["peer", "peer-client", "server", "operator"];
-        let keys = leaves.map(|stem| format!("{stem}.key"));
-        let files = leaves.iter().chain(&["peer-ca", "client-ca"]).map(|stem| format!("{stem}.crt")).chain(keys);
-        files.map(|file| pki_path(layout, &file)).collect()
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        let leaves =
+            [("peer", MEMBER_LEAF), ("peer-client", MEMBER_LEAF), ("server", MEMBER_LEAF), ("operator", OPERATOR_LEAF)];
+        let path = |stem, extension| pki_path(layout, &format!("{stem}.{extension}"));
+        let certificates = leaves.map(|(stem, kinds)| kinds.certificate.at(path(stem, "crt")));
+        let cas = ["peer-ca", "client-ca"].map(|stem| file_kinds::CA_CERTIFICATE.at(path(stem, "crt")));
+        let keys = leaves.map(|(stem, kinds)| kinds.key.at(path(stem, "key")));
+        certificates.into_iter().chain(cas).chain(keys).collect()
     }
 
     fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
@@ -92,7 +107,7 @@ pub(crate) fn issue_certificates(
         let before = observed.certificate_pems_by_name.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
         certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
-        certificates.files.push(pki_file(layout, &format!("{file}.crt"), certificate));
+        certificates.files.push(pki_file(layout, &format!("{file}.crt"), file_kinds::CA_CERTIFICATE, certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
         leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, observed, &mut certificates)?;
@@ -145,7 +160,7 @@ struct DesiredLeafCertificate {
     expiry_attribute_key: &'static str,
     /// The certificate's file name, without extension.
     file_stem: &'static str,
-    file_mode: u32,
+    kinds: LeafFileKinds,
     request: LeafRequest,
 }
 
@@ -161,7 +176,7 @@ fn desired_leaf_certificates(
     let leaf = |expiry_attribute_key, file_stem, request: LeafRequest| DesiredLeafCertificate {
         expiry_attribute_key,
         file_stem,
-        file_mode: 0o640,
+        kinds: MEMBER_LEAF,
         request: request.with_lifetime(lifetime),
     };
     Ok([
@@ -180,7 +195,7 @@ fn desired_leaf_certificates(
         ),
         // Only root on the server can read it. A refresh or a delete borrows it, since they have no CA keys.
         DesiredLeafCertificate {
-            file_mode: 0o600,
+            kinds: OPERATOR_LEAF,
             ..leaf(CERTIFICATES.operator().attribute_name(), "operator", LeafRequest::for_client(ETCD_ROOT_USER))
         },
     ])
@@ -247,9 +262,10 @@ impl DesiredLeafCertificate {
         certificates.leaf_pems_by_file_name.insert(stem.to_owned(), issued.cert_pem.clone());
         // The key first: between the two renames etcd would show a certificate with another's key, and a handshake
         // in that moment is tried again.
-        for (extension, contents) in [("key", issued.key_pem.expose()), ("crt", &issued.cert_pem)] {
-            let file =
-                DesiredFile { mode: self.file_mode, ..pki_file(layout, &format!("{stem}.{extension}"), contents) };
+        for (extension, kind, contents) in
+            [("key", self.kinds.key, issued.key_pem.expose()), ("crt", self.kinds.certificate, &issued.cert_pem)]
+        {
+            let file = pki_file(layout, &format!("{stem}.{extension}"), kind, contents);
             certificates.files_replacing_expired_certs.extend(has_expired.then(|| file.clone()));
             certificates.files.push(file);
         }
@@ -298,8 +314,8 @@ impl DesiredLeafCertificate {
     }
 }
 
-fn pki_file(layout: &Layout, name: &str, contents: &str) -> DesiredFile {
-    DesiredFile { path: pki_path(layout, name), mode: 0o640, contents: contents.into() }
+fn pki_file(layout: &Layout, name: &str, kind: FileKind, contents: &str) -> DesiredFile {
+    DesiredFile { path: pki_path(layout, name), mode: kind.mode, contents: contents.into() }
 }
 
 fn pki_path(layout: &Layout, name: &str) -> String {

@@ -11,7 +11,9 @@ use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Server, ServerName, Topology, raft_timing};
 use crate::etcd::config::{GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig, needs_restart, render};
@@ -33,8 +35,8 @@ impl MemberPart for ConfigurationPart {
         ]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![layout.config_file().to_string()]
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        vec![file_kinds::CONFIGURATION.at(layout.config_file())]
     }
 
     /// Compares the file only in an apply. A refresh shows it in the attribute `configuration` instead.
@@ -51,7 +53,7 @@ impl MemberPart for ConfigurationPart {
                 .and_then(|before| config_restart_reason(before, &text)),
             desired_files: vec![DesiredFile {
                 path: context.decoded.layout.config_file().to_string(),
-                mode: 0o640,
+                mode: file_kinds::CONFIGURATION.mode,
                 contents: text.into(),
             }],
             ..PartDifferences::default()
@@ -182,7 +184,11 @@ pub(crate) fn join_config_file(decoded: &DecodedMember, survey: &Survey) -> Resu
         ..config_for_normal_start(member, topology, layout, name, server)?
     };
     let contents = render(&config, version).map_err(DesiredFilesError::InvalidConfig)?;
-    Ok(DesiredFile { path: layout.join_config_file().to_string(), mode: 0o640, contents: contents.into() })
+    Ok(DesiredFile {
+        path: layout.join_config_file().to_string(),
+        mode: file_kinds::CONFIGURATION.mode,
+        contents: contents.into(),
+    })
 }
 
 fn listen_url(topology: &Topology, address: IpAddr, port: u16) -> String {

@@ -7,8 +7,10 @@ use crate::backend::etcd::member::desired_file;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::etcd::layout::Layout;
 use crate::etcd::leader_timer::{script_and_unit_contents, script_and_unit_paths, timer_name};
 use crate::etcd::reconnect::HAS_SS_COMMAND_SHELL_FUNCTION;
@@ -25,8 +27,8 @@ impl MemberPart for LeaderTimerPart {
         vec![MEMBER.cluster().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        script_and_unit_paths(layout).into()
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        script_and_unit_paths(layout).map(|path| file_kinds::PUBLIC_FILE.at(path)).into()
     }
 
     fn add_observe_steps(&self, script: Script, member: &MemberModel, layout: &Layout, _: bool) -> Script {
@@ -79,7 +81,7 @@ fn desired_files(member: &MemberModel, layout: &Layout) -> Option<Vec<DesiredFil
     let texts = script_and_unit_contents(layout, &networks, &member.cluster.leader_preference().preferred_servers);
     let files = script_and_unit_paths(layout).into_iter().zip(texts).map(|(path, text)| DesiredFile {
         path,
-        mode: 0o644,
+        mode: file_kinds::PUBLIC_FILE.mode,
         contents: text.into(),
     });
     Some(files.collect())

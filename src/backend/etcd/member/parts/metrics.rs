@@ -6,8 +6,10 @@ use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::{DecodedMember, desired_file};
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::etcd::certificates::parse;
 use crate::etcd::layout::Layout;
 use crate::etcd::textfile_metrics::{METRICS_DIR, member_metrics_file, render_member_metrics};
@@ -20,8 +22,8 @@ impl MemberPart for MetricsPart {
         vec![MEMBER.metrics().attribute_name(), MEMBER.snapshots().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![member_metrics_file(layout.cluster())]
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        vec![file_kinds::METRICS.at(member_metrics_file(layout.cluster()))]
     }
 
     fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
@@ -70,7 +72,7 @@ fn desired_metrics_file(context: PartContext<'_>) -> Option<DesiredFile> {
     };
     Some(DesiredFile {
         path: member_metrics_file(layout.cluster()),
-        mode: 0o644,
+        mode: file_kinds::METRICS.mode,
         contents: render_member_metrics(layout.cluster(), &expiries.collect::<Vec<_>>(), snapshot_locations).into(),
     })
 }

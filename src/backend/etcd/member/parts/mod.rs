@@ -23,6 +23,7 @@ use super::desired_file::DesiredFile;
 use super::drift_entry::{Drift, DriftKind};
 use super::errors::MemberApplyError;
 use super::observation::ObservedMemberServer;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -53,8 +54,8 @@ pub(super) trait MemberPart: Sync {
     /// Returns the attributes of `etcd_member` that this part depends on.
     fn terraform_attributes_used(&self) -> Vec<&'static str>;
 
-    /// Returns the files whose checksums this part compares, whether or not the member should have them.
-    fn file_paths_to_checksum(&self, _: &MemberModel, _: &Layout) -> Vec<String> {
+    /// Returns the files whose checksums, owners and modes are observed, whether or not the member should have them.
+    fn managed_files(&self, _: &MemberModel, _: &Layout) -> Vec<ManagedFile> {
         Vec::new()
     }
 

@@ -7,7 +7,9 @@ use crate::backend::etcd::member::desired_file;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::layout::Layout;
 use crate::etcd::other_installation::{old_service_blocker_path, old_service_blocker_text};
@@ -23,8 +25,9 @@ impl MemberPart for OldServicePart {
         vec![MEMBER.cluster().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, member: &MemberModel, _: &Layout) -> Vec<String> {
-        OldServiceBlockingDropIn::for_member(member).into_iter().map(|drop_in| drop_in.0.path).collect()
+    fn managed_files(&self, member: &MemberModel, _: &Layout) -> Vec<ManagedFile> {
+        let kind = file_kinds::PUBLIC_FILE.with_root_group();
+        OldServiceBlockingDropIn::for_member(member).into_iter().map(|drop_in| kind.at(drop_in.0.path)).collect()
     }
 
     /// Compares the drop-in only on a server whose member was adopted. A server that joined later may use a service of
@@ -59,7 +62,7 @@ impl OldServiceBlockingDropIn {
         let cluster = &member.cluster.name;
         Some(Self(DesiredFile {
             path: old_service_blocker_path(service, cluster),
-            mode: 0o644,
+            mode: file_kinds::PUBLIC_FILE.mode,
             contents: old_service_blocker_text(service, cluster).into(),
         }))
     }

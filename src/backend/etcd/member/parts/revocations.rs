@@ -8,8 +8,10 @@ use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::certificates::build_crl_der;
 use crate::etcd::layout::Layout;
@@ -34,8 +36,8 @@ impl MemberPart for RevocationsPart {
         vec![MEMBER.cluster().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        vec![layout.crl_file().to_string()]
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        vec![file_kinds::CERTIFICATE.at(layout.crl_file())]
     }
 
     fn compare_with_desired(
@@ -49,7 +51,7 @@ impl MemberPart for RevocationsPart {
         }
         let list = DesiredFile {
             path: decoded.layout.crl_file().to_string(),
-            mode: 0o640,
+            mode: file_kinds::CERTIFICATE.mode,
             contents: build_crl_der(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
         };
         if let Some(kind) = list.drift_kind(observed) {

@@ -7,10 +7,12 @@ use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::{self, DesiredFile};
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::{DEFAULT_SNAPSHOTS_KEPT, MEMBER};
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::etcd::layout::Layout;
 use crate::etcd::restore;
 use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
@@ -29,8 +31,8 @@ impl MemberPart for SnapshotsPart {
         vec![MEMBER.snapshots().attribute_name(), MEMBER.metrics().attribute_name()]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        all_snapshot_setup_paths(layout).into()
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        all_snapshot_setup_files(layout).into()
     }
 
     fn add_observe_steps(
@@ -123,23 +125,22 @@ fn desired_snapshot_setup(
         publishes_metrics: member.metrics.is_some(),
     };
     let cluster = layout.cluster();
-    let [script, service, timer, .., copy_script, copy_service] = all_snapshot_setup_paths(layout);
-    let file = |path, mode, contents: String| DesiredFile { path, mode, contents: contents.into() };
+    let [script, service, timer, secret, ca, copy_script, copy_service] = all_snapshot_setup_files(layout);
+    let file =
+        |ManagedFile { path, kind }, contents: String| DesiredFile { path, mode: kind.mode, contents: contents.into() };
     // The key is there before the script that needs it.
     let s3 = model.s3.as_ref();
-    let secret = s3.and_then(|s3| Some(file(secret_key_file(layout), 0o600, s3.secret_key.as_ref()?.expose().into())));
-    let ca = s3.and_then(|s3| {
-        Some(file(ca_file(layout), 0o600, crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?)))
-    });
+    let secret = s3.and_then(|s3| Some(file(secret, s3.secret_key.as_ref()?.expose().into())));
+    let ca = s3.and_then(|s3| Some(file(ca, crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?))));
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
     if let Some(bucket) = &settings.bucket {
-        files.push(file(copy_script, 0o700, bucket.render_copy_script(layout, &settings)));
-        files.push(file(copy_service, 0o644, upload::render_copy_service(layout, &settings)));
+        files.push(file(copy_script, bucket.render_copy_script(layout, &settings)));
+        files.push(file(copy_service, upload::render_copy_service(layout, &settings)));
     }
     files.extend([
-        file(script, 0o755, scheduled_snapshots::render_script(layout, &settings)),
-        file(service, 0o644, scheduled_snapshots::render_service(layout, &settings)),
-        file(timer, 0o644, scheduled_snapshots::render_timer(cluster, &settings.calendar_expression)),
+        file(script, scheduled_snapshots::render_script(layout, &settings)),
+        file(service, scheduled_snapshots::render_service(layout, &settings)),
+        file(timer, scheduled_snapshots::render_timer(cluster, &settings.calendar_expression)),
     ]);
     Ok(Some(DesiredSnapshotSetup {
         files,
@@ -154,17 +155,17 @@ fn desired_snapshot_setup(
     }))
 }
 
-/// Returns the paths of all files that scheduled snapshots may use, whether or not this member needs them.
-fn all_snapshot_setup_paths(layout: &Layout) -> [String; 7] {
+/// Returns all files that scheduled snapshots may use, whether or not this member needs them.
+fn all_snapshot_setup_files(layout: &Layout) -> [ManagedFile; 7] {
     let cluster = layout.cluster();
     [
-        scheduled_snapshots::script_file(layout),
-        scheduled_snapshots::service_file(cluster),
-        scheduled_snapshots::timer_file(cluster),
-        secret_key_file(layout),
-        ca_file(layout),
-        upload::copy_script_file(layout),
-        upload::copy_service_file(cluster),
+        file_kinds::PUBLIC_SCRIPT.at(scheduled_snapshots::script_file(layout)),
+        file_kinds::PUBLIC_FILE.at(scheduled_snapshots::service_file(cluster)),
+        file_kinds::PUBLIC_FILE.at(scheduled_snapshots::timer_file(cluster)),
+        file_kinds::ROOT_SECRET.at(secret_key_file(layout)),
+        file_kinds::PRIVATE_FILE.at(ca_file(layout)),
+        file_kinds::PRIVATE_SCRIPT.at(upload::copy_script_file(layout)),
+        file_kinds::PUBLIC_FILE.at(upload::copy_service_file(cluster)),
     ]
 }
 
@@ -177,7 +178,7 @@ fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &La
                 || desired.files.iter().any(|file| file.path == *path)
         })
     };
-    let mut paths = all_snapshot_setup_paths(layout).to_vec();
+    let mut paths = all_snapshot_setup_files(layout).map(|file| file.path).to_vec();
     paths.retain(|path| !is_wanted(path));
     paths
 }

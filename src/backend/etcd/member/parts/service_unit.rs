@@ -7,9 +7,11 @@ use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;
 use crate::backend::etcd::member::drift_entry::DriftKind;
 use crate::backend::etcd::member::errors::MemberApplyError;
+use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::MEMBER;
+use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::etcdctl_wrapper;
 use crate::etcd::layout::Layout;
@@ -34,12 +36,16 @@ impl MemberPart for ServiceUnitPart {
         ]
     }
 
-    fn file_paths_to_checksum(&self, _: &MemberModel, layout: &Layout) -> Vec<String> {
-        let member_paths = [layout.start_guard_script_file(), layout.unit_file(), layout.empty_bootstrap_time_file()]
-            .map(|path| path.to_string());
-        let helper_paths =
-            restore_watcher::unit_paths(layout.cluster()).into_iter().chain([etcdctl_wrapper::wrapper_path(layout)]);
-        member_paths.into_iter().chain(helper_paths).collect()
+    fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
+        let [watcher_service, watcher_path] = restore_watcher::unit_paths(layout.cluster());
+        vec![
+            file_kinds::GUARD.at(layout.start_guard_script_file()),
+            file_kinds::PUBLIC_FILE.at(layout.unit_file()),
+            file_kinds::PUBLIC_FILE.at(layout.empty_bootstrap_time_file()),
+            file_kinds::PUBLIC_FILE.at(watcher_service),
+            file_kinds::PUBLIC_FILE.at(watcher_path),
+            file_kinds::PRIVATE_SCRIPT.at(etcdctl_wrapper::wrapper_path(layout)),
+        ]
     }
 
     fn compare_with_desired(
@@ -121,20 +127,24 @@ fn desired_files(
         format!("{}://{}", topology.scheme(), std::net::SocketAddr::new(server.loopback_address(), server.client_port));
     let wrapper = DesiredFile {
         path: etcdctl_wrapper::wrapper_path(layout),
-        mode: 0o700,
+        mode: file_kinds::PRIVATE_SCRIPT.mode,
         contents: etcdctl_wrapper::render_wrapper(layout, executable.as_str(), &endpoint).into(),
     };
     let spec = unit_spec(decoded, executable, binary::server_arch(&member.server, observed)?)?;
     let unit = DesiredFile {
         path: layout.unit_file().to_string(),
-        mode: 0o644,
+        mode: file_kinds::PUBLIC_FILE.mode,
         contents: service_unit::render(layout, &spec).into(),
     };
     let units = restore_watcher::render_units(layout.cluster(), layout.start_guard_script_file().as_str());
-    let [service, path] = units.map(|(path, contents)| DesiredFile { path, mode: 0o644, contents: contents.into() });
+    let [service, path] = units.map(|(path, contents)| DesiredFile {
+        path,
+        mode: file_kinds::PUBLIC_FILE.mode,
+        contents: contents.into(),
+    });
     let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| DesiredFile {
         path: layout.empty_bootstrap_time_file().to_string(),
-        mode: 0o644,
+        mode: file_kinds::PUBLIC_FILE.mode,
         contents: format!("{time}\n").into(),
     });
     Ok([start_guard_script_file(layout), unit, service, path, wrapper].into_iter().chain(founded_empty).collect())
@@ -143,7 +153,7 @@ fn desired_files(
 pub(crate) fn start_guard_script_file(layout: &Layout) -> DesiredFile {
     DesiredFile {
         path: layout.start_guard_script_file().to_string(),
-        mode: 0o755,
+        mode: file_kinds::GUARD.mode,
         contents: service_unit::render_start_guard_script(layout).into(),
     }
 }
