@@ -16,7 +16,7 @@ repair_access() {
     rm -f "$1".[0-9]*.repaired
     {
       install -m 600 "$1" "$repaired" && touch -r "$1" "$repaired" && chown "$2" "$repaired" && chmod "$3" "$repaired" &&
-        replace_file "$repaired" "$1"
+        copy_readers "$1" "$repaired" && replace_file "$repaired" "$1"
     } || {
       echo "$1 can't be replaced by a copy with the right owner and mode. See \`lsattr $1\` and \`df -h ${1%/*}\` there" >&2
       put_failed "$repaired"
@@ -26,4 +26,9 @@ repair_access() {
     return 0
   fi
   put_done="$put_done${put_done:+ }$1"
+}
+# copy_readers FROM TO: lets the users and groups that read one file through its ACL read the other. An entry that the mask cancels is left out.
+copy_readers() {
+  readers=$(getfacl -cenp "$1" 2>/dev/null | sed -n 's/^\([a-z]*:[0-9][0-9]*\):.*#effective:r.\(.\)$/\1:r-\2/p')
+  if [ -n "$readers" ]; then printf '%s\n' "$readers" | setfacl -M - "$2"; fi
 }

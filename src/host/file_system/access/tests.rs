@@ -55,3 +55,23 @@ fn the_advice_opens_only_a_directory_that_a_service_passes() {
     assert_prints(&advice("passable"), "chmod go-w,o+x /in && chown root:root /in");
     assert_prints(&advice(""), "chmod go-w /in && chown root /in");
 }
+
+#[test]
+fn a_repair_keeps_the_readers_of_an_acl_and_adds_none() {
+    let after = |mode| {
+        format!(
+            "setfacl -m u:7:rw,u:9:- $key; chmod {mode} $key; repair_access $key 0:8 640
+            getfacl -cn in/key | sed -n '/:[0-9]/p'; stat -c %a $key"
+        )
+    };
+    assert_prints(&after(660), "user:7:r--\n640");
+    assert_prints(&after(600), "640");
+}
+
+#[test]
+fn an_acl_counts_only_if_it_admits_a_further_user() {
+    for (entry, count) in [("u:7:r", "1"), ("g:7:w", "1"), ("u:7:-", "0"), ("u:daemon:r", "0")] {
+        let text = format!("user=daemon; setfacl -m {entry} $key; tell_permissions $key | sed -n /^acl/p | wc -l");
+        assert_prints(&format!("{REPORT_FUNCTION}{text}"), count);
+    }
+}
