@@ -172,6 +172,10 @@ impl Provider for EtcdProvider {
         run_notes::note_that_process_refreshed();
     }
 
+    fn on_change(&self, diagnostics: &mut Diagnostics) {
+        diagnostics.extend(self.connections.take_shared_warnings());
+    }
+
     fn on_plan(&self, resource_type: &str, prior: &Value, private: &[u8], diagnostics: &mut Diagnostics) {
         self.first_plan_warnings.record_or_repeat(resource_type, prior, private, diagnostics);
     }

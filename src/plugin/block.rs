@@ -300,6 +300,9 @@ pub trait Provider: Send + Sync {
     /// Called after the plan of a create or an update, with the state and the private state that it began with.
     fn on_plan(&self, _resource_type: &str, _prior: &Value, _private: &[u8], _diagnostics: &mut Diagnostics) {}
 
+    /// Called after each create, update, delete and action, whether it has failed or not.
+    fn on_change(&self, _diagnostics: &mut Diagnostics) {}
+
     /// Selects the diagnostics of a resource's refresh that are passed to Terraform.
     fn filter_refresh_diagnostics(&self, diagnostics: Diagnostics) -> Diagnostics {
         diagnostics

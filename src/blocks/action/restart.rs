@@ -13,7 +13,6 @@ use self::reboot::MachineRebooter;
 use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend};
 use crate::backend::etcd::member::service::restart;
 use crate::config::declare::attributes;
-use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member::start::ObservedStart;
@@ -21,6 +20,7 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::peers::connectivity;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::maintenance::MaintenanceError;
 use crate::core::reconcile::maintenance::restart::{Backend, rolling_restart};
 use crate::core::topology::DialResult;
@@ -29,7 +29,9 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
-use crate::fleet::members::{data_comparison, leader_transfer, observe_service, stale_connections, start_progress};
+use crate::fleet::members::{
+    data_comparison, database_preload, leader_transfer, observe_service, stale_connections, start_progress,
+};
 use crate::fleet::servers::connections::Connections;
 use crate::host::RunError;
 use crate::plugin::block::{Action, Context, ProgressReporter};
@@ -141,8 +143,12 @@ impl EtcdAdmin for RestartBackend<'_> {
         self.maintenance_backend.acquire_cluster_lock(survey, limits).await
     }
 
-    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
-        data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+    async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {
+        data_comparison::compare_surveyed_voters(&self.maintenance_backend.etcd_client, survey, deadline).await
+    }
+
+    async fn read_peer_databases(&self, survey: &Survey, deadline: &Deadline) {
+        database_preload::read_peers(&self.maintenance_backend.etcd_client, survey, deadline).await;
     }
 
     async fn rescue_stranded_member(&self) {

@@ -14,6 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     Choosing,
+    Comparing,
     Saving,
     Downloading { bytes: u64, total: u64 },
     Storing,
@@ -24,6 +25,7 @@ impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verb, bytes, total) = match *self {
             Self::Choosing => return f.write_str("querying the members"),
+            Self::Comparing => return f.write_str("comparing the members' data"),
             Self::Saving => return f.write_str("saving the snapshot on the server"),
             Self::Storing => return f.write_str("storing the snapshot"),
             Self::Downloading { bytes, total } => ("downloading", bytes, total),
@@ -49,6 +51,10 @@ impl Progress {
         if stage > self.stage() {
             self.0.send_replace((stage, Instant::now()));
         }
+    }
+
+    pub(super) fn advance_comparison(&self) {
+        self.0.send_replace((Stage::Comparing, Instant::now()));
     }
 
     /// Reports the stage at intervals, and returns when the time is up.

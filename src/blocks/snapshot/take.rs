@@ -11,6 +11,7 @@ use super::receive::{Received, Source};
 use crate::ambient::clock;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::data::hash_coverage::MAX_BYTES_HASHED_FOR_SNAPSHOT;
 use crate::core::membership::maintenance::snapshot::{
     SnapshotRefusal, SnapshotSourceCandidate, choose_snapshot_source_member,
 };
@@ -23,6 +24,7 @@ use crate::etcd::snapshot::name::SnapshotName;
 use crate::etcd::snapshot::{self, SnapshotInfo};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::data_comparison;
+use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
@@ -90,8 +92,10 @@ impl SnapshotJob<'_> {
                 .map_err(|error| TakeSnapshotError::NoMemberReachable(error.to_string()))?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
         let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let (member, api, status) =
-            self.choose_source(&responses).await.map_err(TakeSnapshotError::NoSuitableMember)?;
+        let (member, api, status) = self
+            .choose_source(&etcd_client, &responses, progress)
+            .await
+            .map_err(TakeSnapshotError::NoSuitableMember)?;
         (self.report)(format!("taking the snapshot from the member on {member}"));
         self.take_from(Source { etcd_client: &etcd_client, member, api, status, progress }).await
     }
@@ -99,12 +103,23 @@ impl SnapshotJob<'_> {
     /// Chooses the member that sends the snapshot. One whose data differs from that of the others counts as corrupt.
     async fn choose_source<'r>(
         &self,
+        etcd_client: &EtcdClient<'_>,
         responses: &'r [data_comparison::RespondingMember],
+        progress: &Progress,
     ) -> Result<&'r data_comparison::RespondingMember, SnapshotRefusal> {
         let current_divergence = match self.requested_source_server {
             Some(_) => None,
+            None if responses.iter().all(|(.., status)| status.db_size <= Some(MAX_BYTES_HASHED_FOR_SNAPSHOT)) => {
+                progress.advance_comparison();
+                data_comparison::compare_responding_voters(etcd_client, responses, &|| progress.advance_comparison())
+                    .await
+            }
             None => {
-                data_comparison::compare_responding_voters(
+                let limit_mib = MAX_BYTES_HASHED_FOR_SNAPSHOT >> 20;
+                (self.report)(format!(
+                    "comparing only the members' revisions, since the database exceeds {limit_mib} MiB"
+                ));
+                data_comparison::compare_revisions_only(
                     responses,
                     &self.cluster.name,
                     Distribution::Etcd,

@@ -16,7 +16,9 @@ pub trait ClusterLock: Send + Sync {
 
 /// The error for a deadline that passed while a member waited for its turn to change the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the timeout expired while the member waited for its turn. The members of a cluster are changed one at a time")]
+#[error(
+    "the timeout expired while the member waited for its turn, or for the check of large databases. The members of a cluster are changed one at a time"
+)]
 pub struct TimedOutWaitingForTurn;
 
 /// One member's exclusive right to change the cluster. Release it with [`ClusterChangeTurn::release`]. If it is dropped

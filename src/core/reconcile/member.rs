@@ -121,6 +121,11 @@ trait EtcdOrK3sMemberLogic<B: Backend>: Send {
     /// Returns whether an operation counts as a restart or as a join for the other members, or `None` if it is neither.
     fn classify_as_restart_or_join(operation: &Self::Operation) -> Option<RestartOrJoin>;
 
+    /// How an operation starts the member, if it does.
+    fn start_mode(_operation: &Self::Operation) -> Option<StartMode> {
+        None
+    }
+
     /// Gathers the observations that are still missing, and returns the next step as [`crate::membership`]
     /// decides it.
     async fn observe_and_decide_next_step(
@@ -226,6 +231,7 @@ struct MemberReconciler<'a, B: Backend> {
     /// When the loop last saw activity of another member's join or restart that it is waiting for.
     last_awaited_join_or_restart_at: Option<Instant>,
     has_had_turn: bool,
+    has_read_peer_databases: bool,
     rescue_timer: RepairTimer,
     has_restarted: bool,
     /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
@@ -273,6 +279,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             pending_join_guard: None,
             last_awaited_join_or_restart_at: None,
             has_had_turn: false,
+            has_read_peer_databases: false,
             rescue_timer: RepairTimer::start(),
             has_restarted: false,
             started_without_data: false,
@@ -295,9 +302,12 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             }
             let step = logic.observe_and_decide_next_step(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
-            let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await else {
+            let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await? else {
                 continue;
             };
+            if self.prepare_peers_for_start::<K>(&step).await? {
+                continue;
+            }
 
             match step {
                 Step::VerifyPeerConnections => {

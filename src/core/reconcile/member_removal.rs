@@ -327,7 +327,8 @@ impl<B: Backend> MemberRemover<'_, B> {
             if let Some(pair) = list.pair_bridged_by(Some(member.id)) {
                 return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::BridgesCut(pair))));
             }
-            match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
+            let comparison = compare_voter_data_once_per_run(self.backend, self.session, survey, self.limits).await;
+            match comparison.map_err(RemoveMemberError::TimedOutWaitingForTurn)? {
                 VoterDataComparison::Different(divergence) if !divergence.allows_removal_of_member(member.id) => {
                     return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::VotersDataDiffers(divergence))));
                 }

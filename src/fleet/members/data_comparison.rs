@@ -1,19 +1,23 @@
 //! Reads the revisions and hashes by which [`crate::core::membership::data::consistency`] compares the voters' data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::database_preload;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
 use super::voter_majority::is_voter_with_leader;
+use super::warnings::MemberWarning;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::{
     AppliedIndexAndRevision, ClusterUnderDataComparison, DataDivergence, KeyValueHash, TRUSTED_MEMBER_VARIABLE,
     VoterDataSample, find_divergence,
 };
-use crate::etcd::api::{MemberApi, Status};
+use crate::core::membership::data::hash_coverage::{HashGap, MAX_BYTES_HASHED_TOGETHER, uncompared_voters};
+use crate::core::reconcile::deadline::Deadline;
+use crate::etcd::api::{ApiError, MemberApi, Status};
 
 /// How long a member may take to hash its database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(45);
@@ -56,76 +60,142 @@ async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<Voter
     (samples.collect(), revisions.collect())
 }
 
-async fn compare_hashes_once(
-    cluster: &ClusterUnderDataComparison,
-    voters: &[&RespondingMember],
-) -> Option<DataDivergence> {
-    let hash_all = |revision| join_all(voters.iter().map(move |(_, api, _)| api.hash_kv(revision, HASH_TIMEOUT)));
-    let lowest = |revisions: &BTreeSet<i64>| revisions.first().copied().unwrap_or(0);
-    let (mut samples, revisions) = read_linearizable_revisions(voters).await;
-    // A quiet cluster may be compacted at its current revision. etcd returns the hash for that number from a cache, and
-    // not at all after a restart. For revision 0 it reads its database.
-    let is_quiet = revisions.len() == 1;
-    let mut hashes = hash_all(if is_quiet { 0 } else { lowest(&revisions) }).await;
-    let hashed_revisions: BTreeSet<i64> = hashes.iter().flatten().map(|hash| hash.current_revision).collect();
-    if is_quiet && hashed_revisions.len() > 1 {
-        // A write came between the responses.
-        hashes = hash_all(lowest(&read_linearizable_revisions(voters).await.1)).await;
-    }
-    for ((sample, hash), (.., status)) in samples.iter_mut().zip(hashes).zip(voters) {
-        sample.hash = hash.ok().map(|hash| KeyValueHash {
-            etcd_version: status.version.clone(),
-            compact_revision: hash.compact_revision,
-            value: hash.hash,
-        });
-    }
-    find_divergence(cluster.clone(), &samples)
+/// One comparison of the voters' hashes, which may take several readings.
+struct HashComparison<'a> {
+    voters: &'a [&'a RespondingMember],
+    is_large: bool,
+    on_progress: &'a (dyn Fn() + Sync),
+    /// The last reading, by server. It lacks a member that refused the call, or went down.
+    hashes: BTreeMap<String, Result<KeyValueHash, HashGap>>,
 }
 
-/// Compares the voters' revisions and hashes. A difference counts only if a second reading shows one too, since a
-/// compaction may run during the first.
-async fn compare_hashes_twice_if_different(
-    cluster: &ClusterUnderDataComparison,
+impl HashComparison<'_> {
+    /// Hashes each voter up to `revision`, and returns the revisions that they had meanwhile.
+    async fn hash_all(&mut self, revision: i64) -> BTreeSet<i64> {
+        // Such a member may still be paused by its first hash.
+        self.hashes.retain(|_, hash| *hash == Err(HashGap::TimedOut));
+        let mut voters = self.voters.to_vec();
+        voters.retain(|(server, ..)| !self.hashes.contains_key(server));
+        let mut current_revisions = BTreeSet::new();
+        for group in voters.chunks(if self.is_large { 1 } else { self.voters.len() }) {
+            let responses = join_all(group.iter().map(|(_, api, _)| api.hash_kv(revision, HASH_TIMEOUT))).await;
+            (self.on_progress)();
+            for ((server, _, status), response) in group.iter().zip(responses) {
+                let hash = match response {
+                    Ok(hash) => {
+                        current_revisions.insert(hash.current_revision);
+                        Ok(KeyValueHash {
+                            etcd_version: status.version.clone(),
+                            compact_revision: hash.compact_revision,
+                            value: hash.hash,
+                        })
+                    }
+                    Err(ApiError::Timeout { .. }) => Err(HashGap::TimedOut),
+                    Err(error) if error.is_revision_compacted() => Err(HashGap::Compacted),
+                    Err(_) => continue,
+                };
+                self.hashes.insert(server.clone(), hash);
+            }
+        }
+        current_revisions
+    }
+
+    async fn is_compacted_at(&self, revision: i64) -> bool {
+        let (_, api, _) = self.voters[0];
+        let previous = api.get_key_entry("health", revision.saturating_sub(1), QUERY_TIMEOUT).await;
+        previous.is_err_and(|error| error.is_revision_compacted())
+    }
+
+    async fn read_samples(&mut self) -> Vec<VoterDataSample> {
+        let lowest = |revisions: &BTreeSet<i64>| revisions.first().copied().unwrap_or(0);
+        let (mut samples, revisions) = read_linearizable_revisions(self.voters).await;
+        // A quiet cluster may be compacted at its current revision. etcd returns the hash for that number from a cache,
+        // and not at all after a restart. For revision 0 it reads its database. Any write spoils that reading, so for
+        // a large database it is worth a round trip to ask.
+        let hashes_current = revisions.len() == 1 && (!self.is_large || self.is_compacted_at(lowest(&revisions)).await);
+        let current_revisions = self.hash_all(if hashes_current { 0 } else { lowest(&revisions) }).await;
+        if hashes_current && current_revisions.len() > 1 {
+            // A write came between the responses.
+            let (_, revisions) = read_linearizable_revisions(self.voters).await;
+            self.hash_all(lowest(&revisions)).await;
+        }
+        for sample in &mut samples {
+            sample.hash = self.hashes.get(&sample.server).cloned().and_then(Result::ok);
+        }
+        samples
+    }
+
+    /// A difference counts only if a second reading shows one too, since a compaction may run during the first. A
+    /// reading that a compaction has spoiled is repeated once.
+    async fn run(&mut self, cluster: &ClusterUnderDataComparison) -> Option<DataDivergence> {
+        let mut has_differed = false;
+        let mut has_repeated = false;
+        loop {
+            let divergence = find_divergence(cluster.clone(), &self.read_samples().await);
+            let is_spoiled = uncompared_voters(&self.hashes).values().any(|gap| *gap == HashGap::Compacted);
+            if divergence.is_some() && !has_differed {
+                has_differed = true;
+            } else if is_spoiled && !has_repeated {
+                has_repeated = true;
+            } else {
+                return divergence;
+            }
+        }
+    }
+}
+
+/// Compares the voters' revisions and hashes, and warns of those that it had to leave out.
+async fn compare_hashes(
+    etcd_client: &EtcdClient<'_>,
     voters: &[&RespondingMember],
+    voter_count: usize,
+    on_progress: &(dyn Fn() + Sync),
 ) -> Option<DataDivergence> {
     if voters.len() < 2 {
         return None;
     }
     let began = tokio::time::Instant::now();
-    let first = compare_hashes_once(cluster, voters).await;
+    let is_large = voters.iter().any(|(.., status)| status.db_size > Some(MAX_BYTES_HASHED_TOGETHER));
+    if is_large {
+        for (server, _, status) in voters {
+            database_preload::read(etcd_client, server, status, on_progress).await;
+        }
+    }
+    let distribution = if etcd_client.is_for_k3s() { Distribution::K3s } else { Distribution::Etcd };
+    let cluster = cluster_info_for_comparison(&etcd_client.cluster.name, distribution, voter_count);
+    let mut comparison = HashComparison { voters, is_large, on_progress, hashes: BTreeMap::new() };
+    let divergence = comparison.run(&cluster).await;
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::debug!(millis, "compared the members' data");
-    first?;
-    compare_hashes_once(cluster, voters).await
+
+    let gaps = uncompared_voters(&comparison.hashes);
+    if !gaps.is_empty() {
+        let warning = MemberWarning::DataNotCompared { cluster_name: &cluster.name, gaps, distribution };
+        etcd_client.connections.warn_after_change(warning.into());
+    }
+    divergence
 }
 
 /// Compares the revisions and hashes of a survey's voters.
-pub async fn compare_surveyed_voters(survey: &Survey, distribution: Distribution) -> Option<DataDivergence> {
+pub async fn compare_surveyed_voters(
+    etcd_client: &EtcdClient<'_>,
+    survey: &Survey,
+    deadline: &Deadline,
+) -> Option<DataDivergence> {
     let voters: Vec<&RespondingMember> =
         survey.healthy_members.iter().filter(|(.., status)| is_voter_with_leader(status)).collect();
-    compare_hashes_twice_if_different(
-        &cluster_info_for_comparison(
-            &survey.voter_servers_for_fallback_lock.cluster_name,
-            distribution,
-            survey.voter_servers_for_fallback_lock.voter_count,
-        ),
-        &voters,
-    )
-    .await
+    let voter_count = survey.voter_servers_for_fallback_lock.voter_count;
+    Box::pin(compare_hashes(etcd_client, &voters, voter_count, &|| deadline.record_progress())).await
 }
 
-/// Compares the revisions and hashes of the voters among these members. `server_count` is the size of the cluster.
+/// Compares the revisions and hashes of the voters among these members.
 pub async fn compare_responding_voters(
+    etcd_client: &EtcdClient<'_>,
     responses: &[RespondingMember],
-    cluster: &str,
-    distribution: Distribution,
-    server_count: usize,
+    on_progress: &(dyn Fn() + Sync),
 ) -> Option<DataDivergence> {
-    compare_hashes_twice_if_different(
-        &cluster_info_for_comparison(cluster, distribution, server_count),
-        &voters_with_same_leader(responses),
-    )
-    .await
+    let server_count = etcd_client.topology().servers().len();
+    Box::pin(compare_hashes(etcd_client, &voters_with_same_leader(responses), server_count, on_progress)).await
 }
 
 /// The voters that report the same leader as the first one. The other part of a split cluster is left out, since it has

@@ -31,6 +31,7 @@ use crate::core::reconcile::backend_traits::{
     ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember,
 };
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member_removal::{self, Backend, RemovalRequest, RemoveMemberError};
 use crate::core::topology::Topology;
 use crate::etcd::api::Member;
@@ -219,8 +220,8 @@ impl EtcdAdmin for RemovalBackend<'_> {
             .map_err(RemovalStepError::ClusterLockNotAcquired)
     }
 
-    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
-        data_comparison::compare_surveyed_voters(survey, self.member.distribution).await
+    async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {
+        data_comparison::compare_surveyed_voters(self.etcd_client().await.as_deref()?, survey, deadline).await
     }
 
     async fn move_leader_away_from_own_member(&self, survey: &Survey) {

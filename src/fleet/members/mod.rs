@@ -6,6 +6,7 @@ pub mod closed_peer_ports;
 pub mod cluster_turn;
 pub mod cuts;
 pub mod data_comparison;
+pub mod database_preload;
 pub mod etcd_client;
 pub mod free_disk_space;
 pub mod health_checks;

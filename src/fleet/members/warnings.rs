@@ -1,8 +1,11 @@
 //! The warnings about members that contradict each other or the state, or commit no write. `docs/guides/codes.md` lists
 //! their codes.
 
+use std::collections::BTreeMap;
+
 use super::closed_peer_ports::{self, ClosedPeerPort};
 use crate::config::distribution_wording::Distribution;
+use crate::core::membership::data::hash_coverage::HashGap;
 use crate::core::membership::health::WriteStall;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::peers::cuts::Rescue;
@@ -36,6 +39,11 @@ pub(crate) enum MemberWarning<'a> {
         cluster_name: &'a str,
         divergence_description: String,
     },
+    DataNotCompared {
+        cluster_name: &'a str,
+        gaps: BTreeMap<String, HashGap>,
+        distribution: Distribution,
+    },
     #[strum(serialize = "route-broken")]
     RouteBroken(Rescue),
     PeerPortClosed {
@@ -68,6 +76,27 @@ impl From<MemberWarning<'_>> for Diagnostic {
     fn from(warning: MemberWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            MemberWarning::DataNotCompared { cluster_name, gaps, distribution } => {
+                let voters: String = gaps.iter().map(|(server, gap)| format!("  {server}: {gap}\n")).collect();
+                let advice = match distribution {
+                    Distribution::Etcd => format!(
+                        "To compare them at a quiet time, run `etcdctl-{cluster_name} endpoint hashkv --command-timeout=30m --rev=N` as root on one \
+                         server at a time. N is one recent revision for all, from `etcdctl-{cluster_name} endpoint status -w fields`."
+                    ),
+                    Distribution::K3s => {
+                        "The next apply that restarts, adds or removes a server compares them again.".to_owned()
+                    }
+                };
+                let detail = format!(
+                    "The provider did not compare the hashes of these voters, and did not stop for that:\n\n{voters}\n\
+                     Damage to their data may be unnoticed. {advice}"
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("Not all members of the cluster {cluster_name} were compared"),
+                    detail,
+                )
+            }
             MemberWarning::MemberRunsWithDeletedWal { server } => {
                 let detail = format!("On server {server}, {}.", MemberRefusal::WalDeleted);
                 Diagnostic::warning(code, format!("The running member on {server} has lost its WAL"), detail)

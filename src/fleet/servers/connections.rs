@@ -23,6 +23,7 @@ use crate::core::reconcile::deadline::Deadline;
 use crate::fleet::newest_terraform_objects::NewestTerraformObjects;
 use crate::host::{ConnectError, ConnectOptions, Host, HostKey, SshConnectionPool, SshTarget};
 use crate::plugin::block::Deferral;
+use crate::plugin::diagnostics::Diagnostic;
 use crate::store::store_selection::Stores;
 
 pub use crate::config::provider::CaKeysModel;
@@ -53,6 +54,7 @@ pub struct Connections {
     /// and addresses.
     shared_state_by_cluster_token: Mutex<HashMap<String, ClusterSharedState>>,
     snapshot_stores: RwLock<Stores>,
+    shared_warnings: Mutex<Vec<Diagnostic>>,
 }
 
 struct ConfiguredProviderState {
@@ -163,6 +165,15 @@ impl Connections {
     /// configured.
     pub fn bastion_host(&self) -> Option<String> {
         self.configured_state().ok()?.ssh_config.bastion_host().map(str::to_owned)
+    }
+
+    /// Keeps a warning about work that several blocks share, for the next change or action that ends.
+    pub(crate) fn warn_after_change(&self, warning: Diagnostic) {
+        lock_ignoring_poison(&self.shared_warnings).push(warning);
+    }
+
+    pub(crate) fn take_shared_warnings(&self) -> Vec<Diagnostic> {
+        std::mem::take(&mut lock_ignoring_poison(&self.shared_warnings))
     }
 
     pub fn snapshot_stores(&self) -> Stores {

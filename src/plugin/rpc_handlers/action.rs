@@ -96,6 +96,8 @@ impl Service {
         let task = move |provider: Arc<dyn Provider>, context| {
             async move { entry.implementation(&*provider).invoke(&context, config, &progress).await }.boxed()
         };
-        self.run_in_task_catching_panics("InvokeAction", &name, task).await.map_err(Into::into)
+        let mut diagnostics = self.run_in_task_catching_panics("InvokeAction", &name, task).await?;
+        self.provider.on_change(&mut diagnostics);
+        Ok(diagnostics)
     }
 }

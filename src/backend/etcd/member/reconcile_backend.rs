@@ -34,6 +34,7 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member::{Backend, PeerConnectivity};
 use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
@@ -42,7 +43,7 @@ use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
 use crate::fleet::members::{
-    cuts, data_comparison, leader_transfer, observe_service, stale_connections, start_progress,
+    cuts, data_comparison, database_preload, leader_transfer, observe_service, stale_connections, start_progress,
 };
 use crate::host::Host;
 
@@ -124,8 +125,14 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
         take_cluster_lock(survey, limits.deadline.at(), Distribution::Etcd).await.map_err(not_acquired)
     }
 
-    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
-        data_comparison::compare_surveyed_voters(survey, Distribution::Etcd).await
+    async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {
+        data_comparison::compare_surveyed_voters(self.context.etcd_client().ok()?, survey, deadline).await
+    }
+
+    async fn read_peer_databases(&self, survey: &Survey, deadline: &Deadline) {
+        if let Ok(etcd_client) = self.context.etcd_client() {
+            database_preload::read_peers(etcd_client, survey, deadline).await;
+        }
     }
 
     async fn rescue_stranded_member(&self) {

@@ -29,6 +29,7 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cluster_session::BinaryFetchGuard;
+use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member::{Backend, PeerConnectivity};
 use crate::etcd::api::Member;
 use crate::etcd::lock::Lock;
@@ -38,7 +39,7 @@ use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
-use crate::fleet::members::{closed_peer_ports, cuts, data_comparison};
+use crate::fleet::members::{closed_peer_ports, cuts, data_comparison, database_preload};
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not respond. Each survey connects to all members.
@@ -169,8 +170,14 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
             .map_err(|source| K3sApplyError::ClusterTurnNotAcquired { server, source })
     }
 
-    async fn find_voter_data_divergence(&self, survey: &Survey) -> Option<DataDivergence> {
-        data_comparison::compare_surveyed_voters(survey, Distribution::K3s).await
+    async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {
+        data_comparison::compare_surveyed_voters(self.etcd_client().await.as_ref()?, survey, deadline).await
+    }
+
+    async fn read_peer_databases(&self, survey: &Survey, deadline: &Deadline) {
+        if let Some(etcd_client) = self.etcd_client().await.as_ref() {
+            database_preload::read_peers(etcd_client, survey, deadline).await;
+        }
     }
 
     async fn move_leader_away_from_own_member(&self, survey: &Survey) {

@@ -2,6 +2,7 @@
 
 pub mod consistency;
 pub mod damage;
+pub mod hash_coverage;
 pub mod inner_mount;
 pub mod loss_acknowledgement;
 pub mod loss_advice;

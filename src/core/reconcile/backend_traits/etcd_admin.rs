@@ -8,8 +8,9 @@ use tokio::time::Instant;
 use crate::membership::data::consistency::DataDivergence;
 use crate::membership::member_list::MemberList;
 use crate::reconcile::call_limits::DeadlineAndCancellation;
-use crate::reconcile::cluster_change_turn::{ClusterChangeTurn, ClusterLock};
+use crate::reconcile::cluster_change_turn::{ClusterChangeTurn, ClusterLock, TimedOutWaitingForTurn};
 use crate::reconcile::cluster_session::ClusterSession;
+use crate::reconcile::deadline::Deadline;
 
 #[async_trait]
 pub trait EtcdAdmin: Sync {
@@ -42,9 +43,17 @@ pub trait EtcdAdmin: Sync {
     /// Compares the data of the responding voters, and returns how it diverges. Returns `None` if the voters agree, or
     /// can't be compared. The default compares nothing, and is for callers that never restart or add a member, or
     /// remove a running one.
-    async fn find_voter_data_divergence(&self, _survey: &Self::MemberSurvey) -> Option<DataDivergence> {
+    async fn find_voter_data_divergence(
+        &self,
+        _survey: &Self::MemberSurvey,
+        _deadline: &Deadline,
+    ) -> Option<DataDivergence> {
         None
     }
+
+    /// Brings the large databases of the other voters into their servers' memory. They all hash them when the member
+    /// that the survey was made for starts. The default does nothing, and is for callers that start no member.
+    async fn read_peer_databases(&self, _survey: &Self::MemberSurvey, _deadline: &Deadline) {}
 }
 
 /// Removes members from the member list. This trait is separate from [`EtcdAdmin`], so that no Terraform action can
@@ -113,20 +122,38 @@ pub async fn compare_voter_data_once_per_run<A: EtcdAdmin>(
     admin: &A,
     session: &ClusterSession,
     survey: &A::MemberSurvey,
-) -> VoterDataComparison {
+    limits: &DeadlineAndCancellation,
+) -> Result<VoterDataComparison, TimedOutWaitingForTurn> {
     if !session.cluster_observations.has_compared_voter_data() {
-        let started_at = Instant::now();
-        session.cluster_observations.record_data_comparison(admin.find_voter_data_divergence(survey).await);
-        if started_at.elapsed() > MAX_MEMBER_SURVEY_AGE {
-            return VoterDataComparison::TookTooLongForMemberSurvey;
+        let compare = async {
+            let divergence = admin.find_voter_data_divergence(survey, &limits.deadline).await;
+            session.cluster_observations.record_data_comparison(divergence);
+        };
+        if outdates_survey(compare, limits).await? {
+            return Ok(VoterDataComparison::TookTooLongForMemberSurvey);
         }
     }
 
     let is_listed = |id| admin.member_list(survey).contains_id(id);
-    match session.cluster_observations.data_divergence() {
+    Ok(match session.cluster_observations.data_divergence() {
         Some(divergence) if divergence.differing_members_are_still_listed(is_listed) => {
             VoterDataComparison::Different(Box::new(divergence))
         }
         _ => VoterDataComparison::Same,
+    })
+}
+
+/// Runs `work` on the members' databases. Returns whether the caller has to begin its step again, because its survey has
+/// become too old, or Terraform asks to stop.
+pub(crate) async fn outdates_survey(
+    work: impl Future<Output = ()>,
+    limits: &DeadlineAndCancellation,
+) -> Result<bool, TimedOutWaitingForTurn> {
+    let started_at = Instant::now();
+    tokio::select! {
+        biased;
+        () = work => Ok(started_at.elapsed() > MAX_MEMBER_SURVEY_AGE),
+        () = limits.stop_token.cancelled() => Ok(true),
+        () = limits.deadline.wait() => Err(TimedOutWaitingForTurn),
     }
 }

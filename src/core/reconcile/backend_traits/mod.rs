@@ -7,6 +7,7 @@ mod cluster_servers;
 mod etcd_admin;
 
 pub use cluster_servers::{ClusterServerScripts, ServersWithoutNeededMember};
+pub(crate) use etcd_admin::outdates_survey;
 pub use etcd_admin::{
     EtcdAdmin, RemoveMember, VoterDataComparison, compare_voter_data_once_per_run, survey_members_under_cluster_lock,
 };

@@ -14,7 +14,9 @@ use crate::membership::member::{
     next_step,
 };
 use crate::membership::member_list::MemberList;
-use crate::reconcile::backend_traits::{ClusterServerScripts, VoterDataComparison, compare_voter_data_once_per_run};
+use crate::reconcile::backend_traits::{
+    ClusterServerScripts, VoterDataComparison, compare_voter_data_once_per_run, outdates_survey,
+};
 use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, RepairTimer};
 use crate::reconcile::cluster_session::ClusterSession;
 use crate::reconcile::start_watch::StartWatch;
@@ -101,7 +103,9 @@ async fn restart_member_unless_new_leader<B: Backend>(
     others_await_restart: bool,
     limits: &DeadlineAndCancellation,
 ) -> Result<RestartOutcome, MaintenanceError<B::Error>> {
-    let retry_deadline = limits.deadline.at().min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
+    let begin_wait = || limits.deadline.at().min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
+    let mut retry_deadline = begin_wait();
+    let mut has_read_peer_databases = false;
     let mut stale_timer = RepairTimer::start();
     let mut rescue_timer = RepairTimer::start();
     let mut memory = MemberRunMemory { others_await_restart, ..MemberRunMemory::default() };
@@ -117,14 +121,27 @@ async fn restart_member_unless_new_leader<B: Backend>(
         // `None` means that the step has to be decided again.
         let attempt = match decide_restart_step(&list, backend.server_count(), &mut memory) {
             Step::InstallAndStart(StartMode::Restart) => {
-                match compare_voter_data_once_per_run(backend, session, &survey).await {
-                    VoterDataComparison::Same => restart_and_wait_until_healthy(backend, server, &survey, limits)
+                let check_databases = async {
+                    if !std::mem::replace(&mut has_read_peer_databases, true)
+                        && outdates_survey(backend.read_peer_databases(&survey, &limits.deadline), limits).await?
+                    {
+                        return Ok(VoterDataComparison::TookTooLongForMemberSurvey);
+                    }
+                    compare_voter_data_once_per_run(backend, session, &survey, limits).await
+                };
+                let comparison = check_databases.await;
+                match comparison {
+                    Ok(VoterDataComparison::Same) => restart_and_wait_until_healthy(backend, server, &survey, limits)
                         .await
                         .map(|()| Some(RestartOutcome::Restarted)),
-                    VoterDataComparison::Different(divergence) => {
+                    Ok(VoterDataComparison::Different(divergence)) => {
                         Err(to_error(MemberRefusal::VotersDataDiffers(divergence)))
                     }
-                    VoterDataComparison::TookTooLongForMemberSurvey => Ok(None),
+                    Ok(VoterDataComparison::TookTooLongForMemberSurvey) => {
+                        retry_deadline = begin_wait();
+                        Ok(None)
+                    }
+                    Err(timeout) => Err(MaintenanceError::TimedOutWaitingForTurn(timeout)),
                 }
             }
             Step::LetOthersRestartFirst => Ok(Some(RestartOutcome::Postponed)),

@@ -2,7 +2,7 @@
 //! and restarts wait for each other.
 
 use super::*;
-use crate::reconcile::backend_traits::{VoterDataComparison, compare_voter_data_once_per_run};
+use crate::reconcile::backend_traits::{VoterDataComparison, compare_voter_data_once_per_run, outdates_survey};
 
 impl<B: Backend> MemberReconciler<'_, B> {
     /// Returns `step`, or a refusal if it is a restart or a join and the voters hold different data. Returns `None` if
@@ -10,7 +10,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     pub(super) async fn refuse_step_if_voters_data_differs<K: EtcdOrK3sMemberLogic<B>>(
         &mut self,
         step: Step<K::Operation>,
-    ) -> Option<Step<K::Operation>> {
+    ) -> Result<Option<Step<K::Operation>>, ReconcileMemberError<B::Error>> {
         let effect = match &step {
             Step::InstallAndStart(StartMode::Restart | StartMode::RestartToWriteRaftSnapshot) => {
                 Some(RestartOrJoin::Restart)
@@ -22,7 +22,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
             _ => None,
         };
         let Some((effect, survey)) = effect.zip(self.member_survey.as_ref()) else {
-            return Some(step);
+            return Ok(Some(step));
         };
         if effect == RestartOrJoin::Join {
             let joins = &self.session.pending_joins;
@@ -30,7 +30,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 self.pending_join_guard.get_or_insert_with(|| joins.mark_member_as_joining(&self.desired.server));
             join_guard.resume();
         }
-        match compare_voter_data_once_per_run(self.backend, self.session, survey).await {
+        let comparison = compare_voter_data_once_per_run(self.backend, self.session, survey, self.limits).await;
+        Ok(match comparison.map_err(ReconcileMemberError::TimedOutWaitingForTurn)? {
             VoterDataComparison::Same => Some(step),
             VoterDataComparison::Different(divergence)
                 if effect == RestartOrJoin::Join
@@ -50,9 +51,37 @@ impl<B: Backend> MemberReconciler<'_, B> {
             }
             VoterDataComparison::TookTooLongForMemberSurvey => {
                 self.consume_member_survey();
+                self.transient_refusal_timers = None;
                 None
             }
+        })
+    }
+
+    /// Has the peers' databases read once, if `step` starts the member with its data. Returns whether the step has to be
+    /// decided again.
+    pub(super) async fn prepare_peers_for_start<K: EtcdOrK3sMemberLogic<B>>(
+        &mut self,
+        step: &Step<K::Operation>,
+    ) -> Result<bool, ReconcileMemberError<B::Error>> {
+        let mode = match step {
+            Step::InstallAndStart(mode) => Some(*mode),
+            Step::PerformOperation(operation) => K::start_mode(operation),
+            _ => None,
+        };
+        let starts_with_data = mode.is_some_and(|mode| !matches!(mode, StartMode::Bootstrap | StartMode::Join));
+        let Some(survey) = self.member_survey.as_ref().filter(|_| starts_with_data && !self.has_read_peer_databases)
+        else {
+            return Ok(false);
+        };
+        self.has_read_peer_databases = true;
+        let read = self.backend.read_peer_databases(survey, &self.limits.deadline);
+        let is_outdated =
+            outdates_survey(read, self.limits).await.map_err(ReconcileMemberError::TimedOutWaitingForTurn)?;
+        if is_outdated {
+            self.consume_member_survey();
+            self.transient_refusal_timers = None;
         }
+        Ok(is_outdated)
     }
 
     /// Waits while other members join, and fails with `refusal` if no join is in progress for a while. Terraform may be

@@ -107,6 +107,13 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
     const SAVES_TERRAFORM_STATE_IF_INTERRUPTED: bool = false;
     const MAY_EXIT_WHILE_STARTING: bool = true;
 
+    fn start_mode(operation: &Operation) -> Option<StartMode> {
+        match operation {
+            Operation::InstallAndStart(mode, _) => Some(*mode),
+            _ => None,
+        }
+    }
+
     fn classify_as_restart_or_join(operation: &Operation) -> Option<RestartOrJoin> {
         match operation {
             // Expired certificates are renewed whatever the data is.

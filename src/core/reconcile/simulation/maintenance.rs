@@ -86,6 +86,7 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
     async fn find_voter_data_divergence(
         &self,
         survey: &MemberSurvey,
+        _: &crate::reconcile::deadline::Deadline,
     ) -> Option<crate::membership::data::consistency::DataDivergence> {
         self.simulation.lock().find_voter_data_divergence(survey)
     }

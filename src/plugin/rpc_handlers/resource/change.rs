@@ -184,6 +184,7 @@ impl Service {
 
         let change = ApplyRequest { prior: prior.clone(), planned: planned.clone(), config, private };
         let mut response = self.run_apply(Arc::clone(&entry), change).await;
+        self.provider.on_change(&mut response.diagnostics);
 
         let unknown_paths = entry.sanitize_state(&mut response.state);
         if !unknown_paths.is_empty() && !response.diagnostics.has_errors() {

@@ -31,6 +31,7 @@ impl EtcdAdmin for SimulatedMemberBackend<'_> {
     async fn find_voter_data_divergence(
         &self,
         survey: &MemberSurvey,
+        _: &crate::reconcile::deadline::Deadline,
     ) -> Option<crate::membership::data::consistency::DataDivergence> {
         self.simulation.lock().find_voter_data_divergence(survey)
     }
