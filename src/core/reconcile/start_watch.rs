@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::deadline::Deadline;
-use crate::membership::member::start::ObservedStart;
+use crate::membership::member::start::{ObservedStart, ProcessWork};
 
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(10);
-/// A process that hangs looks like one that starts, so this ends the wait for both.
+/// A process that hangs in a busy loop looks like one that starts, so this ends the wait for both.
 const MAX_START_DURATION: Duration = Duration::from_secs(30 * 60);
 
 pub struct StartWatch<'a> {
@@ -16,11 +16,20 @@ pub struct StartWatch<'a> {
     began_at: Instant,
     observed_at: Instant,
     max_bytes: u64,
+    max_allocated_bytes: u64,
+    work: ProcessWork,
 }
 
 impl<'a> StartWatch<'a> {
     pub fn new(deadline: &'a Deadline) -> Self {
-        Self { deadline, began_at: Instant::now(), observed_at: Instant::now(), max_bytes: 0 }
+        Self {
+            deadline,
+            began_at: Instant::now(),
+            observed_at: Instant::now(),
+            max_bytes: 0,
+            max_allocated_bytes: 0,
+            work: ProcessWork::default(),
+        }
     }
 
     /// Awaits `observe` if it is due, and records any progress that it shows.
@@ -31,12 +40,14 @@ impl<'a> StartWatch<'a> {
         if self.observed_at.elapsed() < OBSERVATION_INTERVAL {
             return None;
         }
-        self.observed_at = Instant::now();
+        let interval = std::mem::replace(&mut self.observed_at, Instant::now()).elapsed();
         let start = observe.await?;
-        if start.bytes() > self.max_bytes {
+        let is_working = start.work.continues(std::mem::replace(&mut self.work, start.work), interval);
+        if start.bytes() > self.max_bytes && start.allocated_bytes() > self.max_allocated_bytes {
+            self.max_allocated_bytes = start.allocated_bytes();
             self.max_bytes = start.bytes();
             self.deadline.record_progress();
-        } else if let Some(age) = start.starting_for.filter(|age| *age >= OBSERVATION_INTERVAL) {
+        } else if let Some(age) = start.starting_for.filter(|age| is_working && *age >= OBSERVATION_INTERVAL) {
             let spent = age.max(self.began_at.elapsed());
             self.deadline.record_progress_within(MAX_START_DURATION.saturating_sub(spent));
         }
@@ -84,6 +95,30 @@ mod tests {
     async fn nothing_extends_a_configured_limit() {
         for observation in [process, transfer] {
             assert_eq!(minutes_waited(TimeLimit::Configured(FIVE_MINUTES), observation).await, 5);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_members_own_growth_extends_a_default_limit() {
+        let limit = TimeLimit::Default(FIVE_MINUTES);
+        let sizes = |own, leader| ObservedStart {
+            own_db_size: Some(own),
+            leader_db_size: Some(leader),
+            ..ObservedStart::default()
+        };
+        assert_eq!(minutes_waited(limit, |second| sizes(3600, second)).await, 5);
+        assert_eq!(minutes_waited(limit, |second| sizes(second, 3600)).await, 65);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_start_that_reads_or_computes_extends_a_default_limit() {
+        for (bytes_per_second, cpu_millis_per_second, minutes) in [(0, 22, 5), (1, 0, 30), (0, 50, 30)] {
+            let start = |second| {
+                let cpu_time = Some(Duration::from_millis(900 + second * cpu_millis_per_second));
+                let work = ProcessWork { read_bytes: Some(4096 + second * bytes_per_second), cpu_time };
+                ObservedStart { work, ..process(second) }
+            };
+            assert_eq!(minutes_waited(TimeLimit::Default(FIVE_MINUTES), start).await, minutes);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::etcd_client::EtcdClient;
 use super::free_disk_space::{MEASURE_FREE_SPACE_SCRIPT, reported_bytes};
 use super::survey::QUERY_TIMEOUT;
-use crate::core::membership::member::start::ObservedStart;
+use crate::core::membership::member::start::{ObservedStart, ProcessWork};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::host::{Host, Script, ShellFragment};
@@ -43,7 +43,9 @@ pub async fn observe_on_server(host: &Host, cluster: &str, unit: &str) -> Option
 
 /// What the server knows about the start of a service that embeds etcd.
 pub async fn observe_embedded(host: &Host, data_dir: &str, unit: &str) -> Option<ObservedStart> {
-    run(host, Script::new(TITLE).set("data", data_dir), unit).await
+    let start = run(host, Script::new(TITLE).set("data", data_dir), unit).await?;
+    // The work of such a process says nothing about its etcd.
+    Some(ObservedStart { work: ProcessWork::default(), ..start })
 }
 
 async fn run(host: &Host, script: Script, unit: &str) -> Option<ObservedStart> {
@@ -56,5 +58,9 @@ async fn run(host: &Host, script: Script, unit: &str) -> Option<ObservedStart> {
         leader_db_size: None,
         free_bytes: reported_bytes(&output, "free"),
         ran_out_of_space: output.value("full").is_some(),
+        work: ProcessWork {
+            read_bytes: number("read-bytes"),
+            cpu_time: number("cpu-millis").map(Duration::from_millis),
+        },
     })
 }

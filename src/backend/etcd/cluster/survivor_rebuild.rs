@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::core::membership::member::start::ObservedStart;
+use crate::core::membership::member::start::{ObservedStart, ProcessWork};
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
 use crate::core::reconcile::backend_traits::Cause;
 use crate::core::reconcile::deadline::{Deadline, ProgressClock, TimeLimit};
@@ -126,8 +126,10 @@ impl QuorumRecoveryBackend<'_> {
     async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
         let host = self.connect(server).await.ok()?;
         let unit = unit_name(self.topology.cluster_name());
-        let start = start_progress::observe_on_server(&host, &self.prior_cluster.name, &unit).await;
-        start.inspect(|start| tracing::info!("{server}: {start}"))
+        let start = start_progress::observe_on_server(&host, &self.prior_cluster.name, &unit).await?;
+        tracing::info!("{server}: {start}");
+        // No running cluster waits for this member, so even an idle start gets all the time.
+        Some(ObservedStart { work: ProcessWork::default(), ..start })
     }
 
     /// Starts a script that rebuilds a member's data for the cluster with this token.

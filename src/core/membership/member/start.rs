@@ -15,6 +15,24 @@ pub struct ObservedStart {
     pub free_bytes: Option<u64>,
     /// Whether the member has logged a write that failed for lack of space.
     pub ran_out_of_space: bool,
+    pub work: ProcessWork,
+}
+
+/// What a process has done since its start. `None` means unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessWork {
+    pub read_bytes: Option<u64>,
+    pub cpu_time: Option<Duration>,
+}
+
+impl ProcessWork {
+    /// Whether the process may have worked in the `interval` since it had done `earlier`. An etcd that only waits for its
+    /// peers reads nothing, and uses less than a twentieth of a core.
+    pub fn continues(self, earlier: Self, interval: Duration) -> bool {
+        let has_read = self.read_bytes.unwrap_or(0) > earlier.read_bytes.unwrap_or(0);
+        let cpu_time = self.cpu_time.unwrap_or_default().saturating_sub(earlier.cpu_time.unwrap_or_default());
+        has_read || cpu_time >= interval / 20 || self == Self::default()
+    }
 }
 
 impl ObservedStart {
@@ -23,6 +41,11 @@ impl ObservedStart {
     pub fn bytes(&self) -> u64 {
         let own = self.own_db_size.min(self.leader_db_size).unwrap_or(0);
         own.saturating_add(self.received.unwrap_or(0))
+    }
+
+    /// The size of the member's own files. etcd allocates ahead, so [`Self::bytes`] may grow with the leader alone.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.own_db_size.unwrap_or(0).saturating_add(self.received.unwrap_or(0))
     }
 
     /// Whether the leader's database can't fit. The leader would send it again and again.

@@ -267,3 +267,11 @@ fn one_apply_waits_for_slow_starts() {
         assert_eq!(ScenarioRunner::new(&scenario).run_scenario(&scenario), Ok(ApplyOutcome::Converged));
     }
 }
+
+#[test]
+fn a_hanging_start_does_not_renew_the_limit() {
+    let bootstrap = ScenarioStep::with_parallelism(5);
+    let roll = ScenarioStep { special_event: Some(SpecialEvent::HangingStarts), ..bootstrap.clone() };
+    let scenario = etcd_scenario(1, 3, vec![bootstrap, roll]);
+    assert_eq!(ScenarioRunner::new(&scenario).run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+}

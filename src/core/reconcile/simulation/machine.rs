@@ -136,6 +136,8 @@ pub(super) struct Machine {
     pub wal_deleted: bool,
     /// How long a new process takes until it responds.
     pub start_duration: std::time::Duration,
+    /// Whether the process does no work during that time.
+    pub hangs_at_start: bool,
     pub process_changed_at: Option<tokio::time::Instant>,
     /// The member's data, while it is on a disk that is not mounted.
     pub data_on_unmounted_disk: Option<MemberData>,
@@ -166,6 +168,7 @@ impl Machine {
             crashes_in_next_script: false,
             is_disk_full: false,
             start_duration: std::time::Duration::ZERO,
+            hangs_at_start: false,
             process_changed_at: None,
             is_peer_port_taken: false,
             has_uploaded_snapshot: false,

@@ -20,7 +20,7 @@ use super::member_removal::HeldClusterLock;
 use super::provider_process::{ProviderProcess, parse_server_names, server_id_or_sentinel, server_name};
 use super::shared_simulation::SharedSimulation;
 use crate::membership::data::damage::{DataDamage, detect_copied_data, detect_copied_data_by_member_list};
-use crate::membership::member::start::ObservedStart;
+use crate::membership::member::start::{ObservedStart, ProcessWork};
 use crate::membership::member::{
     AdoptionStage, DataDirState, DesiredMember, ListedPeerUrls, MemberRefusal, MemberServiceState, ObservedMember,
     ReportedRole, StartMode,

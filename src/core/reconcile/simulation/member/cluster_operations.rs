@@ -77,10 +77,10 @@ impl RemoveMember for SimulatedMemberBackend<'_> {
 #[async_trait]
 impl ClusterServerScripts for SimulatedMemberBackend<'_> {
     async fn observe_and_report_start(&self, _: &str) -> Option<ObservedStart> {
-        Some(ObservedStart {
-            starting_for: self.simulation.lock().machines[self.plan.server].starting_for(),
-            ..ObservedStart::default()
-        })
+        let machine = &self.simulation.lock().machines[self.plan.server];
+        let starting_for = machine.starting_for();
+        let work = ProcessWork { read_bytes: Some(0), cpu_time: starting_for.filter(|_| !machine.hangs_at_start) };
+        Some(ObservedStart { starting_for, work, ..ObservedStart::default() })
     }
 
     async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {

@@ -42,6 +42,8 @@ pub(crate) enum SpecialEvent {
     WalDeleted,
     /// Each start takes this many seconds, and the user changes an option.
     SlowStarts(u64),
+    /// Each start hangs for the time of an apply in which the user changes an option.
+    HangingStarts,
     /// Two calls of `etcd_restart` run at the same time.
     ConcurrentRestarts,
     /// The actions `etcd_defragment` and `etcd_restart` run at the same time.
@@ -100,6 +102,7 @@ impl ScenarioRunner {
             }
             SpecialEvent::BadAddressChange(kind, mask) => self.run_bad_address_change(kind, servers(mask)).await,
             SpecialEvent::SlowStarts(seconds) => self.run_slow_starts_event(Duration::from_secs(seconds)).await,
+            SpecialEvent::HangingStarts => self.run_hanging_starts_event().await,
             SpecialEvent::WalDeleted => self.run_wal_deleted_event(scenario_step.parallelism).await,
             SpecialEvent::ConcurrentRestarts | SpecialEvent::DefragmentDuringRestart => {
                 self.run_concurrent_maintenance_actions(event, faults).await
@@ -203,6 +206,24 @@ impl ScenarioRunner {
             machine.start_duration = Duration::ZERO;
         }
         Ok(())
+    }
+
+    async fn run_hanging_starts_event(&mut self) -> Result<(), InvariantViolation> {
+        for machine in &mut self.simulation().machines {
+            machine.start_duration = Duration::MAX;
+            machine.hangs_at_start = true;
+        }
+        let began_at = tokio::time::Instant::now();
+        let roll = ScenarioStep { changes_options: true, ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM) };
+        self.run_scenario_step(&roll).await?;
+        for machine in &mut self.simulation().machines {
+            machine.start_duration = Duration::ZERO;
+            machine.hangs_at_start = false;
+        }
+        match began_at.elapsed().as_secs() / 60 {
+            1..15 => Ok(()),
+            minutes => Err(format!("the apply has waited {minutes} minutes for a member that hangs")),
+        }
     }
 
     async fn run_wal_deleted_event(&mut self, parallelism: usize) -> Result<(), InvariantViolation> {
