@@ -1,4 +1,4 @@
-# Saves a snapshot of this server's member on the data's file system, and sends it. Given: cluster, size_mib, reserve_mib.
+# Saves a snapshot of this server's member on the data's file system, and sends it meanwhile. Given: cluster, size_mib, reserve_mib, max_bytes.
 #
 # The copy is plaintext, so it loses its name before the first byte is written. The kernel frees it when this script ends, and after a power cut.
 fail() {
@@ -34,17 +34,26 @@ rm copy
 rmdir "../$folder"
 cd /
 
-# etcdctl writes to NAME.part, and then renames that. A link leads it to the file without a name.
+# etcdctl writes to NAME.part, which a link turns into a pipe. So its last sync fails at once, and keeps neither the download nor etcd's disk busy. The
+# checksum proves the copy whole, and not etcdctl's exit code.
 names=$(mktemp -d /run/terraform-provider-etcd.snapshot.XXXXXX)
-ln -s /proc/self/fd/7 "$names/copy.part"
+ln -s /proc/self/fd/5 "$names/copy.part"
 # The member may send more than it has announced. The limit is in blocks of 512 bytes.
-ulimit -f $(((size_mib + reserve_mib / 2) * 2048))
-status=0
-unless_stalled "$wrapper" snapshot save "$names/copy" >/dev/null || status=$?
-rm -f "$names/copy" "$names/copy.part"
-rmdir "$names"
+ulimit -f $((max_bytes / 512))
+{
+  unless_stalled "$wrapper" snapshot save "$names/copy" 5>&1 >/dev/null | cat >>/proc/self/fd/7 || true
+  rm -f "$names/copy" "$names/copy.part"
+  rmdir "$names"
+} >/dev/null 6<&- &
+writer=$!
 exec 9>&-
-if [ "$status" != 0 ] || [ ! -s /proc/self/fd/7 ]; then
-  exit 3
-fi
-send_file
+
+# The first request measures the round trip, so its bytes have to be there.
+await_bytes 262144
+has_bytes 64 || exit 3
+# The database's first page has the size and the number of its pages. The checksum follows them.
+page_bytes=$(od -An -tu4 -j 24 -N 4 /proc/self/fd/7)
+pages=$(od -An -tu8 -j 56 -N 8 /proc/self/fd/7)
+size=$((page_bytes * pages + 32))
+is_being_written || has_bytes "$size" || exit 3
+send_file "$size"

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use flate2::write::GzDecoder;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ use crate::host::server_text_sanitizing::{decode_lossy, to_single_line};
 use crate::host::shell_quoting::without_comments;
 use crate::host::ssh::{ChannelStream, SshConnection};
 
-/// The shell functions `unless_stalled COMMAND` and `send_file`, for the script of [`Host::download`].
+/// The shell functions `unless_stalled COMMAND` and `send_file SIZE`, for the script of [`Host::download`].
 pub const SEND_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("send.sh"), &[]);
 
 /// Both ends give up after this time without progress.
@@ -54,7 +54,10 @@ const PROBES: &[Probe] = &[
 /// A file that a server is sending. Dropping it ends the sender.
 pub struct Download {
     _connection: Arc<SshConnection>,
-    _stderr: ChannelStream,
+    stderr: ChannelStream,
+    mark: String,
+    /// The shortest wait for the first byte of a probe. A longer one was for the writer of the file.
+    round_trip: Duration,
     channel: BufReader<ChannelStream>,
     size: u64,
     received: u64,
@@ -82,7 +85,7 @@ impl Host {
             without_comments(VALUE_REPORTING_SHELL_FUNCTIONS),
             script.render_without_shared_functions()
         );
-        let command = shell.send_script_that_reads_stdin(&frame, &text).await?.into_command();
+        let mut command = shell.send_script_that_reads_stdin(&frame, &text).await?.into_command();
         let mut channel = BufReader::with_capacity(CHUNK_BYTES, command.stdio);
 
         let mark = frame.reported_value_line_prefix();
@@ -98,7 +101,9 @@ impl Host {
                 Some(("size", size)) => {
                     return Ok(Download {
                         _connection: connection,
-                        _stderr: command.stderr,
+                        stderr: command.stderr,
+                        mark: mark.to_owned(),
+                        round_trip: Duration::MAX,
                         channel,
                         size: size.parse().context("the server reported no size")?,
                         received: 0,
@@ -112,11 +117,11 @@ impl Host {
                 _ => {}
             }
         }
-        bail!(last_error_line(command.stderr, mark).await)
+        bail!(last_error_line(&mut command.stderr, mark).await)
     }
 }
 
-async fn last_error_line(stderr: ChannelStream, mark: &str) -> String {
+async fn last_error_line(stderr: &mut ChannelStream, mark: &str) -> String {
     let mut bytes = Vec::new();
     // What has arrived by then is enough.
     let _ = timeout(STDERR_TIMEOUT, stderr.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)).await;
@@ -168,7 +173,10 @@ impl Download {
             if !chunk.is_empty() {
                 return Ok(chunk);
             }
-            ensure!(used > 0, "the transfer ended after {} of {} bytes", self.received, self.size);
+            if used == 0 {
+                let reason = last_error_line(&mut self.stderr, &self.mark).await;
+                bail!("the transfer ended after {} of {} bytes: {reason}", self.received, self.size);
+            }
         }
     }
 
@@ -189,7 +197,8 @@ impl Download {
         let requested_at = Instant::now();
         self.request(&(probe.bytes / BLOCK_BYTES).to_string()).await?;
         self.channel.fill_buf().await?;
-        self.probe = Some((probe, Instant::now() + requested_at.elapsed() * SLOW_START_ROUND_TRIPS));
+        self.round_trip = self.round_trip.min(requested_at.elapsed());
+        self.probe = Some((probe, Instant::now() + self.round_trip * SLOW_START_ROUND_TRIPS));
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-# Sends the file that is open as descriptor 7. Given: stall_seconds.
+# Sends the file that is open as descriptor 7, while it is still written. Given: stall_seconds, and writer (the process that writes it).
 
 # end_when_stalled PID: kills a process once that file's size and position have stood still for $stall_seconds.
 end_when_stalled() {
@@ -17,11 +17,12 @@ end_when_stalled() {
   kill -KILL "$1"
 }
 
-# unless_stalled COMMAND...: runs a command with the file as its input, for as long as it reads or grows the file.
+# unless_stalled COMMAND...: runs a command for as long as the file is read or grows.
 unless_stalled() {
-  "$@" <&7 &
+  # A command in the background would lose its input.
+  { "$@" <&4 4<&- & } 4<&0
   worker=$!
-  end_when_stalled "$worker" >/dev/null 2>&1 6<&- 7<&- &
+  end_when_stalled "$worker" </dev/null >/dev/null 2>&1 5>&- 6<&- 7<&- 9>&- &
   watchdog=$!
   worker_status=0
   wait "$worker" || worker_status=$?
@@ -29,21 +30,43 @@ unless_stalled() {
   return "$worker_status"
 }
 
-# send_file: answers `size`, and then serves requests, one on each line of its input. A number asks for so many blocks of 64 KiB. `plain`, `-1` and
+is_being_written() { [ -e "/proc/$writer/fd/7" ]; }
+has_bytes() { [ "$(stat -L -c %s /proc/self/fd/7)" -ge "$1" ]; }
+
+# await_bytes COUNT: waits until the file has so many bytes, or will get no more.
+await_bytes() {
+  while is_being_written && ! has_bytes "$1"; do sleep 0.05; done
+}
+
+# follow_file COMMAND...: repeats a command that copies what is written so far, up to the end of the file.
+follow_file() {
+  while is_being_written; do
+    "$@" <&7 || return
+    sleep 0.05
+  done
+  "$@" <&7
+}
+
+# send_file SIZE: answers `size`, and then serves requests, one on each line of its input. A number asks for so many blocks of 64 KiB. `plain`, `-1` and
 # `-6` ask for the rest, the last two from gzip.
 send_file() {
   if command -v gzip >/dev/null 2>&1; then
     tell gzip yes
   fi
-  tell size "$(stat -L -c %s /proc/self/fd/7)"
+  tell size "$1"
+  requested=0
   while request=$(timeout "$stall_seconds" head -n 1 7<&-); do
     case $request in
       [1-9]*)
-        unless_stalled dd bs=65536 count="$request" 2>/dev/null
+        # These blocks measure the network, so they must not wait for the disk.
+        requested=$((requested + request * 65536))
+        await_bytes "$requested"
+        has_bytes "$requested" || has_bytes "$1" || break
+        unless_stalled dd bs=65536 count="$request" <&7 2>/dev/null
         continue
         ;;
-      plain) unless_stalled cat ;;
-      -1 | -6) unless_stalled gzip -c "$request" ;;
+      plain) follow_file unless_stalled cat ;;
+      -1 | -6) follow_file cat | unless_stalled gzip -c "$request" ;;
     esac
     break
   done
