@@ -148,11 +148,15 @@ pub struct DatabaseMetadata {
 /// Reads a whole snapshot file, verifies its checksum, and describes it. A damaged or truncated file, or one of another
 /// kind, is refused.
 pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
-    let name = path.display().to_string();
-    let unreadable = |source| SnapshotError::Unreadable { path: name.clone(), source };
-    let mut file = open_regular_file(path)?;
+    verify(&mut open_regular_file(path)?, &path.display().to_string())
+}
+
+/// Like [`read_and_verify`], for an open file. Errors call it `name`.
+pub(crate) fn verify(file: &mut File, name: &str) -> Result<SnapshotInfo, SnapshotError> {
+    let unreadable = |source| SnapshotError::Unreadable { path: name.to_owned(), source };
+    file.rewind().map_err(unreadable)?;
     // Check the format first, so that a file of another kind is not reported as truncated.
-    bbolt_reader::Database::open(&mut file).map_err(|error| to_snapshot_error(&name, error))?;
+    let database = bbolt_reader::Database::open(file).map_err(|error| to_snapshot_error(name, error))?;
 
     let mut hasher = SnapshotHasher::default();
     file.seek(SeekFrom::Start(0)).map_err(unreadable)?;
@@ -164,9 +168,9 @@ pub fn read_and_verify(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
         }
         hasher.update(&buffer[..count]);
     }
-    let (size, sha256) = hasher.verify_into_size_and_sha256(&name)?;
+    let (size, sha256) = hasher.verify_into_size_and_sha256(name)?;
 
-    let metadata = read_metadata(path)?;
+    let metadata = database.read_metadata(file).map_err(|error| to_snapshot_error(name, error))?;
     Ok(SnapshotInfo {
         size,
         sha256,
@@ -190,7 +194,7 @@ pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     metadata.map_err(|error| to_snapshot_error(&name, error))
 }
 
-fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
+pub(crate) fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
     let name = path.display().to_string();
     let unreadable = |source| SnapshotError::Unreadable { path: name.clone(), source };
     let file = File::open(path).map_err(unreadable)?;

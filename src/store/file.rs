@@ -48,18 +48,6 @@ impl DraftFile {
         Ok(Self { path, file, persisted: false })
     }
 
-    /// Creates a temporary file that `convert` fills from the file `source`, on a thread that may block.
-    pub async fn create_by_converting<E: From<io::Error> + Send + 'static>(
-        source: &Path,
-        convert: impl FnOnce(&Path, File) -> Result<(), E> + Send + 'static,
-    ) -> Result<Self, E> {
-        let draft = Self::create_in_system_temp_dir()?;
-        let source = source.to_owned();
-        let output = draft.writer()?;
-        tokio::task::spawn_blocking(move || convert(&source, output)).await.map_err(io::Error::from)??;
-        Ok(draft)
-    }
-
     pub fn writer(&self) -> io::Result<File> {
         self.file.try_clone()
     }

@@ -5,6 +5,7 @@ pub mod file;
 pub mod s3;
 pub mod store_selection;
 
+use std::fs::File;
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::store::file::DraftFile;
 /// How far the clock of a snapshot's writer may be ahead. S3 refuses requests beyond that.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(15 * 60);
 
+#[derive(PartialEq, Eq)]
 pub struct SnapshotMetadata {
     /// The file's size in bytes.
     pub size: u64,
@@ -83,8 +85,8 @@ pub trait Store: Send + Sync {
     /// Returns the size and the write ID of a file. `None` if the file does not exist.
     async fn metadata(&self, file: &str) -> io::Result<Option<SnapshotMetadata>>;
 
-    /// Downloads a file into a temporary copy. Returns `None` if the file is already local.
-    async fn download_if_remote(&self, file: &str) -> io::Result<Option<DraftFile>>;
+    /// Downloads a file into a temporary copy without a name. Returns `None` if the file is already local.
+    async fn download_if_remote(&self, file: &str) -> io::Result<Option<File>>;
 
     /// Lists the files in a directory, as paths relative to it with their sizes in bytes.
     async fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>>;

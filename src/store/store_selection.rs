@@ -3,18 +3,19 @@
 mod bucket;
 mod disk;
 
-use std::path::PathBuf;
+use std::collections::HashMap;
+use std::sync::Arc;
 
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use self::bucket::BucketStore;
 use self::disk::LocalDiskStore;
-use super::file::DraftFile;
-use crate::etcd::snapshot::encryption::{decrypt, is_encrypted};
+use crate::etcd::snapshot::encryption::{decrypt, has_age_header, is_encrypted};
 use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::host::Secret;
-use crate::store::Store;
 use crate::store::s3::{Location, Settings};
+use crate::store::{SnapshotMetadata, Store};
 
 /// The snapshot stores that the provider can reach. The default has no settings, and serves only to validate paths.
 #[derive(Clone, Default)]
@@ -24,14 +25,18 @@ pub struct Stores {
     age_identity: Option<Secret>,
     age_identity_is_known: bool,
     stop: CancellationToken,
+    /// By path. An apply needs a snapshot twice: for its plan, and for its change.
+    fetched: Arc<Mutex<HashMap<String, (SnapshotMetadata, VerifiedLocalSnapshot)>>>,
 }
 
 /// A local snapshot file that is verified and not encrypted.
+#[derive(Clone)]
 pub struct VerifiedLocalSnapshot {
-    /// The snapshot's local path. It may be a temporary file, which is deleted when this value is dropped.
-    pub file: PathBuf,
+    /// The path as the user wrote it.
+    pub path: String,
+    /// A downloaded or decrypted copy has no name, so it disappears even if this process is killed.
+    pub contents: Arc<Mutex<tokio::fs::File>>,
     pub snapshot_info: SnapshotInfo,
-    _temporary_file: Option<DraftFile>,
 }
 
 impl Stores {
@@ -43,7 +48,7 @@ impl Stores {
         age_identity_is_known: bool,
         stop: CancellationToken,
     ) -> Self {
-        Self { s3_settings_if_known, age_identity, age_identity_is_known, stop }
+        Self { s3_settings_if_known, age_identity, age_identity_is_known, stop, fetched: Arc::default() }
     }
 
     /// Whether the provider's configuration is known as far as reading this file needs it.
@@ -64,31 +69,44 @@ impl Stores {
         }
     }
 
-    /// Downloads a snapshot if needed, decrypts it if needed, and checks all of it.
+    /// Downloads a snapshot if needed, decrypts it if needed, and checks all of it. A file that has not changed is
+    /// fetched once.
     ///
     /// # Errors
     /// If it can't be read, or is damaged.
     pub async fn fetch_decrypt_and_verify(&self, file: &str) -> Result<VerifiedLocalSnapshot, SnapshotError> {
         let unreadable = |source| SnapshotError::Unreadable { path: file.to_owned(), source };
-        let mut temporary_file = self.store_for_path(file).download_if_remote(file).await.map_err(unreadable)?;
-        let mut local_path = temporary_file.as_ref().map_or(file.as_ref(), DraftFile::path).to_owned();
-        if is_encrypted(&local_path) {
-            let identity = self.age_identity.clone();
-            let plaintext = DraftFile::create_by_converting(&local_path, move |input, output| {
-                decrypt(input, output, identity.as_ref())
-            })
-            .await;
-            let plaintext = plaintext.map_err(|error| unreadable(std::io::Error::other(error)))?;
-            local_path = temporary_file.insert(plaintext).path().to_owned();
+        let store = self.store_for_path(file);
+        let metadata = store.metadata(file).await.map_err(unreadable)?;
+        if let Some((known, snapshot)) = self.fetched.lock().await.get(file)
+            && Some(known) == metadata.as_ref()
+        {
+            return Ok(snapshot.clone());
         }
-        let path = local_path.clone();
-        let verification = tokio::task::spawn_blocking(move || snapshot::read_and_verify(&path)).await;
-        Ok(VerifiedLocalSnapshot {
-            snapshot_info: verification
-                .map_err(|error| unreadable(error.into()))?
-                .map_err(|error| error.with_path(file))?,
-            file: local_path,
-            _temporary_file: temporary_file,
-        })
+        let download = store.download_if_remote(file).await.map_err(unreadable)?;
+        let path = file.to_owned();
+        let identity = self.age_identity.clone();
+        let verification = tokio::task::spawn_blocking(move || decrypt_and_verify(download, path, identity.as_ref()));
+        let snapshot = verification.await.map_err(|error| unreadable(error.into()))??;
+        if let Some(metadata) = metadata {
+            self.fetched.lock().await.insert(file.to_owned(), (metadata, snapshot.clone()));
+        }
+        Ok(snapshot)
     }
+}
+
+fn decrypt_and_verify(
+    download: Option<std::fs::File>,
+    path: String,
+    identity: Option<&Secret>,
+) -> Result<VerifiedLocalSnapshot, SnapshotError> {
+    let unreadable = |source| SnapshotError::Unreadable { path: path.clone(), source };
+    let mut contents = download.map_or_else(|| snapshot::open_regular_file(path.as_ref()), Ok)?;
+    if has_age_header(&contents) {
+        let plaintext = tempfile::tempfile().map_err(unreadable)?;
+        decrypt(&contents, &plaintext, identity).map_err(|error| unreadable(std::io::Error::other(error)))?;
+        contents = plaintext;
+    }
+    let snapshot_info = snapshot::verify(&mut contents, &path)?;
+    Ok(VerifiedLocalSnapshot { path, contents: Arc::new(Mutex::new(contents.into())), snapshot_info })
 }

@@ -27,7 +27,6 @@ use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
 use crate::store::destination::SnapshotDestination;
-use crate::store::file::DraftFile;
 use crate::store::join;
 
 /// How long a server or a member may take to respond before the snapshot begins.
@@ -152,7 +151,7 @@ impl SnapshotJob<'_> {
         let write_error = |path: &str, source| TakeSnapshotError::WriteFailed { path: path.to_owned(), source };
         let destination_path = self.destination.path();
         let store = self.connections.snapshot_stores().store_for_path(destination_path);
-        let mut draft = store
+        let draft = store
             .create_draft_file(self.destination, &self.cluster.name)
             .map_err(|source| write_error(destination_path, source))?;
 
@@ -171,9 +170,9 @@ impl SnapshotJob<'_> {
             SnapshotDestination::Directory(dir) => join(dir, &name.to_string()),
         };
         if let Some(recipients) = self.age_recipients.clone() {
-            let encrypted =
-                DraftFile::create_by_converting(draft.path(), move |from, into| encrypt(from, into, &recipients)).await;
-            draft = encrypted.map_err(|source| write_error(&file, source))?;
+            let contents = draft.writer().map_err(|source| write_error(&file, source))?;
+            let outcome = tokio::task::spawn_blocking(move || encrypt(&contents, &recipients)).await;
+            outcome.unwrap_or_else(|error| Err(error.into())).map_err(|source| write_error(&file, source))?;
         }
 
         let unique_write_id = store

@@ -1,12 +1,16 @@
 //! Uploads large files over a separate SSH channel, in constant memory.
 
 use std::borrow::Cow;
+use std::io::SeekFrom;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use aws_lc_rs::digest::{Context, SHA256};
+use data_encoding::HEXLOWER;
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::compression;
@@ -88,6 +92,16 @@ impl Host {
     /// # Errors
     /// [`UploadError`]; nothing is in place then.
     pub async fn upload(&self, upload: &Upload) -> Result<UploadOutcome, UploadError> {
+        let file = File::open(&upload.local_path).await.map_err(|error| upload.read_error(error))?;
+        self.upload_open_file(upload, &Mutex::new(file)).await
+    }
+
+    /// Like [`Self::upload`], from a file that may have no name, and that other uploads may be reading.
+    pub(crate) async fn upload_open_file(
+        &self,
+        upload: &Upload,
+        file: &Mutex<File>,
+    ) -> Result<UploadOutcome, UploadError> {
         let mut encoding = Encoding::Plain;
         if upload.skip_if_present {
             let destination = self.inspect_destination(upload).await?;
@@ -98,13 +112,12 @@ impl Host {
                 encoding = Encoding::Gzip;
             }
         }
-        let file = tokio::fs::File::open(&upload.local_path).await.map_err(|error| upload.read_error(error))?;
         self.stream_upload(file, upload, encoding).await
     }
 
     async fn stream_upload(
         &self,
-        reader: tokio::fs::File,
+        reader: &Mutex<File>,
         upload: &Upload,
         encoding: Encoding,
     ) -> Result<UploadOutcome, UploadError> {
@@ -191,18 +204,23 @@ impl Transfer<'_> {
     /// Sends the file and ends the script's input. Returns the number of bytes sent, and the SHA-256 of those read.
     async fn send_file(
         &self,
-        mut reader: tokio::fs::File,
+        reader: &Mutex<File>,
         shell: &mut RunningRootShell,
     ) -> Result<(u64, String), UploadError> {
         let read_error = |error| self.upload.read_error(error);
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut sent_bytes = 0;
         let activity = format!("{}: uploading {}", self.host.target(), self.upload.remote_path);
-        let mut log = TransferLog::new(activity, reader.metadata().await.map_err(read_error)?.len());
+        let mut log = TransferLog::new(activity, reader.lock().await.metadata().await.map_err(read_error)?.len());
         let mut network_delay = Duration::ZERO;
-        let mut digest = Sha256::new();
+        let mut digest = Context::new(&SHA256);
         loop {
-            let count = self.unless_cancelled(reader.read(&mut buffer)).await?.map_err(read_error)?;
+            let read = async {
+                let mut file = reader.lock().await;
+                file.seek(SeekFrom::Start(sent_bytes)).await?;
+                file.read(&mut buffer).await
+            };
+            let count = self.unless_cancelled(read).await?.map_err(read_error)?;
             let chunk = &buffer[..count];
             digest.update(chunk);
             let payload = match self.encoding {
@@ -228,7 +246,7 @@ impl Transfer<'_> {
         }
         // Only a whole file carries its checksum, so a cut one is never taken for it.
         let _ = shell.script_stdin().shutdown().await;
-        Ok((sent_bytes, format!("{:x}", digest.finalize())))
+        Ok((sent_bytes, HEXLOWER.encode(digest.finish().as_ref())))
     }
 
     async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T, UploadError> {

@@ -1,5 +1,6 @@
 //! Snapshots in a bucket. They pass through a temporary file, in which they are checked.
 
+use std::fs::File;
 use std::io::{self, Error, Write as _};
 
 use async_trait::async_trait;
@@ -71,18 +72,18 @@ impl Store for BucketStore {
         }))
     }
 
-    async fn download_if_remote(&self, file: &str) -> io::Result<Option<DraftFile>> {
+    async fn download_if_remote(&self, file: &str) -> io::Result<Option<File>> {
         let object = self.open_object(file)?;
         let head = object.head().await.map_err(Error::other)?;
         let size = head.ok_or_else(|| Error::other("the store has no such object"))?.size;
-        let copy = DraftFile::create_in_system_temp_dir()?;
-        let free_bytes = free_space(copy.path())?;
+        let copy = tempfile::tempfile()?;
+        let free_bytes = free_space(&std::env::temp_dir())?;
         if size > free_bytes {
             return Err(Error::other(format!(
                 "the object has {size} bytes, but only {free_bytes} are free for temporary files. Set TMPDIR to a larger disk"
             )));
         }
-        object.download(size, copy.writer()?.into()).await.map_err(Error::other)?;
+        object.download(size, copy.try_clone()?.into()).await.map_err(Error::other)?;
         Ok(Some(copy))
     }
 

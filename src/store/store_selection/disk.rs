@@ -62,7 +62,7 @@ impl Store for LocalDiskStore {
             .map(|metadata| SnapshotMetadata { size: metadata.len(), write_id: write_id_of(&metadata) }))
     }
 
-    async fn download_if_remote(&self, _file: &str) -> io::Result<Option<DraftFile>> {
+    async fn download_if_remote(&self, _file: &str) -> io::Result<Option<fs::File>> {
         Ok(None)
     }
 

@@ -86,13 +86,13 @@ pub(super) async fn upload_snapshot(
         .line(include_str!("make_room.sh"));
     host.run_checked(&script).await?;
     let upload = Upload {
-        local_path: snapshot.file.clone(),
+        local_path: snapshot.path.clone().into(),
         remote_path: remote_snapshot_path(cluster),
         mode: 0o600,
         sha256: snapshot.snapshot_info.sha256.clone(),
         skip_if_present: true,
     };
-    host.upload(&upload).await?;
+    host.upload_open_file(&upload, &snapshot.contents).await?;
     Ok(())
 }
 
