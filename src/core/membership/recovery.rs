@@ -43,6 +43,9 @@ pub struct ServerStateForRecovery {
     pub revision: Option<i64>,
     /// A mount point inside the member's data, which prevents renaming that data.
     pub mount_point_inside_data_dir: Option<String>,
+    pub db_file_bytes: Option<u64>,
+    /// The free space for the member's data. The copy of an interrupted recovery counts as free.
+    pub free_bytes: Option<u64>,
 }
 
 /// The recovery that the user requests.
@@ -104,7 +107,7 @@ pub enum RecoveryRefusal {
     /// A disk is mounted at this path inside the member's data.
     #[strum(serialize = "disk-in-data")]
     MountPointInsideData(String),
-    /// The server has new addresses, but its member is still at the old ones. This variant and the following ones apply
+    /// The server has new addresses, but its member is still at the old ones. This variant and the next three apply
     /// only to rollbacks.
     #[strum(serialize = "old-machine-answers")]
     OldMachineStillHasMember,
@@ -259,6 +262,12 @@ pub(crate) fn decide_recovery(
     }
     let is_recovered = survivor.is_some_and(|server| server.has_data_of_recovered_cluster);
     if !is_recovered {
+        if let Some((db_bytes, free_bytes)) = survivor.and_then(|server| server.db_file_bytes.zip(server.free_bytes)) {
+            let needed_bytes = db_bytes.saturating_add(snapshot_rollback::INITIAL_WAL_BYTES);
+            if free_bytes < needed_bytes {
+                refuse(&request.survivor, RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes });
+            }
+        }
         for name in &request.servers_declared_lost {
             if !servers.contains_key(name) {
                 refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);

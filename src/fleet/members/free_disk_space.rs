@@ -3,7 +3,7 @@
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::{Host, Script, ScriptOutput, ShellFragment};
 
-pub(super) const MEASURE_FREE_SPACE_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("room.sh"), &[]);
+pub(crate) const MEASURE_FREE_SPACE_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("room.sh"), &[]);
 
 /// The free space in bytes on the file system of the member's data directory. `None` if the server does not report it.
 pub async fn free_bytes_on_data_disk(host: &Host, cluster: &str) -> Option<u64> {
@@ -26,7 +26,7 @@ pub async fn room_for_new_member(host: &Host, data_dir: &str, deletes_data: bool
     reported_bytes(&output, "free")?.checked_add(freed)
 }
 
-pub(super) fn reported_bytes(output: &ScriptOutput, key: &str) -> Option<u64> {
+pub(crate) fn reported_bytes(output: &ScriptOutput, key: &str) -> Option<u64> {
     let kibibytes: u64 = output.value(key)?.parse().ok()?;
     kibibytes.checked_mul(1024)
 }

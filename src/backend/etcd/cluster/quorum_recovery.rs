@@ -19,6 +19,7 @@ use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::etcd::restore::{self, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::free_disk_space::{MEASURE_FREE_SPACE_SCRIPT, reported_bytes};
 use crate::fleet::members::local_member_list::{self, LocalMemberList};
 use crate::fleet::members::{observe_service, pre_adoption_service};
 use crate::fleet::servers::dialing::{DialTarget, dial_peers};
@@ -30,7 +31,7 @@ const FENCE_MEMBER_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("fence.sh"), &[PRIVILEGE_FUNCTIONS, READ_CONFIG_FUNCTIONS]);
 const INSPECT_DATA_DIR_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("data_facts.sh"),
-    &[READ_CONFIG_FUNCTIONS, RESTORED_CLUSTER_TOKEN_FUNCTIONS, MOUNT_FUNCTIONS],
+    &[READ_CONFIG_FUNCTIONS, RESTORED_CLUSTER_TOKEN_FUNCTIONS, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS],
 );
 
 impl QuorumRecoveryBackend<'_> {
@@ -147,7 +148,8 @@ impl QuorumRecoveryBackend<'_> {
         member.has_data &= files.member_data_dir.is_some();
 
         let script = Script::new("checking the member's data").set("cluster", &cluster.name).set("unit", unit);
-        let data_facts = host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT)).await?;
+        let data_facts =
+            host.run_checked(&script.include(INSPECT_DATA_DIR_SCRIPT).include(MEASURE_FREE_SPACE_SCRIPT)).await?;
         let old_service = match &cluster.adopted_from {
             Some(service) => {
                 pre_adoption_service::observe_pre_adoption_service(host, &cluster.name, service, None).await?
@@ -160,6 +162,9 @@ impl QuorumRecoveryBackend<'_> {
             has_data_of_recovered_cluster: files.member_data_dir.is_some()
                 && restore::cluster_token_of_restored_data(&data_facts) == Some(new_token),
             mount_point_inside_data_dir: mounts::mount_point_inside_data(&data_facts),
+            db_file_bytes: data_facts.value("database").and_then(|size| size.parse().ok()),
+            free_bytes: reported_bytes(&data_facts, "free")
+                .map(|free| free.saturating_add(reported_bytes(&data_facts, "staged").unwrap_or(0))),
             revision: None,
             adoption_is_unfinished: old_service
                 .is_adoption_unfinished(self.private_state.servers_done_with_adoption.contains(name)),

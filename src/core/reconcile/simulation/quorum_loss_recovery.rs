@@ -66,6 +66,8 @@ impl RecoveryBackend<'_> {
                     reported_voters: simulation.query_own_voter_report(server),
                     revision: None,
                     mount_point_inside_data_dir: None,
+                    db_file_bytes: None,
+                    free_bytes: None,
                     has_data_of_recovered_cluster: machine
                         .data
                         .is_some_and(|data| data.cluster_index != self.old_cluster_index),
