@@ -18,7 +18,7 @@ use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTI
 use bucket::Bucket;
 
 /// How many mebibytes a snapshot must leave free on the disk.
-const MIN_FREE_MIB_AFTER_SNAPSHOT: u32 = 512;
+pub(crate) const MIN_FREE_MIB_AFTER_SNAPSHOT: u32 = 512;
 /// Directories whose files the provider deletes with the member, so that they can't hold snapshots.
 const DIRS_DELETED_WITH_MEMBER: [&str; 5] =
     [textfile_metrics::METRICS_DIR, "/etc/etcd", "/usr/local/lib/etcd", "/opt/etcd-releases", "/var/lib/etcd-restore"];

@@ -129,7 +129,17 @@ if [ -n "$obstacles$binary" ]; then
     tell closed "$binary can't be executed: $why. Correct that, or set another \`binary\`"
   fi
 fi
-if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then tell snapshots there; fi
+if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
+  tell snapshots there
+  tell snapshots.free "$(stat -f -c '%a %S' "$snapshot_directory" 2>/dev/null)"
+  tell snapshots.stored "$(stat -c %s "$snapshot_directory/$cluster"-????????T*.db 2>/dev/null | awk '{ sum += $1 } END { printf "%.0f", sum }')"
+  # The file is longer than the database, but only what etcd has written takes blocks.
+  tell snapshots.database "$(stat -c '%b %B' "$data/member/snap/db" 2>/dev/null)"
+  case $(service_value Result "${timer%.timer}.service" 2>/dev/null) in
+    '' | success) ;;
+    *) tell snapshots.failed "$(service_log "${timer%.timer}.service" 50 | sed -n 's/^no snapshot was taken: //p' | tail -n 1)" ;;
+  esac
+fi
 if [ -n "$snapshot_directory" ]; then tell snapshots.unmounted "$(missing_mount "$snapshot_directory")"; fi
 if [ -n "$schedule" ]; then
   if [ "$(unit_schedule "$timer")" != "$schedule" ]; then

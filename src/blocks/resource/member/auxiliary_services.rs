@@ -5,10 +5,13 @@ use std::path::Path;
 
 use super::warnings::Warning;
 use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::parts::leadership_return_timer::{MissingTimerTools, missing_tools};
 use crate::backend::etcd::member::parts::reconnect_service;
+use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
+use crate::etcd::scheduled_snapshots::MIN_FREE_MIB_AFTER_SNAPSHOT;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
@@ -40,6 +43,26 @@ pub(super) fn auxiliary_service_warnings(
     let snapshot_warning =
         snapshot_mount_point.map(|mount_point| Warning::SnapshotDiskNotMounted { server, mount_point }.into());
     [reconnect_warning.map(Diagnostic::from), timer_warning, snapshot_warning].into_iter().flatten().collect()
+}
+
+/// The warnings that scheduled snapshots have stopped, or will.
+pub(super) fn scheduled_snapshot_warnings(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Diagnostics {
+    let observed = &observed.scheduled_snapshots;
+    let Some(model) = decoded.member.snapshots.as_ref().filter(|_| observed.unmounted_snapshot_mount_point.is_none())
+    else {
+        return Diagnostics::new();
+    };
+    let server = decoded.member.server.as_str();
+    let cluster = decoded.member.cluster.name.as_str();
+    let failure =
+        observed.last_failure.as_deref().map(|reason| Warning::ScheduledSnapshotFailed { server, cluster, reason });
+    let keep = u64::from(model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT));
+    let shortage = observed.room.and_then(|room| {
+        let missing_bytes = room.shortfall(keep, u64::from(MIN_FREE_MIB_AFTER_SNAPSHOT) << 20)?;
+        let directory = model.directory(&decoded.layout);
+        Some(Warning::ScheduledSnapshotsLackRoom { server, directory, keep, db_bytes: room.database, missing_bytes })
+    });
+    failure.into_iter().chain(shortage).map(Diagnostic::from).collect()
 }
 
 /// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the

@@ -200,6 +200,7 @@ fn server_warnings(state: &Value, decoded: &DecodedMember, observed: &ObservedMe
         observed.binary.lacks_etcdctl,
         observed.scheduled_snapshots.unmounted_snapshot_mount_point.as_deref(),
     ));
+    warnings.append(auxiliary_services::scheduled_snapshot_warnings(decoded, observed));
     let data_is_already_in_dir = !drift::is_adoption_pending(state);
     if data_is_already_in_dir {
         warnings.extend(adoption::other_etcd_installation_warnings(

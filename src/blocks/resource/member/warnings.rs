@@ -7,6 +7,7 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::health::HealthWarning;
 use crate::etcd::release::Arch;
 use crate::etcd::version::{MinorVersion, Version, VersionWarning};
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -71,6 +72,18 @@ pub(crate) enum Warning<'a> {
     DownloadToolsMissing {
         server: &'a str,
         missing_tools: Vec<&'a str>,
+    },
+    ScheduledSnapshotFailed {
+        server: &'a str,
+        cluster: &'a str,
+        reason: &'a str,
+    },
+    ScheduledSnapshotsLackRoom {
+        server: &'a str,
+        directory: String,
+        keep: u64,
+        db_bytes: u64,
+        missing_bytes: u64,
     },
     SnapshotDiskNotMounted {
         server: &'a str,
@@ -315,6 +328,31 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {server} can't download etcd yet"), detail)
                     .at(MEMBER.version())
             }
+            Warning::ScheduledSnapshotFailed { server, cluster, reason } => {
+                let unit = format!("etcd-snapshot@{cluster}");
+                let reason = if reason.is_empty() {
+                    format!("see `{}`", manual_commands::show_log(&unit))
+                } else {
+                    reason.to_owned()
+                };
+                let detail = format!(
+                    "The last run took no snapshot: {reason}. Earlier snapshots are unchanged. Correct the cause, and wait for the next run. With \
+                     systemd, `{}` on the server takes a snapshot at once.",
+                    manual_commands::start(&unit)
+                );
+                Diagnostic::warning(code, format!("The last scheduled snapshot on server {server} failed"), detail)
+                    .at(MEMBER.snapshots())
+            }
+            Warning::ScheduledSnapshotsLackRoom { server, directory, keep, db_bytes, missing_bytes } => {
+                let detail = format!(
+                    "{directory} needs room for {keep} snapshots of {} MiB, for the next one, and for a reserve. Without that room no snapshot is taken, \
+                     and no old one is deleted. Free {} MiB on that disk, set another `directory`, or lower `keep` and delete the oldest snapshots.",
+                    db_bytes.div_ceil(1 << 20),
+                    missing_bytes.div_ceil(1 << 20)
+                );
+                Diagnostic::warning(code, format!("Scheduled snapshots on server {server} lack room"), detail)
+                    .at(MEMBER.snapshots())
+            }
             Warning::SnapshotDiskNotMounted { server, mount_point } => {
                 let detail = format!(
                     "Nothing is mounted at {mount_point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
@@ -399,7 +437,8 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "On server {server} the database file has {size_bytes} bytes of a quota of {quota_bytes}, and {in_use_bytes} bytes are in use. At the quota the \
                      cluster refuses writes. {advice} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
-                     server at a time."
+                     server at a time. Do that before you add or replace a member: the leader's file grows with each write while it is sent, so a \
+                     join can raise NOSPACE."
                 );
                 Diagnostic::warning(code, format!("The database of cluster {cluster} is nearly full"), detail)
                     .at(MEMBER.config())

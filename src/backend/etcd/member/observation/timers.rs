@@ -1,6 +1,7 @@
 //! A member's timers, and the directory of its scheduled snapshots.
 
 use crate::backend::etcd::member::drift_entry::DriftKind;
+use crate::core::membership::maintenance::snapshot_room::SnapshotRoom;
 use crate::host::{ScriptOutput, UnitProperties, server_text_sanitizing};
 
 /// The part of the attribute `snapshots` that an error is about.
@@ -17,6 +18,9 @@ pub(crate) enum FaultySnapshotSetting {
 pub(crate) struct ObservedSnapshotSchedule {
     pub timer_drift: Option<DriftKind>,
     pub directory_exists: bool,
+    pub room: Option<SnapshotRoom>,
+    /// Why the last run took no snapshot. It is empty if the log does not say.
+    pub last_failure: Option<String>,
     /// A mount point for the snapshot directory at which nothing is mounted.
     pub unmounted_snapshot_mount_point: Option<String>,
     /// A problem that prevents scheduled snapshots on this server: the setting that it concerns, and the reason.
@@ -36,8 +40,22 @@ impl ObservedSnapshotSchedule {
             unmounted_snapshot_mount_point: (output.value("snapshots.unmounted").filter(|point| !point.is_empty()))
                 .map(server_text_sanitizing::to_single_line),
             blocking_problem,
+            room: parse_room(output),
+            last_failure: output.value("snapshots.failed").map(server_text_sanitizing::to_single_line),
         }
     }
+}
+
+fn parse_room(output: &ScriptOutput) -> Option<SnapshotRoom> {
+    // A size is one number, or a number of blocks and their size.
+    let bytes = |key: &str| {
+        output.value(key)?.split(' ').try_fold(1_u64, |product, factor| product.checked_mul(factor.parse().ok()?))
+    };
+    Some(SnapshotRoom {
+        free: bytes("snapshots.free")?,
+        stored: bytes("snapshots.stored")?,
+        database: bytes("snapshots.database")?,
+    })
 }
 
 /// Returns the drift of a timer that is stopped or would not start at boot, or `None` if it is running and enabled.
