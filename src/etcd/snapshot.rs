@@ -67,19 +67,6 @@ pub enum SnapshotError {
     ChecksumMismatch { path: String, stored_checksum: String, computed_checksum: String },
 }
 
-impl SnapshotError {
-    /// Replaces the path in this error, so that it names the original file and not a temporary copy.
-    #[must_use]
-    pub fn with_path(mut self, original: &str) -> Self {
-        let (Self::Unreadable { path, .. }
-        | Self::NotASnapshot { path, .. }
-        | Self::Truncated { path, .. }
-        | Self::ChecksumMismatch { path, .. }) = &mut self;
-        original.clone_into(path);
-        self
-    }
-}
-
 /// Computes the checksums of a streamed snapshot, in constant memory.
 pub struct SnapshotHasher {
     database_hash: Context,

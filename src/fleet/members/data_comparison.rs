@@ -135,7 +135,7 @@ impl HashComparison<'_> {
             let is_spoiled = uncompared_voters(&self.hashes).values().any(|gap| *gap == HashGap::Compacted);
             if divergence.is_some() && !has_differed {
                 has_differed = true;
-            } else if is_spoiled && !has_repeated {
+            } else if divergence.is_none() && is_spoiled && !has_repeated {
                 has_repeated = true;
             } else {
                 return divergence;

@@ -26,9 +26,13 @@ const PART_TIMEOUT: Duration = Duration::from_secs(250);
 /// The member reports the size, and could so keep a run busy for ever.
 const MAX_READ_DURATION: Duration = Duration::from_secs(30 * 60);
 
+pub fn is_needed(survey: &Survey) -> bool {
+    survey.largest_database_size() > Some(MAX_BYTES_HASHED_TOGETHER)
+}
+
 /// Reads the databases of the voters beside the member that the survey is for, one server at a time.
 pub async fn read_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, deadline: &Deadline) {
-    if survey.largest_database_size() <= Some(MAX_BYTES_HASHED_TOGETHER) {
+    if !is_needed(survey) {
         return;
     }
     for (server, _, status) in &survey.healthy_members {

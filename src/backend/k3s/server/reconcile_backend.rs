@@ -175,7 +175,9 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
     }
 
     async fn read_peer_databases(&self, survey: &Survey, deadline: &Deadline) {
-        if let Some(etcd_client) = self.etcd_client().await.as_ref() {
+        if database_preload::is_needed(survey)
+            && let Some(etcd_client) = self.etcd_client().await.as_ref()
+        {
             database_preload::read_peers(etcd_client, survey, deadline).await;
         }
     }

@@ -68,7 +68,8 @@ impl<B: Backend> MemberReconciler<'_, B> {
             Step::PerformOperation(operation) => K::start_mode(operation),
             _ => None,
         };
-        let starts_with_data = mode.is_some_and(|mode| !matches!(mode, StartMode::Bootstrap | StartMode::Join));
+        let starts_with_data =
+            mode.is_some_and(|mode| !matches!(mode, StartMode::Bootstrap | StartMode::Join | StartMode::KeepRunning));
         let Some(survey) = self.member_survey.as_ref().filter(|_| starts_with_data && !self.has_read_peer_databases)
         else {
             return Ok(false);
