@@ -1,4 +1,4 @@
-//! A throttled disk: a separate file system on a loop device, and a limit on the writes of the host's processes.
+//! A throttled disk: a separate file system on a loop device, and limits on the writes and reads of the host's processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,12 @@ use crate::command::run_checked;
 
 /// The mount point of the `blkio` hierarchy on machines with cgroup v1.
 const BLKIO_CGROUP_V1: &str = "/sys/fs/cgroup/blkio";
+
+#[derive(Clone, Copy)]
+enum Limit {
+    WritesPerSecond(u32),
+    ReadBytesPerSecond(u32),
+}
 
 impl Lab {
     /// Mounts a new disk at `place` on the host, limited to `writes_per_second`. The disk is gone when the host loses
@@ -41,7 +47,7 @@ impl Lab {
         // It goes away with its last user.
         run_checked(Command::new("losetup").args(["--detach", device]), "")?;
         mounted.with_context(|| format!("mounting a disk on {host}"))?;
-        apply_write_limit(&machine.cgroup, &self.spec.prefix, host, number, writes_per_second)
+        apply_limit(&machine.cgroup, &self.spec.prefix, host, number, Limit::WritesPerSecond(writes_per_second))
     }
 
     /// Lets the disk that [`Lab::mount_slow_disk`] has put at `place` take another number of writes from now on.
@@ -49,16 +55,32 @@ impl Lab {
     /// # Errors
     /// As for [`Lab::mount_slow_disk`], or when no such disk is at `place`.
     pub fn set_disk_write_limit(&self, host: &str, place: &str, writes_per_second: u32) -> Result<()> {
+        self.limit_disk(host, place, Limit::WritesPerSecond(writes_per_second))
+    }
+
+    /// Like [`Lab::set_disk_write_limit`], for the bytes that are read.
+    ///
+    /// # Errors
+    /// As for [`Lab::set_disk_write_limit`].
+    pub fn set_disk_read_limit(&self, host: &str, place: &str, bytes_per_second: u32) -> Result<()> {
+        self.limit_disk(host, place, Limit::ReadBytesPerSecond(bytes_per_second))
+    }
+
+    fn limit_disk(&self, host: &str, place: &str, limit: Limit) -> Result<()> {
         let machine = self.machine(host)?;
         let number = machine
             .exec(&format!("mountpoint -d {place}"), b"")?
             .ok()
             .with_context(|| format!("{host} has no disk at {place}"))?;
-        apply_write_limit(&machine.cgroup, &self.spec.prefix, host, number.trim(), writes_per_second)
+        apply_limit(&machine.cgroup, &self.spec.prefix, host, number.trim(), limit)
     }
 }
 
-fn apply_write_limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, writes_per_second: u32) -> Result<()> {
+fn apply_limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, limit: Limit) -> Result<()> {
+    let (key, v1_file, rate) = match limit {
+        Limit::WritesPerSecond(rate) => ("wiops", "blkio.throttle.write_iops_device", rate),
+        Limit::ReadBytesPerSecond(rate) => ("rbps", "blkio.throttle.read_bps_device", rate),
+    };
     if !Path::new(BLKIO_CGROUP_V1).join("cgroup.procs").exists() {
         let mut above = mount_point()?;
         let inner = cgroup.0.strip_prefix(&above).context("the host's cgroup is not below the mount")?;
@@ -67,13 +89,13 @@ fn apply_write_limit(cgroup: &Cgroup, prefix: &str, host: &str, device: &str, wr
             fs::write(&control, "+io").with_context(|| format!("writing {}", control.display()))?;
             above.push(part);
         }
-        return fs::write(cgroup.0.join("io.max"), format!("{device} wiops={writes_per_second}"))
-            .context("limiting the host's writes");
+        return fs::write(cgroup.0.join("io.max"), format!("{device} {key}={rate}"))
+            .context("limiting the host's disk");
     }
     let group = blkio_v1_group(prefix, host);
     fs::create_dir_all(&group).with_context(|| format!("making {}", group.display()))?;
-    let rule = group.join("blkio.throttle.write_iops_device");
-    fs::write(&rule, format!("{device} {writes_per_second}")).with_context(|| format!("writing {}", rule.display()))?;
+    let rule = group.join(v1_file);
+    fs::write(&rule, format!("{device} {rate}")).with_context(|| format!("writing {}", rule.display()))?;
     let processes = cgroup.processes();
     ensure!(!processes.is_empty(), "{host} is off");
     for process in processes {
