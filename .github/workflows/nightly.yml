@@ -44,6 +44,8 @@ jobs:
           - silence
           - preflight
           - gibibyte
+          - large-database
+          - fast-line
           - thin-line
           - clean-line
           - poor-line

@@ -2,6 +2,7 @@
 
 pub(crate) mod bucket;
 mod disaster_trials;
+mod disk_space;
 mod guide;
 mod lost_cluster;
 pub(crate) mod lost_quorum;

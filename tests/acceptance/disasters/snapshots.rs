@@ -198,7 +198,7 @@ resource "terraform_data" "version" {{
 }
 
 /// The most memory that a process has had, in KiB.
-pub(super) fn peak_memory_kib(process: u32) -> Option<u64> {
+pub(crate) fn peak_memory_kib(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.split_whitespace().next()?.parse().ok()
@@ -239,6 +239,12 @@ fn how_long_a_gibibyte_takes() -> Result<()> {
 fn how_long_a_distant_snapshot_takes() -> Result<()> {
     // The unoptimized code alone takes 25 MiB more.
     measure_snapshot(143, 100.0, 89)
+}
+
+#[test]
+#[ignore = "a measurement: tests/slow fast-line"]
+fn how_long_a_near_snapshot_takes() -> Result<()> {
+    measure_snapshot(143, 0.0, 89)
 }
 
 fn measure_snapshot(mebibytes: u32, round_trip_ms: f64, max_memory_mib: u64) -> Result<()> {

@@ -72,6 +72,11 @@ impl S3Server {
         Ok(fs::rename(next, self.dir.path().join("fault"))?)
     }
 
+    /// How often a part of the object `key` was requested.
+    pub(crate) fn download_count(&self, key: &str) -> Result<usize> {
+        Ok(fs::read_to_string(self.dir.path().join("requests"))?.matches(&format!("GET /backups/{key}\n")).count())
+    }
+
     /// The file in which the server keeps the object `key`.
     pub(crate) fn object_path(&self, key: &str) -> PathBuf {
         self.dir.path().join("data/backups").join(key)

@@ -79,3 +79,28 @@ fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
     ensure!(run_etcdctl(&lab, "a1", "get kept")?.contains("yes"));
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_start_that_hangs_beside_a_growing_leader_ends_at_the_default_limit() -> Result<()> {
+    let hosts = ["a1", "a2", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("hung-start")).only_hosts(&hosts).start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &hosts)?.terraform;
+    // From this size on, etcd allocates 16 MB ahead.
+    run_on(
+        &lab,
+        "a1",
+        "for n in $(seq 18); do head -c 1000000 /dev/zero | etcdctl-main put /large/$n; done; etcdctl-main defrag",
+    )?;
+    run_on(
+        &lab,
+        "a1",
+        "systemd-run --quiet sh -c 'while sleep 3; do head -c 50000 /dev/zero | etcdctl-main put /busy; done'",
+    )?;
+    // An apply that still waits then succeeds.
+    delay_next_start(&lab, "b1", 480)?;
+    let changed = Configuration::new(&lab, &hosts, ETCD_VERSION)?
+        .with_member("config", r#"each.key == "b1" ? { snapshot-count = 5000 } : null"#);
+    terraform.write_file("main.tf", &changed.render())?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("member-step-failed", &["`timeouts.update`"]).map(drop)
+}

@@ -1,0 +1,156 @@
+//! The comparison of databases that are too large to hash at once. A slow disk makes 16 MB behave like a gigabyte.
+
+use anyhow::{Result, ensure};
+use etcd_lab::{Lab, LabSpec};
+
+use super::differing_data::corrupt_database_value;
+use crate::disasters::snapshots::snapshot_hcl;
+use crate::harness::configuration::Configuration;
+use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::observe::{move_leader_to, run_etcdctl, run_on, with_fake_program};
+use crate::harness::terraform::Terraform;
+use crate::harness::writer::Writer;
+use crate::lab_prefix;
+
+const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
+const DISK: &str = "/var/lib/etcd";
+const NOT_COMPARED: &str = "data-not-compared";
+
+fn lab_with_disks(name: &str) -> Result<Lab> {
+    let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;
+    for host in HOSTS {
+        lab.mount_slow_disk(host, DISK, 1_000_000)?;
+    }
+    Ok(lab)
+}
+
+fn grown_cluster<'a>(lab: &'a Lab, hosts: &[&'a str], megabytes: u32) -> Result<Terraform<'a>> {
+    let terraform = ClusterFixture::bootstrap(lab, hosts)?.terraform;
+    move_leader_to(lab, hosts, "a1")?;
+    // The small keys come last, so that later writes copy no page with a large value.
+    let fill = format!(
+        "set -e; head -c 1000000 /dev/urandom >/root/value
+        for n in $(seq {megabytes}); do etcdctl-main put --command-timeout=1m /large/$n </root/value; done
+        for n in $(seq 8); do etcdctl-main put /small/$n $(printf %02000d 0); done"
+    );
+    run_on(lab, "a1", &fill)?;
+    Ok(terraform)
+}
+
+/// Evicts the database from memory. The system calls are `pidfd_open`, and `process_madvise` with `MADV_PAGEOUT`.
+fn page_out(lab: &Lab, host: &str, read_bytes_per_second: u32) -> Result<()> {
+    let script = r#"set -e; db=/var/lib/etcd/main/member/snap/db; pid=$(systemctl show -P MainPID etcd-main)
+        grep -m 1 snap/db /proc/$pid/maps | PID=$pid perl -ne '/^(\w+)-/; $range = pack "QQ", hex $1, 1 << 28;
+            syscall(440, syscall(434, $ENV{PID} + 0, 0), $range, 1, 21, 0) > 0 or die $!'
+        dd if=$db iflag=nocache count=0 status=none; fincore -bno RES $db"#;
+    let resident: u64 = run_on(lab, host, script)?.trim().parse()?;
+    ensure!(resident < 4_000_000, "{host} keeps {resident} bytes in memory");
+    lab.set_disk_read_limit(host, DISK, read_bytes_per_second)
+}
+
+fn request_roll(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
+    let rolled = Configuration::new(lab, &HOSTS, ETCD_VERSION)?.with_member("config", "{ snapshot-count = 7777 }");
+    terraform.write_file("main.tf", &rolled.render())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
+    let lab = lab_with_disks("cold-leases")?;
+    let terraform = grown_cluster(&lab, &HOSTS, 16)?;
+    for host in HOSTS {
+        let script = format!(
+            r#"set -e; lease=$(etcdctl-main lease grant 10 | cut -d ' ' -f 2); etcdctl-main put --lease=$lease /leased/{host} 1
+            systemd-run --quiet sh -c "while sleep 1; do timeout 2 etcdctl-main lease keep-alive --once $lease; done""#
+        );
+        run_on(&lab, host, &script)?;
+    }
+    let writer = Writer::start(&lab, &HOSTS)?;
+    let apply_cold = || {
+        HOSTS.iter().try_for_each(|host| page_out(&lab, host, 1_000_000))?;
+        let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
+        ensure!(!applied.warning_codes.contains(NOT_COMPARED), "{applied}");
+        let leased = run_etcdctl(&lab, "a1", "get --prefix --keys-only /leased/")?;
+        ensure!(leased.split_whitespace().count() == HOSTS.len(), "only these leases are left: {leased}");
+        Ok(())
+    };
+    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
+    apply_cold()?;
+    request_roll(&lab, &terraform)?;
+    apply_cold()?;
+    let report = writer.stop()?;
+    eprintln!("the longest pause of all members: {:?}", report.longest_pause.length);
+    report.assert_nothing_lost()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_peers_are_read_before_a_stopped_member_starts() -> Result<()> {
+    let lab = lab_with_disks("cold-start")?;
+    let mut terraform = grown_cluster(&lab, &HOSTS, 10)?;
+    run_on(&lab, "b1", "systemctl stop etcd-main")?;
+    let log = terraform.log_everything();
+    terraform.apply()?;
+    let log = std::fs::read_to_string(log)?;
+    let is_read = HOSTS.map(|host| log.contains(&format!("{host}: reading the database into memory")));
+    ensure!(is_read == [true, true, false] && !log.contains("was not read into memory"), "{is_read:?}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_others_are_compared_after_a_hash_times_out() -> Result<()> {
+    let lab = lab_with_disks("cold-timeout")?;
+    let terraform = grown_cluster(&lab, &HOSTS, 10)?;
+    corrupt_database_value(&lab, "b1")?;
+    page_out(&lab, "a2", 180_000)?;
+    request_roll(&lab, &terraform)?;
+    let refused = with_fake_program(&lab, "a2", "dd", "", || terraform.run_with_codes("apply", &[]))?;
+    refused.expect_refusal("member-data-differs", &[NOT_COMPARED, "a2: its hash did not finish"]).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
+    let lab = lab_with_disks("compacting")?;
+    let terraform = grown_cluster(&lab, &HOSTS, 10)?;
+    let script = r#"while :; do etcdctl-main compact $(etcdctl-main put /busy 1 -w fields | sed -n 's/^"Revision" : //p'); done"#;
+    lab.write_file("a1", "/root/compact", script.as_bytes())?;
+    run_on(&lab, "a1", "systemd-run --quiet sh /root/compact")?;
+    // The round trips leave time for a compaction between the hashes.
+    lab.set_all_link_delays(etcd_lab::Delay::ms(150.0))?;
+    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
+    terraform
+        .run_with_codes("apply", &["-refresh=false"])?
+        .expect_warning(NOT_COMPARED, &["a compaction intervened"])
+        .map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_snapshot_of_a_very_large_database_compares_only_revisions() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("unhashed")).only_hosts(&HOSTS[..2]).start()?;
+    let mut terraform = grown_cluster(&lab, &HOSTS[..2], 270)?;
+    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
+    let log = terraform.log_everything();
+    terraform.apply()?;
+    let log = std::fs::read_to_string(log)?;
+    ensure!(log.contains("comparing only the members' revisions") && !log.contains("compared the members' data"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_snapshot_arrives_while_a_slow_disk_is_read() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("cold-snapshot")).only_hosts(&["a1"]).start()?;
+    lab.mount_slow_disk("a1", DISK, 1_000_000)?;
+    let terraform = grown_cluster(&lab, &["a1"], 24)?;
+    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
+    page_out(&lab, "a1", 1_000_000)?;
+    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
+    crate::harness::observe::eventually("bytes arrive while etcdctl runs", || {
+        let has_bytes = std::fs::metadata(terraform.work_dir().join(".saved.db.partial"))?.len() > 0;
+        Ok(has_bytes && lab.exec("a1", "grep -qx etcdctl /proc/[0-9]*/comm")?.success())
+    })?;
+    running.wait()?.ok().map(drop)
+}
