@@ -83,6 +83,10 @@ pub(crate) enum AccessWarning<'a> {
         prefix: &'a str,
         keys: &'a [String],
     },
+    PrefixPartlySearched {
+        prefix: &'a str,
+        limit: usize,
+    },
     KeysMayMove(&'a Regrouping),
     KeysImported {
         /// The command that deletes the other prefix's record, if that has keys left.
@@ -270,6 +274,13 @@ impl From<AccessWarning<'_>> for Diagnostic {
                     "An interrupted change of `prefix`, or a rollback, has left these keys: {}. The next `terraform apply` deletes those that the \
                      configuration does not have.",
                     sample(keys)
+                ),
+            ),
+            AccessWarning::PrefixPartlySearched { prefix, limit } => (
+                format!("Only part of the prefix {prefix:?} was searched for other keys"),
+                format!(
+                    "The prefix has more than {limit} keys. Those after the first {limit} are not listed in `other_keys`, and \
+                     `delete_other_keys` does not delete them. Delete the unwanted ones with `etcdctl del`, or turn `delete_other_keys` off."
                 ),
             ),
             AccessWarning::KeysSpared { prefix, keys } => (

@@ -61,7 +61,7 @@ pub(super) async fn refresh(
                 || key_records.contains_key(key)
                 || records.iter().any(|record| record.keys.contains(key))
         };
-        let names = other_names(api, prefix, has_owner).await?;
+        let names = other_names(api, prefix, has_owner, warnings).await?;
         private.listed_at = (!names.is_empty()).then_some(revision);
         new_state.set(KEY_PREFIX.other_keys(), names);
     }
@@ -69,11 +69,12 @@ pub(super) async fn refresh(
 }
 
 /// The names under the prefix that have no owner and no lease, and that a plan can show. If there are too many, the
-/// refresh after their deletion lists the next ones.
+/// refresh after their deletion lists the next ones. Warns if keys remain after the last page.
 async fn other_names(
     api: &MemberApi,
     prefix: &str,
     has_owner: impl Fn(&str) -> bool,
+    warnings: &mut Diagnostics,
 ) -> Result<Vec<Value>, AccessError> {
     let mut names = Vec::new();
     let mut bytes = 0;
@@ -93,8 +94,9 @@ async fn other_names(
                 return Ok(names);
             }
         }
-        let Some(rest) = page.rest else { break };
+        let Some(rest) = page.rest else { return Ok(names) };
         range = rest;
     }
+    warnings.push(AccessWarning::PrefixPartlySearched { prefix, limit: MAX_PAGES * usize::from(PAGE_KEYS) }.into());
     Ok(names)
 }
