@@ -43,6 +43,7 @@ pub async fn identify_member_at(
         // The member rejects the provider, which presents no certificate, but only after it has sent its own.
         connector.connect(name, tunnel).await.ok().map(drop)
     };
+    // Only the certificate matters. If none arrives in time, the result says that the peer is not identified.
     let _ = timeout(time_limit, handshake).await;
     matched_name.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -92,6 +92,7 @@ impl StaleConnectionCloser<'_> {
             .include(CLOSE_CONNECTIONS_SCRIPT);
         match timeout(SERVER_RESPONSE_TIMEOUT, host.run_checked(&script)).await {
             Ok(output) => Ok(output?.values("closed").map(str::to_owned).collect()),
+            // Closing only shortens etcd's own wait for a dead connection, so a slow server can be skipped.
             Err(_) => Ok(Vec::new()),
         }
     }

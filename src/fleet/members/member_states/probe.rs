@@ -103,6 +103,7 @@ pub(crate) async fn observe_member_states(
 ) -> MemberStates {
     let election_timeout =
         Duration::from_millis(cluster.election_timeout.unwrap_or(ASSUMED_ELECTION_TIMEOUT_MS).into());
+    // The last observation is complete even at the deadline: it shows a cluster that has no leader yet.
     let deadline = Instant::now() + (election_timeout * 5).min(MAX_ELECTION_WAIT);
     loop {
         let member_states = Box::pin(observe_member_states_once(etcd_client, connections, cluster, unit)).await;

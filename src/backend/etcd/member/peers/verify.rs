@@ -211,6 +211,7 @@ impl PeerVerifier<'_> {
         let script = round_trips::add_report_round_trips_function(script)
             .set("ports", ports.join(" "))
             .line("report_round_trips \"$ports\"\ntell date_last \"$(date +%s.%N)\"");
+        // The measurement only feeds warnings about the clock and the network, so the apply can do without it.
         let output = timeout(HEALTH_CHECK_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
         Some((output, clock::system_time()))
     }

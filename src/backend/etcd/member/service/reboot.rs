@@ -18,6 +18,7 @@ pub(crate) async fn observe_before_reboot(host: &Host, cluster: &ClusterModel) -
     let script =
         new_script_with_token_check("looking at the machine before a reboot", cluster).line(include_str!("machine.sh"));
     let output = host.run_checked(&script).await?;
+    // One workload decides whether the machine is shared. The others only appear in the message.
     let other_workloads_on_machine: BTreeSet<String> =
         output.values("shares").take(20).map(server_text_sanitizing::to_single_line).collect();
     Ok(MachineRebootInfo {

@@ -17,6 +17,7 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, ShellFragment};
 
 /// How long a script may read a member's data.
+/// A scan that takes longer is an error, so unread data never counts as harmless.
 const DATA_SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 const FIND_NEWER_VERSION_DATA_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("newer_data.sh"), &[PRIVILEGE_FUNCTIONS]);
