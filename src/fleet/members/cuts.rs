@@ -69,6 +69,7 @@ async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &st
         .set("peers", peers.join(" "))
         .include(HEAR_FUNCTION)
         .line(r#"(set -f; hear "$hosts_file" $peers) | tell_lines peer"#);
+    // Both ends of a broken route hear silence, so the answer of the other server is enough.
     let host = etcd_client.connect_to_server(server, QUERY_TIMEOUT).await.ok()?;
     let output = timeout(QUERY_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
     let silent = output.values("peer").filter_map(|state| state.strip_suffix("=silent"));

@@ -141,7 +141,8 @@ impl OwnershipClaimInEtcd<'_> {
     }
 
     pub async fn record_owner(&self, api: &MemberApi, id: u64, object: &TerraformObjectId) {
-        // An election may be under way.
+        // An election may be under way. After that the record on the server has to do: this copy counts only in a later
+        // run that can't reach the server, and "Support and limits" describes that case.
         for _ in 0..CLAIM_WRITE_ATTEMPTS {
             match api.put(&self.key_for_member(id), object.to_string().as_bytes(), QUERY_TIMEOUT).await {
                 Ok(()) => return,

@@ -24,7 +24,8 @@ pub use location::Location;
 const PART_BYTES: u64 = 8 << 20;
 /// The maximum number of objects in a listing. A longer listing is an error.
 const MAX_LISTED_OBJECTS: usize = 200_000;
-/// A listing omits objects whose relative path is longer than this.
+/// A listing omits objects whose relative path is longer than this. A server's directory and a snapshot's name
+/// together are shorter.
 const MAX_LISTED_PATH_BYTES: usize = 200;
 /// The time limit of a listing, since a store could send empty pages without end.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);

@@ -20,6 +20,7 @@ if [ -z "$held" ] && [ -f "$etc/etcd.yaml" ] && runs_without_log "etcd-$cluster.
 if [ -n "$held" ]; then tell data "$data"; fi
 # A warning advises to delete these folders, and other users can make such names. So only root's links are followed.
 # With a line break in a name, the first line could name another user's link.
+# Twenty are enough for a warning: once they are deleted, it names the next.
 find_aside() { find "$@" ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20; }
 for aside in "/var/lib/etcd/$cluster".removed-*; do
   if [ ! -d "$aside" ]; then continue; fi

@@ -14,7 +14,7 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 /// The size at which `certificates_issued` stops growing, so that a server that reports different certificates at each
-/// refresh can't fill the state.
+/// refresh can't fill the state. An honest server has a few unexpired ones.
 const MAX_RECORDED_CERTIFICATES: usize = 2000;
 
 /// Whether the expiry of a certificate in the state does not match the planned `tls.certificate_lifetime`: it is later

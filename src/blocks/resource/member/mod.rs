@@ -279,7 +279,8 @@ impl Resource for MemberResource {
             && diagnostics.has_errors()
             && let Ok(decoded) = decode_member(&request.prior)
         {
-            // The plan of a tainted resource does not get its private state.
+            // The plan of a tainted resource does not get its private state. The delete has failed with its own error,
+            // so a server that does not answer needs no second one.
             let owner = tokio::time::timeout(REFRESH_TIMEOUT, self.read_owner_recorded_on_server(&decoded)).await;
             private = PrivateState::with_only_object_id(owner.ok().flatten());
         }

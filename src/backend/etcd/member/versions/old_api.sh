@@ -1,6 +1,7 @@
 # Looks for what clients of etcd's second API have left in the data of a member of 3.5. Changes nothing. Given: user, data, unit.
 # Needs host/privilege.sh. Tells `v2-requests` if the log has any of their requests, and `v2-keys` if the newest raft snapshot has their keys or users.
 # A request has its method as the second field and its path as the third. The cluster's own paths begin with /0.
+# The limit covers a segment of the log three times. Only v2 keys make a raft snapshot that large, so its first part has some.
 # shellcheck disable=SC2016 # for the other shell
 look='export LC_ALL=C
 for file in "$1"/member/wal/*.wal; do
