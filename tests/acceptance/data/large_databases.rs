@@ -114,7 +114,9 @@ fn the_others_are_compared_after_a_hash_times_out() -> Result<()> {
 fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
     let lab = lab_with_disks("compacting")?;
     let terraform = grown_cluster(&lab, &HOSTS, 10)?;
-    let script = r#"while :; do etcdctl-main compact $(etcdctl-main put /busy 1 -w fields | sed -n 's/^"Revision" : //p'); done"#;
+    // etcd remembers its hash at a compacted revision. So this compacts at one that lasts only as long as a lock.
+    let script =
+        r#"while :; do etcdctl-main compact $(etcdctl-main lock busy printenv ETCD_LOCK_REV); sleep 0.2; done"#;
     lab.write_file("a1", "/root/compact", script.as_bytes())?;
     run_on(&lab, "a1", "systemd-run --quiet sh /root/compact")?;
     // The round trips leave time for a compaction between the hashes.

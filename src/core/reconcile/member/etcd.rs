@@ -15,6 +15,7 @@ use crate::membership::member::{
     next_step,
 };
 use crate::membership::quorum;
+use crate::reconcile::backend_traits::outdates_survey;
 use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT};
 use crate::reconcile::cluster_session::ClusterSession;
 
@@ -372,7 +373,19 @@ impl<B: Backend> MemberReconciler<'_, B> {
         if self.cluster_change_turn.is_some() || !may_start(&self.run_memory, ObservedCluster::NoQuorum) {
             return Ok(false);
         }
-        let survey = self.backend.survey_members(Some(self.desired.server.as_str())).await?;
+        let own_server = Some(self.desired.server.as_str());
+        let mut survey = self.backend.survey_members(own_server).await?;
+        if let Some(first_survey) = &survey
+            && !std::mem::replace(&mut self.has_read_peer_databases, true)
+        {
+            let read = self.backend.read_peer_databases(first_survey, &self.limits.deadline);
+            if outdates_survey(read, self.limits).await.map_err(ReconcileMemberError::TimedOutWaitingForTurn)? {
+                if self.limits.is_interrupted() {
+                    return Err(self.interrupted_error());
+                }
+                survey = self.backend.survey_members(own_server).await?;
+            }
+        }
         if !may_start(&self.run_memory, self.observed_cluster_from_survey(survey.as_ref())) {
             return Ok(false);
         }
