@@ -1,4 +1,4 @@
-//! A measurement of a cluster with a gigabyte in 350,000 keys.
+//! A measurement of a cluster with a gigabyte in 350,000 keys. The hosts' disks need 12 GB of memory.
 
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ use crate::harness::writer::Writer;
 use crate::lab_prefix;
 
 const HOSTS: [&str; 4] = ["a1", "a2", "b1", "b2"];
-/// Each transaction has 500 keys.
+/// Each transaction has 500 keys. A long value takes a page, and a shorter one half a page.
 const FILL_SCRIPT: &str = r#"set -e; head -c 937500 /dev/urandom | base64 -w 2500 >/root/values
     for n in $(seq 700); do
-        awk -v n=$n 'BEGIN { print "" } { print "put /large/" n "/" NR " " $0 } END { print "\n" }' /root/values |
+        awk -v n=$n 'BEGIN { print "" } { print "put /large/" n "/" NR " " substr($0, n <= 280 ? 1 : 700) } END { print "\n" }' /root/values |
             etcdctl-main txn --command-timeout=1m >/dev/null
     done"#;
 

@@ -51,7 +51,7 @@ impl Lab {
         }
         fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
         // Hosts write to memory: quick, and nothing is left behind.
-        run_checked(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=755,size=8g", "etcd-lab"]).arg(&dir), "")?;
+        run_checked(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=755,size=14g", "etcd-lab"]).arg(&dir), "")?;
         fs::write(dir.join("owner"), process_stamp(std::process::id()).unwrap_or_default())
             .context("writing the owner")?;
         // From here on, whatever fails, dropping this takes down what there is.
