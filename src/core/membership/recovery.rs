@@ -18,6 +18,8 @@ use voters_without_leader::MembersOwnVoterReport;
 /// The amount by which a recovery or a rollback raises the new cluster's revision. The revision is marked as compacted,
 /// so that watches fail and clients list again, instead of missing writes.
 pub const RECOVERY_REVISION_BUMP: i64 = 1_000_000_000;
+/// The recovered member starts with one segment, even if it has no room to prepare the next.
+const WAL_SEGMENT_BYTES: u64 = 64_000_000;
 
 /// The observed state of one of the cluster's servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +46,8 @@ pub struct ServerStateForRecovery {
     /// A mount point inside the member's data, which prevents renaming that data.
     pub mount_point_inside_data_dir: Option<String>,
     pub db_file_bytes: Option<u64>,
-    /// The free space for the member's data. The copy of an interrupted recovery counts as free.
+    /// The free space for the member's data. The copy of an interrupted recovery counts as free, and so does the
+    /// spare segment of the WAL, which etcd deletes when it stops.
     pub free_bytes: Option<u64>,
 }
 
@@ -263,7 +266,7 @@ pub(crate) fn decide_recovery(
     let is_recovered = survivor.is_some_and(|server| server.has_data_of_recovered_cluster);
     if !is_recovered {
         if let Some((db_bytes, free_bytes)) = survivor.and_then(|server| server.db_file_bytes.zip(server.free_bytes)) {
-            let needed_bytes = db_bytes.saturating_add(snapshot_rollback::INITIAL_WAL_BYTES);
+            let needed_bytes = db_bytes.saturating_add(WAL_SEGMENT_BYTES);
             if free_bytes < needed_bytes {
                 refuse(&request.survivor, RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes });
             }

@@ -54,15 +54,16 @@ fn a_recovery_stops_no_survivor_whose_copy_would_not_fit() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("room-recovery")).only_hosts(&hosts).with_disk("a1", FileSystem::Ext4).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &hosts)?.terraform;
+    run_on(&lab, "a1", "for n in $(seq 12); do head -c 1000000 /dev/zero | etcdctl-main put /large/$n; done")?;
     lab.power_off("b1")?;
-    leave_free(&lab, 30)?;
+    leave_free(&lab, 5)?;
     let started = member_start_times(&lab, &["a1"])?;
     let recovered =
         Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("recovery", recovery_hcl("a1", &["b1"]));
     terraform.write_file("main.tf", &recovered.render())?;
     terraform.run_with_codes("apply", &[])?.expect_refusal("recovery-no-room", &["Free space"])?;
     ensure!(member_start_times(&lab, &["a1"])? == started);
-    leave_free(&lab, 140)?;
+    leave_free(&lab, 40)?;
     terraform.apply().map(drop)
 }
 

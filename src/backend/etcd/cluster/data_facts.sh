@@ -5,4 +5,4 @@ user=$(unit_user "$unit")
 tell_made_for "$data"
 has_disk_in "$data" || true
 tell database "$(stat -c %s "$data/member/snap/db" 2>/dev/null)"
-if [ -d "$data/restoring" ]; then tell staged "$(as_user "$user" 60 du -sk "$data/restoring" | cut -f 1)"; fi
+tell reclaimable "$(as_user "$user" 60 du -sck "$data/restoring" "$data/member/wal/0.tmp" "$data/member/wal/1.tmp" 2>/dev/null | tail -n 1 | cut -f 1)"

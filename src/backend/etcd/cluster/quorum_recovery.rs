@@ -164,7 +164,7 @@ impl QuorumRecoveryBackend<'_> {
             mount_point_inside_data_dir: mounts::mount_point_inside_data(&data_facts),
             db_file_bytes: data_facts.value("database").and_then(|size| size.parse().ok()),
             free_bytes: reported_bytes(&data_facts, "free")
-                .map(|free| free.saturating_add(reported_bytes(&data_facts, "staged").unwrap_or(0))),
+                .map(|free| free.saturating_add(reported_bytes(&data_facts, "reclaimable").unwrap_or(0))),
             revision: None,
             adoption_is_unfinished: old_service
                 .is_adoption_unfinished(self.private_state.servers_done_with_adoption.contains(name)),

@@ -21,7 +21,7 @@ use super::{
 use crate::membership::member_state::StartFailure;
 
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
-pub(super) const INITIAL_WAL_BYTES: u64 = 128_000_000;
+const INITIAL_WAL_BYTES: u64 = 128_000_000;
 
 /// The rollback that the user requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
