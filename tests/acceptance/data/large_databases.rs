@@ -7,7 +7,7 @@ use super::differing_data::corrupt_database_value;
 use crate::disasters::snapshots::snapshot_hcl;
 use crate::harness::configuration::Configuration;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
-use crate::harness::observe::{move_leader_to, run_etcdctl, run_on, with_fake_program};
+use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on, with_fake_program};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
@@ -148,11 +148,21 @@ fn a_snapshot_arrives_while_a_slow_disk_is_read() -> Result<()> {
     lab.mount_slow_disk("a1", DISK, 1_000_000)?;
     let terraform = grown_cluster(&lab, &["a1"], 24)?;
     terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
-    page_out(&lab, "a1", 1_000_000)?;
-    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
-    crate::harness::observe::eventually("bytes arrive while etcdctl runs", || {
-        let has_bytes = std::fs::metadata(terraform.work_dir().join(".saved.db.partial"))?.len() > 0;
-        Ok(has_bytes && lab.exec("a1", "grep -qx etcdctl /proc/[0-9]*/comm")?.success())
-    })?;
-    running.wait()?.ok().map(drop)
+    let begin_download = || {
+        page_out(&lab, "a1", 1_000_000)?;
+        let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
+        eventually("bytes arrive while etcdctl runs", || {
+            let has_bytes = std::fs::metadata(terraform.work_dir().join(".saved.db.partial"))?.len() > 0;
+            Ok(has_bytes && lab.exec("a1", "grep -qx etcdctl /proc/[0-9]*/comm")?.success())
+        })?;
+        anyhow::Ok(running)
+    };
+    begin_download()?.wait()?.ok()?;
+
+    std::fs::remove_file(terraform.work_dir().join("saved.db"))?;
+    let running = begin_download()?;
+    run_on(&lab, "a1", "kill -9 $(grep -lx etcdctl /proc/[0-9]*/comm | cut -d / -f 3)")?;
+    let failed = running.wait()?;
+    ensure!(failed.stderr.contains("No snapshot") && !terraform.work_dir().join("saved.db").exists(), "{failed:?}");
+    Ok(())
 }
