@@ -40,9 +40,15 @@ try_rules() {
 if command -v nft >/dev/null 2>&1 && ! try_rules 'fib saddr . oif type != local'; then
   if try_rules; then tell no-fib yes; else tell_each lacks "kernel $(printf %s "$why" | head -n 1)"; fi
 fi
+if service_runs firewalld.service; then
+  tell firewalld yes
+  printf 'table ip etcd_k3s_try {\n set try { type ipv4_addr . inet_service; size 1; flags dynamic,timeout; timeout 1m; }\n chain try { type filter hook input priority 200; fib daddr type != local add @try { ip saddr . tcp dport }; }\n}\n' |
+    nft -c -f - >/dev/null 2>&1 || tell basic-rules yes
+fi
 if [ -f "$etc/rules.nft" ]; then
   tell_file rules "$etc/rules.nft"
-  if sh "$etc/translation" in-force >/dev/null 2>&1; then tell in-force yes; fi
+  # A script that others can change is written again, and not run.
+  if [ -n "$(find "$etc/translation" -user 0 ! -perm -020 ! -perm -002 2>/dev/null)" ] && sh "$etc/translation" in-force >/dev/null 2>&1; then tell in-force yes; fi
 fi
 # The server that this k3s belongs to. Servers that an earlier version made have the member's address alone.
 member_name=

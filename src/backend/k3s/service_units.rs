@@ -76,6 +76,7 @@ pub fn address_translation_files(
     let address = translation.virtual_member_address(server).map_or_else(String::new, |address| format!("{address}\n"));
     let [service, check, timer] = render_address_translation_units(cluster.as_str(), service);
     vec![
+        FileToWrite::owned_by_root(format!("{etc}/basic-rules.nft"), 0o644, translation.basic_nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/rules.nft"), 0o644, translation.nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/address"), 0o644, address),
         FileToWrite::owned_by_root(

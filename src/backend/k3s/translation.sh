@@ -8,13 +8,18 @@ here=/etc/etcd-k3s/@CLUSTER@ table=@TABLE@ live=/run/etcd-k3s/@CLUSTER@
 address=$(cat "$here/address")
 # Another machine's own address must not be hidden: what is not on the loopback interface was not put there by this.
 has_address() { [ -z "$address" ] || [ -n "$(ip -4 -o address show to "$address/32")" ]; }
-in_force() { has_address && nft -s list table ip "$table" 2>/dev/null | cmp -s - "$live"; }
+# The admitted sources come and go, so the listing leaves them out, unless nft is too old for that.
+listing() { nft -s -t list table ip "$table" 2>/dev/null || nft -s list table ip "$table"; }
+in_force() { has_address && listing 2>/dev/null | cmp -s - "$live"; }
 up() {
   # The check may put it there at the same moment.
   has_address || ip address add "$address/32" dev lo || has_address
-  nft -f "$here/rules.nft"
+  # The kernel may lack fib or dynamic sets.
+  rules=$here/rules.nft
+  if [ -s "$rules" ] && ! cat "$rules" | nft -c -f -; then rules=$here/basic-rules.nft; fi
+  nft -f "$rules"
   mkdir -p /run/etcd-k3s
-  nft -s list table ip "$table" >"$live.new"
+  listing >"$live.new"
   mv -fT "$live.new" "$live"
 }
 case $1 in

@@ -16,6 +16,7 @@ use super::names::{ClusterName, ServerName};
 use super::server::Server;
 use super::ssh_links::{K3S_OUTBOUND_ONLY_PEER_PORT_RANGE, SshLinkTraffic};
 use super::validated_cluster::Topology;
+pub use nftables_rules::defers_to_firewall;
 
 /// The client port and the peer port of k3s' embedded etcd. They can't be changed.
 pub const K3S_ETCD_CLIENT_AND_PEER_PORTS: [u16; 2] = [2379, 2380];

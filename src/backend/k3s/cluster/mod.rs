@@ -14,8 +14,10 @@ use std::time::Duration;
 use crate::backend::k3s::etcd_client::PEER_PORT;
 use crate::backend::k3s::observe::{K3sServerObservation, MISSING_NFT_FIB_MODULE_MESSAGE};
 use crate::backend::k3s::service_units;
+use crate::config::k3s_warnings::K3sWarning;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
+use crate::core::topology::k3s_address_translation::defers_to_firewall;
 use crate::core::topology::raft_timing::{K3S_ELECTION_TIMEOUT_MS, peer_connection_idle_timeout_ms};
 use crate::core::topology::{K3sAddressTranslation, ServerName, Topology};
 use crate::etcd::reconnect::{DesiredReconnectService, WatchedConnections};
@@ -42,6 +44,22 @@ pub(crate) struct DecodedK3sCluster {
 }
 
 impl DecodedK3sCluster {
+    /// The warning for a server whose rules open ports of its firewalld, for good or until the next apply.
+    pub(crate) fn firewalld_warning<'a>(
+        &self,
+        server: &'a str,
+        observed: &K3sServerObservation,
+    ) -> Option<K3sWarning<'a>> {
+        let rules = self.address_translation_for_nft_rules()?.nft_ruleset(&ServerName::parse(server).ok()?);
+        if !defers_to_firewall(&rules) || observed.nftables_problem.is_some() {
+            None
+        } else if observed.must_bypass_firewalld {
+            Some(K3sWarning::FirewallBypassed { server })
+        } else {
+            observed.has_rules_that_ignore_firewalld.then_some(K3sWarning::FirewallTakesEffect { server })
+        }
+    }
+
     /// Returns the address translation from which the servers' nftables rules are rendered, if they get any.
     pub(crate) fn address_translation_for_nft_rules(&self) -> Option<&K3sAddressTranslation> {
         self.member_address_translation.as_ref().or(self.pod_address_translation.as_ref())

@@ -17,7 +17,7 @@ use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::fleet::ssh_links;
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 impl K3sClusterResource {
@@ -41,6 +41,7 @@ impl K3sClusterResource {
         for (name, outcome) in &observations {
             match outcome {
                 Ok(observation) => {
+                    diagnostics.extend(decoded.firewalld_warning(name, observation).map(Diagnostic::from));
                     let digest = match decoded.member_address_translation {
                         Some(_) => Some(member_rules_digest(decoded, name, observation, &mut diagnostics)),
                         None => pod_rules_digest(decoded, name, observation, &mut diagnostics),

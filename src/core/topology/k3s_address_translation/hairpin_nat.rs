@@ -18,8 +18,8 @@ const SELF_CONNECTION_SOURCE_IP: &str = "192.0.0.8";
 /// The nftables rules by which pods reach the API servers of their own network, grouped by the chain in which they act.
 #[derive(Default)]
 pub(super) struct HairpinRules {
-    /// The rules that rewrite the destination of requests after kube-proxy's translation, for pods and for the server's
-    /// own processes.
+    /// The rules that rewrite the destination of requests after kube-proxy's translation, for the server's own
+    /// processes.
     pub request_rewrite_rules: Vec<String>,
     pub snat_rules: Vec<String>,
     pub snat_rules_for_own_api_server: Vec<String>,
@@ -31,14 +31,18 @@ pub(super) struct HairpinRules {
     pub after_conntrack_rules: Vec<String>,
 }
 
+/// The end of a rule that leads requests for an API server to its private address.
+pub(super) fn request_rewrite(private: Ipv4Addr) -> String {
+    format!("tcp dport {KUBE_API_PORT} ct direction original ip daddr set {private}")
+}
+
 impl HairpinRules {
     /// Adds the rules for reaching one server of this network. `local_ip` is the private address of the server that
     /// gets the rules.
     pub(super) fn add_rules_for_api_server(&mut self, local_ip: Ipv4Addr, private: Ipv4Addr, public: Ipv4Addr) {
         let to_api_server = format!("ip daddr {private} tcp dport {KUBE_API_PORT}");
         let rewritten = format!("{to_api_server} ct reply ip saddr {public}");
-        self.request_rewrite_rules
-            .push(format!("ip daddr {public} tcp dport {KUBE_API_PORT} ct direction original ip daddr set {private}"));
+        self.request_rewrite_rules.push(format!("ip daddr {public} {}", request_rewrite(private)));
         if private == local_ip {
             let snat_rule = format!("{rewritten} snat to {SELF_CONNECTION_SOURCE_IP}");
             self.snat_rules.push(snat_rule.clone());

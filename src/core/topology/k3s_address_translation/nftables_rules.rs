@@ -1,14 +1,37 @@
 //! The nftables rules that implement a server's address translation.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use super::hairpin_nat::{HairpinRules, KUBE_API_PORT};
+use super::hairpin_nat::{HairpinRules, KUBE_API_PORT, request_rewrite};
 use super::{
     K3S_ETCD_CLIENT_AND_PEER_PORTS, K3sAddressTranslation, KUBELET_PORT, PrivateAndPublicIpv4, WIREGUARD_PORT,
     ipv4_addresses,
 };
 use crate::topology::names::ServerName;
+
+/// The set of the sources whose first packet has passed the server's firewall.
+const ADMITTED_SET: &str =
+    "\tset admitted { type ipv4_addr . ipv4_addr . inet_service; size 4096; flags dynamic,timeout; timeout 1m; }\n";
+const ADMITTED_KEY: &str = "ip saddr . ip daddr . tcp dport";
+/// Matches a public address that is on a router, and not on an interface of the server.
+const IS_NOT_LOCAL: &str = "fib daddr type != local";
+
+/// Whose incoming connections a server translates. firewalld accepts each translated connection before it looks at its
+/// zones (firewalld#556).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sources {
+    /// The other servers, and those whom the firewall has admitted.
+    Admitted,
+    All,
+}
+
+/// Whether these rules keep a translation from opening a port. Rules that translate nothing incoming have no need to.
+#[must_use]
+pub fn defers_to_firewall(ruleset: &str) -> bool {
+    ruleset.contains(ADMITTED_SET) || ruleset.contains(IS_NOT_LOCAL)
+}
 
 struct Chain {
     name: &'static str,
@@ -20,9 +43,22 @@ impl K3sAddressTranslation {
     /// A server's NAT rules as input for `nft -f`: one transaction, which replaces the existing rules.
     #[must_use]
     pub fn nft_ruleset(&self, viewer: &ServerName) -> String {
+        self.render(viewer, Sources::Admitted)
+    }
+
+    /// The rules for a kernel without `fib` or dynamic sets. With firewalld, they open the translated ports to all.
+    #[must_use]
+    pub fn basic_nft_ruleset(&self, viewer: &ServerName) -> String {
+        self.render(viewer, Sources::All)
+    }
+
+    fn render(&self, viewer: &ServerName, sources: Sources) -> String {
         let table = self.nft_table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        for Chain { name: chain, hook, rules } in self.chains(viewer) {
+        if sources == Sources::Admitted && !self.incoming_translations(viewer).is_empty() {
+            text.push_str(ADMITTED_SET);
+        }
+        for Chain { name: chain, hook, rules } in self.chains(viewer, sources) {
             if rules.is_empty() {
                 continue;
             }
@@ -36,34 +72,38 @@ impl K3sAddressTranslation {
         text
     }
 
-    fn chains(&self, viewer: &ServerName) -> Vec<Chain> {
+    fn chains(&self, viewer: &ServerName, sources: Sources) -> Vec<Chain> {
         let mut hairpin = HairpinRules::default();
         let mut direct_rules = Vec::new();
+        let mut pod_rules = Vec::new();
+        let (mut incoming_rules, admission_rules) = self.incoming_etcd_rules(viewer, sources);
         if self.join_ports.contains(&KUBE_API_PORT)
             && let Some(viewer_ips) = self.servers.get(viewer).and_then(ipv4_addresses)
         {
             for (private, public) in self.private_and_public_ips_in_own_network(viewer) {
                 hairpin.add_rules_for_api_server(viewer_ips.private, private, public);
-                direct_rules.push(format!(
-                    "ip daddr {public} tcp dport {} dnat to {private}",
-                    nft_port_set(&[KUBE_API_PORT, KUBELET_PORT])
-                ));
+                let ports = nft_port_set(&[KUBE_API_PORT, KUBELET_PORT]);
+                let direct_rule = format!("ip daddr {public} tcp dport {ports} dnat to {private}");
+                let rewrite = request_rewrite(private);
+                if sources == Sources::Admitted && private == viewer_ips.private {
+                    // k3s listens at all addresses, so other clients of an interface's address need no translation.
+                    incoming_rules.extend(self.only_from_servers(viewer, &direct_rule));
+                    incoming_rules
+                        .push(format!("ip daddr {public} tcp dport {ports} {IS_NOT_LOCAL} dnat to {private}"));
+                    pod_rules.push(format!("ip daddr {public} {IS_NOT_LOCAL} {rewrite}"));
+                } else {
+                    incoming_rules.push(direct_rule.clone());
+                    pod_rules.push(format!("ip daddr {public} {rewrite}"));
+                }
+                direct_rules.push(direct_rule);
             }
         }
 
         let chain = |name, hook, rules| Chain { name, hook, rules };
         // The translations run before other NAT rules, so that those can't redirect a member's traffic.
         vec![
-            chain(
-                "output",
-                "nat hook output priority -110",
-                [self.outgoing_dnat_rules(viewer), direct_rules.clone()].concat(),
-            ),
-            chain(
-                "prerouting",
-                "nat hook prerouting priority -110",
-                [self.incoming_dnat_rules(viewer), direct_rules].concat(),
-            ),
+            chain("output", "nat hook output priority -110", [self.outgoing_dnat_rules(viewer), direct_rules].concat()),
+            chain("prerouting", "nat hook prerouting priority -110", incoming_rules),
             chain(
                 "postrouting",
                 "nat hook postrouting priority 90",
@@ -71,11 +111,13 @@ impl K3sAddressTranslation {
                     .concat(),
             ),
             chain("own_source", "nat hook input priority 90", hairpin.snat_rules_for_own_api_server),
-            chain("pods", "filter hook prerouting priority -90", hairpin.request_rewrite_rules.clone()),
+            chain("pods", "filter hook prerouting priority -90", pod_rules),
             chain("host_pods", "route hook output priority -90", hairpin.request_rewrite_rules),
             chain("answers", "filter hook prerouting priority -310", hairpin.reply_rewrite_rules),
             chain("own_answers", "filter hook output priority -310", hairpin.own_api_server_reply_rewrite_rules),
             chain("tracked", "filter hook prerouting priority -150", hairpin.after_conntrack_rules),
+            // It runs after the firewall.
+            chain("admit", "filter hook input priority 200", admission_rules),
         ]
     }
 
@@ -127,8 +169,42 @@ impl K3sAddressTranslation {
         rules
     }
 
-    /// The rules that send the server's incoming connections to its member's address.
-    fn incoming_dnat_rules(&self, viewer: &ServerName) -> Vec<String> {
+    /// Limits a rule to the addresses from which the other servers connect. `None` if there are none.
+    fn only_from_servers(&self, viewer: &ServerName, rule: &str) -> Option<String> {
+        let network = &self.servers.get(viewer)?.network;
+        let addresses = self.servers.values().filter(|other| other.name != *viewer).flat_map(|other| {
+            let private = (other.network == *network).then_some(other.private_address);
+            // An `outbound_only` server comes through its link, and may share its carrier's address with strangers.
+            let public =
+                other.egress_addresses.iter().copied().chain(other.public_ip()).filter(|_| !other.outbound_only);
+            public.chain(private)
+        });
+        let addresses: BTreeSet<String> =
+            addresses.filter(IpAddr::is_ipv4).map(|address| address.to_string()).collect();
+        (!addresses.is_empty()).then(|| format!("ip saddr {{ {} }} {rule}", Vec::from_iter(addresses).join(", ")))
+    }
+
+    /// The rules that send incoming connections to the member's address, and those that admit a source. The first packet
+    /// of an unknown source meets the firewall untranslated. If it passes, it is dropped, and its repetition is translated.
+    fn incoming_etcd_rules(&self, viewer: &ServerName, sources: Sources) -> (Vec<String>, Vec<String>) {
+        let mut translations = Vec::new();
+        let mut admissions = Vec::new();
+        for (address, member) in self.incoming_translations(viewer) {
+            let to_etcd = format!("ip daddr {address} tcp dport {}", nft_port_set(&K3S_ETCD_CLIENT_AND_PEER_PORTS));
+            let translation = format!("{to_etcd} dnat to {member}");
+            if sources == Sources::All {
+                translations.push(translation);
+                continue;
+            }
+            translations.extend(self.only_from_servers(viewer, &translation));
+            translations.push(format!("{to_etcd} {ADMITTED_KEY} @admitted dnat to {member}"));
+            admissions.push(format!("iif != \"lo\" {to_etcd} ct state new add @admitted {{ {ADMITTED_KEY} }} drop"));
+        }
+        (translations, admissions)
+    }
+
+    /// Each address at which connections for the server's member arrive, with the member's address, if they differ.
+    fn incoming_translations(&self, viewer: &ServerName) -> Vec<(Ipv4Addr, Ipv4Addr)> {
         let (Some(member), Some(server)) = (self.member_addresses.get(viewer), self.servers.get(viewer)) else {
             return Vec::new();
         };
@@ -139,15 +215,7 @@ impl K3sAddressTranslation {
         let is_dialed = !server.outbound_only && self.servers.values().any(|other| other.network != server.network);
         let public = ips.public.filter(|public| is_dialed && *public != ips.private);
         let addresses = [Some(ips.private), public].into_iter().flatten();
-        addresses
-            .filter(|address| address != member)
-            .map(|address| {
-                format!(
-                    "ip daddr {address} tcp dport {} dnat to {member}",
-                    nft_port_set(&K3S_ETCD_CLIENT_AND_PEER_PORTS)
-                )
-            })
-            .collect()
+        addresses.filter(|address| address != member).map(|address| (address, *member)).collect()
     }
 
     /// The rules that give a translated connection the source address of the interface that it leaves by. The kernel

@@ -101,7 +101,7 @@ fn dnat_target(rules: &str, chain: &str, to: &str) -> Option<String> {
             here = rest.starts_with(chain);
         }
         if here
-            && let Some(rest) = line.strip_prefix("ip daddr ")
+            && let Some((_, rest)) = line.split_once("ip daddr ")
             && rest.starts_with(&format!("{to} tcp dport {{ 2379, 2380 }} dnat to "))
         {
             return rest.rsplit(' ').next().map(str::to_owned);

@@ -1,0 +1,36 @@
+//! The warnings about what a step has found on a server of a k3s cluster. `docs/guides/codes.md` lists their codes.
+
+use crate::plugin::diagnostics::Diagnostic;
+
+#[derive(strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "kebab-case", prefix = "k3s-")]
+pub(crate) enum K3sWarning<'a> {
+    FirewallBypassed { server: &'a str },
+    FirewallTakesEffect { server: &'a str },
+}
+
+impl From<K3sWarning<'_>> for Diagnostic {
+    fn from(warning: K3sWarning<'_>) -> Self {
+        let code: &'static str = (&warning).into();
+        match warning {
+            K3sWarning::FirewallBypassed { server } => {
+                let detail = "firewalld accepts each connection whose address is translated, and this kernel lacks the module nft_fib_ipv4 or dynamic \
+                    sets, with which the provider prevents that. So any source may reach TCP 2379, 2380, 6443 and 10250. Filter these ports in front of \
+                    the server, or boot a kernel that has both.";
+                Diagnostic::warning(code, format!("The address translation on {server} bypasses firewalld"), detail)
+            }
+            K3sWarning::FirewallTakesEffect { server } => {
+                let detail = "The server's rules can let any source past firewalld, to TCP 2379, 2380, 6443 and 10250. The apply corrects them, without a \
+                    restart. The servers still reach each other, but other clients need their ports opened: 6443 for agents and `kubectl`, 10250 for \
+                    agents that collect metrics, and 2379 for clients of etcd. Before you apply, run this as root on the server for each source and port, \
+                    and then again with `--permanent`:\n\n  \
+                    firewall-cmd --add-rich-rule='rule family=ipv4 source address=ADDRESS port port=6443 protocol=tcp accept'";
+                Diagnostic::warning(
+                    code,
+                    format!("Agents and kubectl need open ports in firewalld on {server}"),
+                    detail,
+                )
+            }
+        }
+    }
+}
