@@ -5,6 +5,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub(crate) enum K3sWarning<'a> {
+    DataNotDeleted { server: &'a str, paths: Vec<String> },
     FirewallBypassed { server: &'a str },
     FirewallTakesEffect { server: &'a str },
 }
@@ -13,6 +14,14 @@ impl From<K3sWarning<'_>> for Diagnostic {
     fn from(warning: K3sWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            K3sWarning::DataNotDeleted { server, paths } => {
+                let detail = format!(
+                    "Behind a symbolic link, `delete_data` deletes only what is known to be k3s' own, and only where no other user than root has control. \
+                     These paths stay, and may hold volumes, tokens or keys. Look at them, and delete what you don't need:\n\n  {}",
+                    paths.join("\n  ")
+                );
+                Diagnostic::warning(code, format!("Data behind a link on {server} was not deleted"), detail)
+            }
             K3sWarning::FirewallBypassed { server } => {
                 let detail = "firewalld accepts each connection whose address is translated, and this kernel lacks the module nft_fib_ipv4 or dynamic \
                     sets, with which the provider prevents that. So any source may reach TCP 2379, 2380, 6443 and 10250. Filter these ports in front of \

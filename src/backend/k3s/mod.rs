@@ -7,14 +7,31 @@ pub(crate) mod server;
 pub mod server_queries;
 pub mod service_units;
 
+use crate::config::k3s_warnings::K3sWarning;
 use crate::etcd::binary_version;
-use crate::host::{MOUNT_FUNCTIONS, ShellFragment};
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::shell_fragments::CHOSEN_DISK_FUNCTION;
+use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment, server_text_sanitizing};
 
 const INSTALLED_BINARY_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("installed.sh"), &[]);
-const REMOVE_K3S_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("remove.sh"), &[MOUNT_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS]);
+const MOVE_ASIDE_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("move_aside.sh"), &[MOUNT_FUNCTIONS, CHOSEN_DISK_FUNCTION]);
+const DELETE_DATA_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("delete_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
+    include_str!("remove.sh"),
+    &[MOUNT_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, CHOSEN_DISK_FUNCTION, MOVE_ASIDE_FUNCTIONS, DELETE_DATA_FUNCTIONS],
+);
 const BINARY_INFO_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("program.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
+
+/// Warns of what a script with [`DELETE_DATA_FUNCTIONS`] has left.
+fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &ScriptOutput) {
+    let paths: Vec<String> = output.values("stays").map(server_text_sanitizing::to_single_line).collect();
+    if !paths.is_empty() {
+        connections.warn_after_change(K3sWarning::DataNotDeleted { server, paths }.into());
+    }
+}
 
 /// Returns the directory for a k3s cluster's files on its servers.
 pub fn cluster_config_dir(cluster: &str) -> String {

@@ -1,4 +1,4 @@
-# Needs host/mounts.sh and installed.sh.
+# Needs host/mounts.sh, installed.sh, move_aside.sh and delete_data.sh.
 # pids_of: turns paths below /proc into process IDs.
 pids_of() { sed -n 's|^/proc/\([0-9][0-9]*\)/.*|\1|p'; }
 # stop_pods: ends the shims, which stay in the service's control group, and the containers, which are their children in other control groups.
@@ -81,14 +81,13 @@ put_k3s_aside() (
   cd "$top"
   # k3s would skip the images that this file lists, although their store goes.
   if [ -s agent/images/.cache.json ]; then write_text "$top/agent/images/.cache.json" '{}'; fi
-  disks=$(mounts at "$top" "$top/agent" "$top/agent/containerd" "$top/data" "$top/server" "$top/server/db") || exit 4
-  is_disk() { [ -L "$1" ] || { [ -n "$disks" ] && [ -n "$(mounts at "$1")" ]; }; }
   set --
   for own in data agent/containerd agent/*.crt agent/*.key agent/*.kubeconfig agent/etc/*-load-balancer.json server/node-token server/agent-token \
     server/etc server/tls server/cred server/db.removed-* server/token server/db; do
-    if [ -d "$own" ] && is_disk "$top/$own"; then set -- "$@" "$own"/*; else set -- "$@" "$own"; fi
+    if [ -d "$own" ] && chooses_disk "$top/$own"; then set -- "$@" "$own"/*; else set -- "$@" "$own"; fi
   done
   for own in "$@"; do
+    if [ "$own" = server/db/snapshots ] && chooses_disk "$top/$own"; then continue; fi
     case ${own##*/} in lost+found | k3s.removed-*) continue ;; esac
     if [ ! -e "$own" ] && [ ! -L "$own" ]; then continue; fi
     if [ "$own" = server/db ] && has_disk_in "$top/$own"; then asides="$asides $top/$own"; continue; fi
@@ -96,11 +95,13 @@ put_k3s_aside() (
     above=$top/$own aside=$top.removed-$stamp place=$top.removed-$stamp/$own
     while [ "$above" != "$top" ]; do
       above=${above%/*}
-      if is_disk "$above"; then aside=$above/k3s.removed-$stamp place=$top/$own; place=$aside${place#"$above"}; break; fi
+      if chooses_disk "$above"; then aside=$above/k3s.removed-$stamp place=$top/$own; place=$aside${place#"$above"}; break; fi
     done
     mkdir -p "${place%/*}"
-    mv -T "$top/$own" "$place"
-    sync_names "$top/$own" "$place"
+    case $own in
+      server/db | server/db/etcd) move_aside "$top/$own" "$place" ;;
+      *) mv -T "$top/$own" "$place"; sync_names "$top/$own" "$place" ;;
+    esac
     case " $asides " in *" $aside "*) ;; *) asides="$asides $aside" ;; esac
   done
   rmdir agent/etc agent server "$top" 2>/dev/null || true
@@ -137,9 +138,13 @@ remove_k3s() {
   done
   rmdir /usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s 2>/dev/null || true
   remove_files /etc/cni/net.d/10-flannel.conflist
-  # shellcheck disable=SC2086
-  delete_trees $doomed
-  if [ "$3" != delete_data ] && [ -d /var/lib/rancher/k3s ]; then put_k3s_aside "$2"; fi
+  delete_trees /run/k3s /var/lib/cni
+  if [ "$3" = delete_data ]; then
+    if [ -n "$(mounts at /var/lib/kubelet)" ]; then delete_trees /var/lib/kubelet; else delete_k3s_data /var/lib/kubelet; fi
+    delete_k3s_data /var/lib/rancher/k3s
+  elif [ -d /var/lib/rancher/k3s ]; then
+    put_k3s_aside "$2"
+  fi
   rmdir /var/lib/rancher 2>/dev/null || true
   remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/binary" "$etc/guard" "$etc/external" "$etc/trusts" "$etc/former-token" "$etc/restart-pending" "$etc/restarted-with" "$etc/resting" "$etc/object"
 }

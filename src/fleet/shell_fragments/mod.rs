@@ -19,8 +19,12 @@ pub const SCHEDULED_SNAPSHOT_FUNCTIONS: ShellFragment =
 pub const REMOVE_LEADER_TIMER_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("leader_timer.sh"), &[]);
 pub const REPORT_BOOTSTRAP_PERMIT_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("permit.sh"), &[]);
 pub const REPORT_CLIENT_CERT_AND_KEY_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("lend.sh"), &[]);
-pub const MOVE_DATA_ASIDE_FUNCTION: ShellFragment =
-    ShellFragment::functions(include_str!("put_data_aside.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+pub const CHOSEN_DISK_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("chosen_disk.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+pub const MOVE_DATA_ASIDE_FUNCTION: ShellFragment = ShellFragment::functions(
+    include_str!("put_data_aside.sh"),
+    &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, CHOSEN_DISK_FUNCTION],
+);
 pub const TCP_RETRIES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("tcp_retries.sh"), &[]);
 pub const REMOVE_MEMBER_FUNCTIONS: ShellFragment = ShellFragment::functions(
     include_str!("remove_member.sh"),

@@ -1,16 +1,13 @@
-# put_data_aside CLUSTER DATA USER STAMP: keeps the data of a member aside, and answers `kept` with its place. Needs host/privilege.sh, host/mounts.sh.
+# put_data_aside CLUSTER DATA USER STAMP: keeps the data of a member aside, and answers `kept` with its place. Needs host/privilege.sh, host/mounts.sh, chosen_disk.sh.
 # Data that lay in a place of its own is found at the usual one too, by a link.
 put_data_aside() {
-  at=$(mounts at "$2") || exit 4
-  # Like a mount point, a link of root's says which disk the next member is to use.
-  if [ -L "$2" ] && [ -z "$(others_write "${2%/*}")" ]; then at=$2; fi
   kept=$2.removed-$4
   if has_disk_in "$2"; then
     # Only a destroy comes this far. The data stays in place, and no later user with the same ID gets it.
     (enter "$2" "$3"; close_folders .; make_roots)
     tell kept "$2"
     return 0
-  elif [ -z "$at" ]; then
+  elif ! chooses_disk "$2"; then
     (
       # Another user may decide what the folder above is. Then only USER's own folder is renamed.
       if [ -n "$(others_write "${2%/*}")" ]; then

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 
 use super::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
 use crate::backend::k3s::observe::{self, K3sServerObservation};
-use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client};
+use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, warn_of_undeleted_data};
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
 use crate::core::membership::servers::location::{MachineIdentity, ServerWithObservedMachine};
@@ -186,8 +186,10 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));
-        let reports = run_on_each_server(self.connections, &servers, self.connect_timeout, |_, host| async move {
-            Ok(cleanup_report::parse_cleanup_report(&host.run_checked(script).await?))
+        let reports = run_on_each_server(self.connections, &servers, self.connect_timeout, |name, host| async move {
+            let output = host.run_checked(script).await?;
+            warn_of_undeleted_data(self.connections, name, &output);
+            Ok(cleanup_report::parse_cleanup_report(&output))
         });
         errors_to_server_failures(reports.await)
     }

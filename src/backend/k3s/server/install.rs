@@ -9,8 +9,8 @@ use super::config_files::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, 
 use super::flannel;
 use crate::ambient::clock;
 use crate::backend::k3s::{
-    BINARY_INFO_FUNCTIONS, DATASTORE_CA_CHANGE_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, REPORT_K3S_FACTS_FUNCTIONS,
-    cluster_config_dir, service_units,
+    BINARY_INFO_FUNCTIONS, DATASTORE_CA_CHANGE_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, MOVE_ASIDE_FUNCTIONS,
+    REPORT_K3S_FACTS_FUNCTIONS, cluster_config_dir, service_units,
 };
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
@@ -42,7 +42,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     ],
 );
 const MOVE_OLD_CAS_ASIDE_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION]);
+    ShellFragment::commands(include_str!("old_authorities.sh"), &[HAS_WAL_FUNCTION, MOVE_ASIDE_FUNCTIONS]);
 const REMOVE_JOIN_PERMIT_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("stop_joining.sh"), &[HAS_WAL_FUNCTION]);
 

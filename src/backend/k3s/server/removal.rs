@@ -7,7 +7,7 @@ use super::config_files::K3sServerModel;
 use super::install::script_to_remove_join_permit;
 use super::k3s_server_key_in_process;
 use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object};
-use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, observe};
+use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, observe, warn_of_undeleted_data};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
@@ -140,6 +140,7 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
             _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\""),
         };
         let output = host.run_checked(&script).await?;
+        warn_of_undeleted_data(self.connections, &self.server.server, &output);
         if output.value("runs").is_some() {
             return Ok(RemovalOutcome::LeftRunning);
         }

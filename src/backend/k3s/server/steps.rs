@@ -7,8 +7,9 @@ use std::time::Duration;
 use super::apply_context::K3sServerApplyContext;
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
-use crate::backend::k3s::{cluster_config_dir, etcd_client};
+use crate::backend::k3s::{MOVE_ASIDE_FUNCTIONS, cluster_config_dir, etcd_client};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
+use crate::core::membership::data::inner_mount::mount_inside_data_advice;
 use crate::core::membership::member::start::ObservedStart;
 use crate::core::reconcile::start_watch::StartWatch;
 use crate::etcd::api::{ApiError, ClientTlsCredentials, Member};
@@ -190,13 +191,18 @@ impl<'a> K3sServerApplyContext<'a> {
     pub(super) async fn stop_and_move_data_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("moving the removed member's data aside")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
-            .set("aside", format!("{DEFAULT_DATA_DIR}/server/db.removed-{}", file_name_timestamp()))
+            .set("stamp", file_name_timestamp())
+            .include(MOVE_ASIDE_FUNCTIONS)
+            .line(r#"if [ -n "$(mounts at "$db/etcd/member/wal")" ]; then tell wal-disk yes; exit 0; fi"#)
             .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("service_do stop k3s.service 2>/dev/null || true")
             // The server gets a new permit when it is to join.
             .line("remove_files \"$etc/founding-permit\" \"$etc/joining-permit\"")
-            .line("if [ -d \"$db\" ]; then mv -T \"$db\" \"$aside\"; sync_names \"$aside\"; fi");
-        host.run_checked(&script).await?;
+            .line(r#"move_entries_aside "$db" "$db.removed-$stamp""#);
+        if host.run_checked(&script).await?.value("wal-disk").is_some() {
+            let advice = mount_inside_data_advice(&format!("{DEFAULT_DATA_DIR}/server/db/etcd/member/wal"));
+            return Err(self.server_not_changed_error(advice));
+        }
         Ok(())
     }
 
@@ -204,10 +210,11 @@ impl<'a> K3sServerApplyContext<'a> {
     pub(super) async fn move_lost_members_files_aside(&self, host: &Host) -> Result<(), K3sApplyError> {
         let script = Script::new("clearing what the old member left")
             .set("etcd", format!("{DEFAULT_DATA_DIR}/server/db/etcd"))
-            .set("aside", format!("{DEFAULT_DATA_DIR}/server/db/etcd.removed-{}", file_name_timestamp()))
+            .set("stamp", file_name_timestamp())
+            .include(MOVE_ASIDE_FUNCTIONS)
             .include(HAS_WAL_FUNCTION)
             .line("has_log \"$etcd\" || service_do stop k3s.service 2>/dev/null || true")
-            .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then mv -T \"$etcd\" \"$aside\"; sync_names \"$aside\"; fi");
+            .line("if [ -d \"$etcd\" ] && ! has_log \"$etcd\"; then move_aside \"$etcd\" \"$etcd.removed-$stamp\"; fi");
         host.run_checked(&script).await?;
         Ok(())
     }
