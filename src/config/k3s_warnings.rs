@@ -1,10 +1,12 @@
 //! The warnings about what a step has found on a server of a k3s cluster. `docs/guides/codes.md` lists their codes.
 
+use crate::core::membership::k3s::join_ports::ClosedPorts;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub(crate) enum K3sWarning<'a> {
+    PortsClosed { server: &'a str, closed: &'a ClosedPorts },
     DataNotDeleted { server: &'a str, paths: Vec<String> },
     FirewallBypassed { server: &'a str },
     FirewallTakesEffect { server: &'a str },
@@ -14,6 +16,13 @@ impl From<K3sWarning<'_>> for Diagnostic {
     fn from(warning: K3sWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            K3sWarning::PortsClosed { server, closed } => {
+                let detail = format!(
+                    "These connections failed before the join:\n\n{closed}\nThe server depends on them when another one is down. Open TCP 2379, 2380 and \
+                     6443 between all servers, as in \"Ports\" in the guide \"k3s setup\"."
+                );
+                Diagnostic::warning(code, format!("Server {server} does not reach all k3s servers"), detail)
+            }
             K3sWarning::DataNotDeleted { server, paths } => {
                 let detail = format!(
                     "Behind a symbolic link, `delete_data` deletes only what is known to be k3s' own, and only where no other user than root has control. \

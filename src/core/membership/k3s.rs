@@ -13,6 +13,7 @@ pub mod certificate_renewal;
 pub mod cluster_wide_options;
 pub mod data_ownership;
 pub mod flannel;
+pub mod join_ports;
 pub mod member_addresses;
 pub mod start_requirements;
 pub mod step;
@@ -396,6 +397,18 @@ pub enum K3sChangeRefusal {
          changing the list. Check that Terraform reaches all servers, and apply again"
     )]
     MemberListUnconfirmedByMajority,
+    #[error(
+        "k3s was not started, because the server reached no running server on these ports until the time limit:\n\n{0}\nOpen TCP 2379, 2380 and 6443 \
+         between all servers, as in \"Ports\" in the guide \"k3s setup\", and apply again"
+    )]
+    PortsClosed(join_ports::ClosedPorts),
+    /// The named server leads with expired certificates, and another one can't connect to it.
+    #[error(
+        "the certificates of the leader {0} have expired, so a server that has restarted can't connect to it. The provider does not restart a member \
+         that the quorum needs. Check that the process `k3s` runs on all other servers. Then run `sudo systemctl restart k3s` on {0}, and apply again. \
+         Writes pause until the members have elected a new leader"
+    )]
+    LeaderCertificatesExpired(String),
     /// The named server is bootstrapping the cluster, and is not ready yet.
     #[error(
         "server {0} is bootstrapping the cluster, and is not ready yet. Apply again when k3s is ready on that server"

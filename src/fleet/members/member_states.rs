@@ -96,6 +96,8 @@ pub struct MemberStates {
     server_of_each_voter: Vec<Option<String>>,
     /// Whether any responding member knows a leader.
     has_leader: bool,
+    /// Whether a linearizable read has succeeded although too few members respond to the provider.
+    is_quorum_confirmed: bool,
     /// The server of the member for which the CORRUPT alarm is raised.
     server_with_corrupt_alarm: Option<String>,
 }
@@ -124,6 +126,9 @@ impl MemberStates {
 
     /// Whether the cluster has a quorum. `None` if too few members were reached to know.
     pub fn has_quorum(&self) -> Option<bool> {
+        if self.is_quorum_confirmed {
+            return Some(true);
+        }
         let (total, healthy) = self.total_and_healthy_voter_counts();
         let leaderless = self.down_members.iter().any(|member| member.responds_without_leader);
         let voters = ObservedVoterCounts {

@@ -105,7 +105,7 @@ impl K3sServerApplyContext<'_> {
     }
 
     /// The address at which this server reaches the API server of `peer`.
-    fn join_address(&self, peer: &str) -> Option<SocketAddr> {
+    pub(super) fn join_address(&self, peer: &str) -> Option<SocketAddr> {
         let (name, _) = self.topology.find_server(peer).ok()?;
         let endpoint = self.topology.peer_endpoint_dialed_from(&self.server.server, peer).ok()?;
         let mut ip = endpoint.socket_addr()?.ip();

@@ -27,6 +27,8 @@ use crate::host::{
 
 pub(super) const RESOLVE_BINARY_PATH_FUNCTION: ShellFragment =
     ShellFragment::functions(include_str!("place.sh"), &[PATH_USABILITY_SHELL_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS]);
+/// The purpose of the certificate that a member shows to its peers.
+pub(super) const PEER_CERTIFICATE: &str = "peers";
 /// The number of restarts by systemd from which k3s counts as failed.
 const CRASH_LOOP_RESTARTS: u32 = 4;
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
@@ -162,7 +164,7 @@ pub(crate) async fn observe_installation(
 fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
     let text = |key| output.multiline_value(key).map(str::to_owned);
     let certificates = [
-        ("peers", output.multiline_value("certificate-peer")),
+        (PEER_CERTIFICATE, output.multiline_value("certificate-peer")),
         ("clients", output.multiline_value("certificate-server")),
         ("k3s itself", output.multiline_value("certificate-client")),
     ];

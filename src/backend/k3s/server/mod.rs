@@ -8,6 +8,7 @@ pub(crate) mod damaged_data;
 pub(crate) mod errors;
 pub(crate) mod flannel;
 pub(crate) mod install;
+mod join_ports;
 mod reconcile_backend;
 pub(crate) mod release;
 pub(crate) mod removal;

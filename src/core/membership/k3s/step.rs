@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::cluster_wide_options::JoinOptionsCheck;
+use super::join_ports::{ClosedPorts, PortDial};
 use super::{
     K3sChangeRefusal, K3sStartRefusal, ObservedServer, OtherServerState, StartDecision, decide_start,
     start_completes_quorum,
@@ -29,6 +30,8 @@ pub enum Operation {
     ObserveAllServers,
     /// Observe whether the other servers run k3s with valid certificates.
     CheckOthersAreRunning,
+    /// Dial the ports that a join needs on the running servers.
+    DialRunningServers,
     /// Take the cluster's lock, and survey the members once more.
     TakeClusterLockAndSurveyMembers,
     /// Take the bootstrap permit from the named server, and start k3s with it. Only one process can take it.
@@ -87,6 +90,10 @@ pub(crate) struct K3sServerFacts {
     /// Whether the options of the running servers let this one join; `None` unless they were observed since the last
     /// survey of the members.
     pub join_options_check: Option<JoinOptionsCheck>,
+    /// `None` unless the running servers were dialed since the last survey of the members.
+    pub port_dials: Option<Vec<PortDial>>,
+    /// The leader's server, if its certificates have expired, and this server has no connection to it.
+    pub expired_leader: Option<String>,
     /// Why the member list lacks the server. The value has no meaning if the server is listed.
     pub not_in_member_list_reason: NotInMemberListReason,
     /// Whether the member list was read under the cluster's lock, and after the servers were observed.
@@ -100,6 +107,23 @@ pub(crate) struct K3sServerFacts {
 }
 
 pub(crate) fn next_step(
+    observed: &ObservedMember,
+    memory: &MemberRunMemory,
+    desired: &DesiredMember,
+    facts: &K3sServerFacts,
+) -> Step {
+    match (next_step_by_progress(observed, memory, desired, facts), &facts.expired_leader) {
+        (
+            Step::AwaitHealth
+            | Step::PerformOperation(Operation::AwaitReady)
+            | Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. }),
+            Some(leader),
+        ) => refusal_step(K3sChangeRefusal::LeaderCertificatesExpired(leader.clone())),
+        (step, _) => step,
+    }
+}
+
+fn next_step_by_progress(
     observed: &ObservedMember,
     memory: &MemberRunMemory,
     desired: &DesiredMember,
@@ -256,6 +280,8 @@ fn next_restart_step(
     facts: &K3sServerFacts,
 ) -> Step {
     let renewal_step = install_and_start_step(StartMode::Restart, StartProgress::StartedWithoutQuorum);
+    let leads =
+        matches!(memory.observed_cluster, Some(ObservedCluster::HasLeader(cluster)) if cluster.this_member_leads);
     match step_before_restart(memory, desired) {
         None => install_and_start_step(StartMode::Restart, StartProgress::Started),
         Some(Step::Refuse(MemberRefusal::NoQuorumForRestart)) if observed.certificate_has_expired => renewal_step,
@@ -265,6 +291,14 @@ fn next_restart_step(
             match &facts.other_server_states {
                 None => Step::PerformOperation(Operation::CheckOthersAreRunning),
                 Some(others) if others.contains(&OtherServerState::CertificatesExpired) => renewal_step,
+                Some(others)
+                    if leads
+                        && matches!(refusal, Step::Refuse(MemberRefusal::RestartWouldLoseQuorum { .. }))
+                        && others.iter().filter(|other| **other == OtherServerState::Running).count() + 1
+                            == facts.etcd_server_count =>
+                {
+                    refusal_step(K3sChangeRefusal::LeaderCertificatesExpired(facts.server.clone()))
+                }
                 Some(_) => refusal,
             }
         }
@@ -293,7 +327,16 @@ fn next_step_to_join_k3s(memory: &MemberRunMemory, desired: &DesiredMember, fact
         Some(JoinOptionsCheck::OptionsDiffer(server, options)) => {
             refusal_step(K3sChangeRefusal::ClusterWideOptionsDiffer(server, options))
         }
-        Some(JoinOptionsCheck::OptionsMatch) | None => install_and_start_step(StartMode::Join, StartProgress::Joining),
+        Some(JoinOptionsCheck::OptionsMatch) | None => {
+            match facts.port_dials.as_deref().map(ClosedPorts::preventing_join) {
+                None => Step::PerformOperation(Operation::DialRunningServers),
+                // Another resource of this apply may still open the firewall.
+                Some(Some(closed)) => {
+                    Step::PerformOperation(Operation::YieldTurnToOtherServers(K3sChangeRefusal::PortsClosed(closed)))
+                }
+                Some(None) => install_and_start_step(StartMode::Join, StartProgress::Joining),
+            }
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The operations that are specific to k3s.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,7 +9,9 @@ use super::{
     DesiredMemberOnServer, EtcdOrK3sMemberLogic, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
     ReconciledMember, RestartOrJoin,
 };
+use crate::membership::k3s::K3sChangeRefusal;
 use crate::membership::k3s::cluster_wide_options::{ClusterWideOptions, check_join_options};
+use crate::membership::k3s::join_ports::{ClosedPorts, PortDial};
 use crate::membership::k3s::step::{K3sServerFacts, NotInMemberListReason, Operation, StartProgress, Step, next_step};
 use crate::membership::k3s::{ObservedServer, OtherServerState};
 use crate::membership::member::{DataDirState, MemberRefusal, MemberServiceState, StartMode};
@@ -31,6 +33,14 @@ pub trait K3sClusterServers: EtcdAdmin {
     async fn observe_all_servers(&self) -> ObservedK3sServers;
     /// Returns the state of each other server that is reachable and has k3s installed.
     async fn observe_other_servers(&self) -> Vec<OtherServerState>;
+    /// Dials the ports that a join needs on these servers, from the joining one.
+    async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial>;
+    /// Warns of ports that are closed although the server can join.
+    fn report_closed_ports(&self, _closed: &ClosedPorts) {}
+    /// Whether this other server is known to have an expired certificate for its etcd's peers.
+    async fn has_expired_peer_certificate(&self, _server: &str) -> bool {
+        false
+    }
     /// Removes the bootstrap permit from the server `holder`. Returns whether the permit was still there.
     async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, Self::Error>;
 }
@@ -168,6 +178,11 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
         let facts = &mut self.next_step_inputs;
         match operation {
             Operation::TakeTurnAndSurveyMembers => take_turn_and_survey(run, facts).await?,
+            Operation::DialRunningServers => {
+                let mut running = run.servers_to_verify_connections_with.clone().unwrap_or_default();
+                running.remove(&facts.server);
+                facts.port_dials = Some(backend.dial_ports(&running).await);
+            }
             Operation::ObserveAllServers => observe_all_servers(run, facts).await,
             Operation::CheckOthersAreRunning => facts.other_server_states = Some(backend.observe_other_servers().await),
             Operation::TakeClusterLockAndSurveyMembers => {
@@ -188,6 +203,9 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                 }
             }
             Operation::InstallAndStart(mode, progress) => {
+                if let Some(closed) = ClosedPorts::among(facts.port_dials.iter().flatten()) {
+                    backend.report_closed_ports(&closed);
+                }
                 run.install_and_start(mode).await?;
                 facts.start_progress = progress;
                 facts.other_server_states = None;
@@ -201,6 +219,9 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                 facts.start_progress = StartProgress::LeftRunningBeforeReady;
             }
             Operation::YieldTurnToOtherServers(refusal) => {
+                if let K3sChangeRefusal::PortsClosed(closed) = &refusal {
+                    run.log(&format!("waiting for closed ports: {}", closed.to_string().trim().replace("\n ", ";")));
+                }
                 run.mark_join_waiting_for_restarts();
                 run.release_turn_and_cluster_lock().await;
                 if run.limits.time_remaining() <= RETRY_INTERVAL * 2 {
@@ -220,17 +241,36 @@ async fn take_turn_and_survey<B: Backend>(
     facts: &mut K3sServerFacts,
 ) -> Result<(), ReconcileMemberError<B::Error>> {
     let backend = run.backend;
-    run.wait_for_turn_to_change_cluster().await?;
+    let closed_ports = facts.port_dials.take().as_deref().and_then(ClosedPorts::preventing_join);
+    run.wait_for_turn_to_change_cluster().await.map_err(|error| match (error, closed_ports) {
+        // Several servers may take turns in waiting for their ports.
+        (ReconcileMemberError::TimedOutWaitingForTurn(_), Some(closed)) => {
+            ReconcileMemberError::Refused(MemberRefusal::K3s(K3sChangeRefusal::PortsClosed(closed)), None)
+        }
+        (error, _) => error,
+    })?;
     run.server_observation = backend.observe_server().await?;
     backend.check_version_and_reset_node_password(&run.server_observation).await?;
     let survey = backend.survey_members(Some(facts.server.as_str())).await?;
     run.record_member_survey(survey.as_ref());
     run.member_survey = survey;
+    facts.expired_leader = find_expired_leader(run).await;
     facts.observed_servers = None;
     facts.other_server_states = None;
     facts.join_options_check = None;
     facts.member_list_was_read_under_lock = false;
     Ok(())
+}
+
+/// A leader keeps its connections when its certificates expire, but gets no new ones.
+async fn find_expired_leader<B: Backend>(run: &MemberReconciler<'_, B>) -> Option<String> {
+    let list = run.backend.member_list(run.member_survey.as_ref()?);
+    if list.own_entry()?.is_healthy || run.backend.to_observed_member(&run.server_observation).certificate_has_expired {
+        return None;
+    }
+    let leader =
+        list.other_entries().find(|entry| Some(entry.id) == list.leader_id && !entry.is_healthy)?.server.clone()?;
+    run.backend.has_expired_peer_certificate(&leader).await.then_some(leader)
 }
 
 /// Observes all servers, and compares this server's shared options with those of the healthy ones.

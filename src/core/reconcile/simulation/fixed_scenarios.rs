@@ -275,3 +275,11 @@ fn a_hanging_start_does_not_renew_the_limit() {
     let scenario = etcd_scenario(1, 3, vec![bootstrap, roll]);
     assert_eq!(ScenarioRunner::new(&scenario).run_scenario(&scenario), Ok(ApplyOutcome::Converged));
 }
+
+#[test]
+fn a_k3s_server_joins_once_its_firewall_opens() {
+    let bootstrap = ScenarioStep::with_parallelism(5);
+    let join = ScenarioStep { special_event: Some(SpecialEvent::LateFirewall(100)), ..bootstrap.clone() };
+    let scenario = Scenario { is_k3s: true, ..etcd_scenario(1, 3, vec![bootstrap, join]) };
+    assert_eq!(ScenarioRunner::new(&scenario).run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+}

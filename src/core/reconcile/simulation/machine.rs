@@ -138,6 +138,8 @@ pub(super) struct Machine {
     pub start_duration: std::time::Duration,
     /// Whether the process does no work during that time.
     pub hangs_at_start: bool,
+    /// Until this time, a k3s server that joins reaches no other.
+    pub ports_closed_until: Option<tokio::time::Instant>,
     pub process_changed_at: Option<tokio::time::Instant>,
     /// The member's data, while it is on a disk that is not mounted.
     pub data_on_unmounted_disk: Option<MemberData>,
@@ -169,6 +171,7 @@ impl Machine {
             is_disk_full: false,
             start_duration: std::time::Duration::ZERO,
             hangs_at_start: false,
+            ports_closed_until: None,
             process_changed_at: None,
             is_peer_port_taken: false,
             has_uploaded_snapshot: false,
@@ -309,6 +312,10 @@ impl Machine {
     /// The age of a process that does not respond yet.
     pub(super) fn starting_for(&self) -> Option<std::time::Duration> {
         Some(self.process_changed_at?.elapsed()).filter(|age| self.is_running() && *age < self.start_duration)
+    }
+
+    pub(super) fn has_closed_ports(&self) -> bool {
+        self.ports_closed_until.is_some_and(|until| tokio::time::Instant::now() < until)
     }
 
     pub(super) fn power_off(&mut self) {

@@ -177,9 +177,14 @@ async fn observe_member_states_once(
         let listed = members.iter().map(|member| (names.get(&member.id).cloned(), !member.is_learner));
         listed.collect()
     });
-    MemberStates {
+    let mut states = MemberStates {
         has_leader: true,
         server_with_corrupt_alarm,
         ..MemberStates::new(cluster.servers.keys().cloned().collect(), listed, down)
-    }
+    };
+    // A k3s with expired certificates refuses the provider, but still votes over its old connections.
+    states.is_quorum_confirmed = etcd_client.is_for_k3s()
+        && states.has_quorum() == Some(false)
+        && api.confirm_quorum(QUERY_TIMEOUT).await.is_ok();
+    states
 }

@@ -1,6 +1,6 @@
 //! The steps that only k3s has. [`crate::core::reconcile::member::k3s`] decides which steps run, and when.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
@@ -11,7 +11,9 @@ use crate::backend::k3s::server::binary::version_of_replacement;
 use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
+use crate::config::k3s_warnings::K3sWarning;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
+use crate::core::membership::k3s::join_ports::{ClosedPorts, PortDial};
 use crate::core::membership::k3s::step::NotInMemberListReason;
 use crate::core::membership::k3s::versions::check_upgrade;
 use crate::core::membership::k3s::{self, OtherServerState};
@@ -61,6 +63,22 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
                 (true, true) => OtherServerState::Running,
             };
         installations.into_values().flatten().filter(|observed| !observed.was_never_installed()).map(to_state).collect()
+    }
+
+    async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial> {
+        self.context.dial_ports(self.host, servers).await
+    }
+
+    fn report_closed_ports(&self, closed: &ClosedPorts) {
+        self.context
+            .connections
+            .warn_after_change(K3sWarning::PortsClosed { server: self.server_name(), closed }.into());
+    }
+
+    async fn has_expired_peer_certificate(&self, server: &str) -> bool {
+        let Ok(host) = self.context.connect_to_server(server).await else { return false };
+        let observed = install::observe_installation(&host, self.context.server, "").await;
+        observed.is_ok_and(|observed| observed.expired_certificates.contains_key(install::PEER_CERTIFICATE))
     }
 
     async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, K3sApplyError> {

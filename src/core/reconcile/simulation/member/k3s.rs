@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 
 use super::*;
+use crate::membership::k3s::join_ports::PortDial;
 use crate::membership::k3s::step::NotInMemberListReason;
 use crate::membership::k3s::{OtherServerState, cluster_wide_options};
 use crate::reconcile::member::k3s::ObservedK3sServers;
@@ -15,6 +16,9 @@ impl SimulatedMemberBackend<'_> {
     /// service.
     pub(super) fn start_k3s(&self, simulation: &mut Simulation, mode: StartMode) -> Result<(), CallError> {
         let server = self.plan.server;
+        if mode == StartMode::Join && simulation.machines[server].has_closed_ports() {
+            simulation.record_violation(format!("s{server} is started although it reaches no server"));
+        }
         let machine = &mut simulation.machines[server];
         machine.restart_pending = true;
         machine.was_stopped_by_delete_with_data = false;
@@ -70,6 +74,17 @@ impl member::k3s::K3sClusterServers for SimulatedMemberBackend<'_> {
         others
             .map(|machine| if machine.is_running() { OtherServerState::Running } else { OtherServerState::Stopped })
             .collect()
+    }
+
+    async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial> {
+        let failure = self.simulation.lock().machines[self.plan.server].has_closed_ports().then(|| "closed".to_owned());
+        let dial = |to: &String| PortDial {
+            from: server_name(self.plan.server),
+            to: to.clone(),
+            port: 2380,
+            failure: failure.clone(),
+        };
+        servers.iter().map(dial).collect()
     }
 
     async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, CallError> {

@@ -44,6 +44,8 @@ pub(crate) enum SpecialEvent {
     SlowStarts(u64),
     /// Each start hangs for the time of an apply in which the user changes an option.
     HangingStarts,
+    /// The first k3s server is replaced, and its firewall opens only after this many seconds.
+    LateFirewall(u64),
     /// Two calls of `etcd_restart` run at the same time.
     ConcurrentRestarts,
     /// The actions `etcd_defragment` and `etcd_restart` run at the same time.
@@ -102,6 +104,17 @@ impl ScenarioRunner {
             }
             SpecialEvent::BadAddressChange(kind, mask) => self.run_bad_address_change(kind, servers(mask)).await,
             SpecialEvent::SlowStarts(seconds) => self.run_slow_starts_event(Duration::from_secs(seconds)).await,
+            SpecialEvent::LateFirewall(seconds) => {
+                self.simulation().machines[0].ports_closed_until =
+                    Some(tokio::time::Instant::now() + Duration::from_secs(seconds));
+                let replacement =
+                    ScenarioStep { members_to_replace_mask: 1, ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM) };
+                self.run_scenario_step(&replacement).await?;
+                match self.simulation().machines[0].has_closed_ports() {
+                    true => Err("the apply has not waited for the firewall".to_owned()),
+                    false => Ok(()),
+                }
+            }
             SpecialEvent::HangingStarts => self.run_hanging_starts_event().await,
             SpecialEvent::WalDeleted => self.run_wal_deleted_event(scenario_step.parallelism).await,
             SpecialEvent::ConcurrentRestarts | SpecialEvent::DefragmentDuringRestart => {
