@@ -20,6 +20,11 @@ use crate::plugin::path::Path;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum SharedWarning<'a> {
+    DirectoryOfOtherUser {
+        server: &'a str,
+        directory: &'a str,
+        advice: &'a str,
+    },
     /// Snapshots go to a bucket without encryption. `location` is the bucket, or a path in it.
     #[strum(serialize = "bucket-not-encrypted")]
     BucketSnapshotsNotEncrypted {
@@ -307,6 +312,13 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 let summary =
                     format!("Certificates of the {} {cluster_name} have expired", distribution.cluster_noun());
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster())
+            }
+            SharedWarning::DirectoryOfOtherUser { server, directory, advice } => {
+                let detail = format!(
+                    "On server {server}, a user other than root can change what is in {directory} {advice}. Then run `terraform apply`, which \
+                     repairs what is below. Until then, no apply repairs an owner or a mode there, and one that has to write there fails."
+                );
+                Diagnostic::warning(code, format!("Another user controls {directory} on {server}"), detail)
             }
             SharedWarning::CrashLoop { distribution, server, log, advice } => {
                 let advice = advice.map_or_else(String::new, |advice| format!("\n{advice}"));

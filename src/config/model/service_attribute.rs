@@ -14,6 +14,8 @@ pub enum ServiceState {
     Restarting,
     /// The service runs, but needs a restart to apply a change that was already written.
     RestartPending,
+    /// k3s runs, but is not enabled, or one of its files has a wrong owner or mode.
+    NeedsRepair,
     /// The service runs, but responds to no client.
     RunningButUnresponsive,
     /// The service runs, and its etcd member is still a learner without a vote.
@@ -37,6 +39,7 @@ impl ServiceState {
             Self::Failed => "failed",
             Self::Restarting => "restarting",
             Self::RestartPending => "restart-pending",
+            Self::NeedsRepair => "needs-repair",
             Self::RunningButUnresponsive => "silent",
             Self::RunningAsLearner => "learner",
             Self::MemberRemovedOutsideTerraform => "removed",

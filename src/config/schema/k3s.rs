@@ -147,7 +147,8 @@ attributes! {
         /// started with a different binary, token, CA or options, or its certificates expire within 60 days. `learner`:
         /// its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means.
         /// `expired`: certificates of its etcd member have expired. `copied`: it has the data of a different server.
-        /// `taken-over`: a different Terraform resource owns it.
+        /// `taken-over`: a different Terraform resource owns it. `needs-repair`: k3s is not enabled, or a file has a
+        /// wrong owner or mode.
         service: String [computed],
         /// The version of k3s that is running.
         running_version: String [computed],

@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 
 use super::config_files::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use super::flannel;
+use super::permissions::{self, FileAccess};
 use crate::ambient::clock;
 use crate::backend::k3s::{
     BINARY_INFO_FUNCTIONS, DATASTORE_CA_CHANGE_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, MOVE_ASIDE_FUNCTIONS,
@@ -90,6 +91,8 @@ pub(crate) struct ObservedK3sInstallation {
     /// Whether the server's file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
     pub encryption_config_lacks_key: bool,
     pub network_interfaces: NetworkInterfaces,
+    pub starts_at_boot: bool,
+    pub file_access: FileAccess,
 }
 
 impl ObservedK3sInstallation {
@@ -100,6 +103,11 @@ impl ObservedK3sInstallation {
     /// Whether k3s runs, or is being started.
     pub(crate) fn is_running(&self) -> bool {
         self.service_state().is_active_or_reloading() || self.service_state().is_starting()
+    }
+
+    /// Whether k3s runs, but would not after a reboot.
+    pub(crate) fn must_be_enabled(&self) -> bool {
+        self.is_running() && !self.starts_at_boot && !self.was_never_installed()
     }
 
     pub(crate) fn was_never_installed(&self) -> bool {
@@ -158,10 +166,12 @@ pub(crate) async fn observe_installation(
         .set("wanted", binary_path)
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
         .include(OBSERVE_SCRIPT);
-    Ok(parse_installation(&host.run_checked(&flannel::add_observe_steps(script, server)).await?))
+    let script = permissions::add_observe_steps(script, server);
+    let output = host.run_checked(&flannel::add_observe_steps(script, server)).await?;
+    Ok(parse_installation(&output, permissions::judge(host, server, &output).await?))
 }
 
-fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
+fn parse_installation(output: &ScriptOutput, file_access: FileAccess) -> ObservedK3sInstallation {
     let text = |key| output.multiline_value(key).map(str::to_owned);
     let certificates = [
         (PEER_CERTIFICATE, output.multiline_value("certificate-peer")),
@@ -197,6 +207,8 @@ fn parse_installation(output: &ScriptOutput) -> ObservedK3sInstallation {
         agent_token: text("agent-token").map(|token| Secret::new(token.trim())),
         encryption_config_lacks_key: output.value("encryption-without-key").is_some(),
         network_interfaces: flannel::parse_interfaces(output),
+        starts_at_boot: service.is_enabled(),
+        file_access,
     }
 }
 

@@ -23,7 +23,7 @@ if [ ! -f "$etc/external" ]; then
   tell_file certificate-client "$server/tls/etcd/client.crt"
   tell_log_head "$server/db/etcd"
 fi
-if has_unit k3s.service; then service_values ActiveState,NRestarts k3s.service | tell_pairs unit.; fi
+if has_unit k3s.service; then service_values ActiveState,NRestarts,UnitFileState k3s.service | tell_pairs unit.; fi
 wanted=$(place_of "$wanted")
 if [ -n "$wanted" ] && [ -x "$wanted" ]; then
   loose=$(others_write "$wanted")

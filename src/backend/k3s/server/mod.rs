@@ -9,6 +9,7 @@ pub(crate) mod errors;
 pub(crate) mod flannel;
 pub(crate) mod install;
 mod join_ports;
+pub(crate) mod permissions;
 mod reconcile_backend;
 pub(crate) mod release;
 pub(crate) mod removal;

@@ -20,6 +20,7 @@ use crate::fleet::members::start_progress;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
+use crate::host::file_system::access;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, UnitProperties};
 
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,6 +42,30 @@ impl<'a> K3sServerApplyContext<'a> {
             .set("etc", cluster_config_dir(&self.server.cluster.name))
             .line("if mv -T \"$etc/founding-permit\" \"$etc/founding-permit.taken\" 2>/dev/null; then remove_files \"$etc/founding-permit.taken\"; tell taken yes; fi");
         Ok(host.run_checked(&script).await?.value("taken").is_some())
+    }
+
+    /// Repairs what needs no restart: owners and modes, and the start at boot.
+    pub(super) async fn repair_in_place(
+        &self,
+        host: &Host,
+        observed: &ObservedK3sInstallation,
+    ) -> Result<(), K3sApplyError> {
+        if observed.must_be_enabled() {
+            host.run_checked(&Script::new("enabling k3s").line("service_enable k3s.service")).await?;
+        }
+        if observed.file_access.paths_to_repair().is_empty() {
+            return Ok(());
+        }
+        host.run_checked(&access::repair_script(&observed.file_access.verdicts)).await?;
+        let skipped =
+            install::observe_installation(host, self.server, "").await?.file_access.paths_to_repair().join(" ");
+        if skipped.is_empty() {
+            return Ok(());
+        }
+        Err(self.server_not_changed_error(format!(
+            "root can't safely repair the owner and mode of a file that has a second hard link. Check `ls -l {skipped}` on the server, remove the \
+             other link, and apply again"
+        )))
     }
 
     /// Writes k3s' files and permit on the server, and starts or restarts k3s.

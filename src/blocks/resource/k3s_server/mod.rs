@@ -5,6 +5,7 @@ mod apply;
 mod cluster_wide_options;
 mod delete;
 mod diagnostics;
+mod drift;
 mod health_checks;
 mod import;
 mod local_volume_warnings;

@@ -2,7 +2,7 @@
 
 use super::state::write_observed_attributes;
 use super::warnings::Warning;
-use super::{DecodedK3sServer, K3sServerResource, REFRESH_TIMEOUT, decode_server, health_checks};
+use super::{DecodedK3sServer, K3sServerResource, REFRESH_TIMEOUT, decode_server, drift, health_checks};
 use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
 use crate::backend::k3s::server_queries::query_versions_and_tokens;
@@ -76,6 +76,7 @@ impl K3sServerResource {
         }
 
         diagnostics.append(self.check_health(&mut state, &decoded, &host, &installation).await);
+        diagnostics.append(drift::record(&mut state, name, &installation));
         let clock_warning =
             clock_skew::clock_skew_warning(&self.connections, decoded.server.cluster.id(), &host, name).await;
         diagnostics.extend(clock_warning);

@@ -36,6 +36,20 @@ pub(crate) enum Warning<'a> {
         repair_advice: String,
     },
     TokenRotated,
+    #[strum(serialize = "k3s-drift")]
+    Drift {
+        server: &'a str,
+        is_disabled: bool,
+        paths: Vec<&'a str>,
+    },
+    KeyExposed {
+        server: &'a str,
+        paths: Vec<&'a str>,
+    },
+    KeyShared {
+        server: &'a str,
+        paths: Vec<&'a str>,
+    },
     #[strum(serialize = "k3s-certificates-expire")]
     CertificatesExpireSoon {
         server: &'a str,
@@ -90,6 +104,29 @@ impl From<Warning<'_>> for Diagnostic {
     fn from(warning: Warning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            Warning::Drift { server, is_disabled, paths } => {
+                let mut lines: String = paths.iter().map(|path| format!("\n  the owner and mode of {path}")).collect();
+                if is_disabled {
+                    lines += "\n  k3s.service, which would not start at boot";
+                }
+                let detail = format!("`terraform apply` repairs these without a restart:\n{lines}");
+                Diagnostic::warning(code, format!("k3s on server {server} needs a repair"), detail)
+            }
+            Warning::KeyExposed { server, paths } => {
+                let detail = format!(
+                    "The owner or mode of {} lets other users read it. `terraform apply` repairs that, but can't take back a copy. Unless you trust \
+                     every user of the server, replace the token: see \"Keep the token\" in the guide \"k3s operations\".",
+                    paths.join(", ")
+                );
+                Diagnostic::warning(code, format!("A token on {server} is exposed"), detail)
+            }
+            Warning::KeyShared { server, paths } => {
+                let detail = format!(
+                    "A group or an ACL gives read access to {}. That stays until the provider writes the file again.",
+                    paths.join(", ")
+                );
+                Diagnostic::warning(code, format!("A token on {server} is shared"), detail)
+            }
             Warning::LocalVolumesWillBeDeleted { server } => {
                 let detail = format!(
                     "The k3s on server {server} has `on_destroy = \"delete_data\"`. Whenever it is destroyed or replaced, also by \

@@ -7,6 +7,7 @@ use super::warnings::Warning;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::permissions::{judge_files, outdated_process_advice, paths_with_fault};
 use crate::config::schema::member::MEMBER;
+use crate::config::warnings::SharedWarning;
 use crate::core::membership::member::file_access::AccessFault;
 use crate::host::server_text_sanitizing::to_single_line;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -34,14 +35,16 @@ pub(super) fn access_warnings(decoded: &DecodedMember, observed: &ObservedMember
     if !shared.is_empty() {
         warnings.push(Warning::KeyShared { server, paths: shared });
     }
-    for (directory, advice) in &observed.access.advice_by_foreign_directory {
-        warnings.push(Warning::DirectoryOfOtherUser { server, directory, advice });
-    }
+    let foreign = observed
+        .access
+        .advice_by_foreign_directory
+        .iter()
+        .map(|(directory, advice)| SharedWarning::DirectoryOfOtherUser { server, directory, advice }.into());
     if let Some(advice) = outdated_process_advice(&decoded.layout, observed) {
         warnings.push(Warning::MemberIdsChanged { server, advice });
     } else {
         warnings.extend(observed.access.wrong_owner.iter().map(locked_out));
         warnings.extend(paths(AccessFault::Unreadable).map(|paths| Warning::MemberFilesUnreadable { server, paths }));
     }
-    warnings.into_iter().map(Diagnostic::from).collect()
+    warnings.into_iter().map(Diagnostic::from).chain(foreign).collect()
 }

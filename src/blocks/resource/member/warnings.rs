@@ -34,11 +34,6 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         paths: Vec<String>,
     },
-    DirectoryOfOtherUser {
-        server: &'a str,
-        directory: &'a str,
-        advice: &'a str,
-    },
     DataInKubeadmDirectory {
         server: &'a str,
         cluster: &'a str,
@@ -260,13 +255,6 @@ impl From<Warning<'_>> for Diagnostic {
                     paths.join(", ")
                 );
                 Diagnostic::warning(code, format!("A secret key on {server} is shared"), detail)
-            }
-            Warning::DirectoryOfOtherUser { server, directory, advice } => {
-                let detail = format!(
-                    "On server {server}, a user other than root can change what is in {directory} {advice}. Then run `terraform apply`, which \
-                     repairs what is below. Until then, no apply repairs an owner or a mode there, and one that has to write there fails."
-                );
-                Diagnostic::warning(code, format!("Another user controls {directory} on {server}"), detail)
             }
             Warning::DataInKubeadmDirectory { server, cluster, has_data, has_snapshots } => {
                 let mut detail = format!(

@@ -131,7 +131,7 @@ pub struct OpenQuestions<'a> {
     pub directories: BTreeMap<&'a str, bool>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Verdict {
     pub path: String,
     pub faults: Vec<AccessFault>,

@@ -108,6 +108,7 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
         observed: &ObservedK3sInstallation,
     ) -> Result<ObservedK3sInstallation, K3sApplyError> {
         let cluster = &self.context.server.cluster.name;
+        self.context.repair_in_place(self.host, observed).await?;
         self.context.check_start_requirements(self.host, observed).await?;
         self.check_version_change().await.inspect_err(|_| self.binary_fetch_guard.finish(observed.is_running()))?;
         let is_restart_planned = self.context.planned_restart == PlannedRestart::ByRestartTriggers
