@@ -6,6 +6,7 @@ use crate::plugin::diagnostics::Diagnostic;
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "k3s-")]
 pub(crate) enum K3sWarning<'a> {
+    UnknownOptions { server: &'a str, options: Vec<String> },
     PortsClosed { server: &'a str, closed: &'a ClosedPorts },
     DataNotDeleted { server: &'a str, paths: Vec<String> },
     FirewallBypassed { server: &'a str },
@@ -16,6 +17,14 @@ impl From<K3sWarning<'_>> for Diagnostic {
     fn from(warning: K3sWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            K3sWarning::UnknownOptions { server, options } => {
+                let detail = format!(
+                    "k3s logged \"Unknown flag\" at its start, and runs without these options: {}. `k3s server --help` lists those that it knows. \
+                     Correct them in `config`, or in your own files in /etc/rancher/k3s, and apply again.",
+                    options.join(", ")
+                );
+                Diagnostic::warning(code, format!("k3s on server {server} skips unknown options"), detail)
+            }
             K3sWarning::PortsClosed { server, closed } => {
                 let detail = format!(
                     "These connections failed before the join:\n\n{closed}\nThe server depends on them when another one is down. Open TCP 2379, 2380 and \

@@ -52,6 +52,7 @@ impl Options {
             for (name, value) in parsed {
                 let text = |value: &serde_json::Value| match value {
                     serde_json::Value::String(text) => text.clone(),
+                    serde_json::Value::Null => String::new(),
                     other => other.to_string(),
                 };
                 let values = match &value {
@@ -146,6 +147,13 @@ fn run_server(arguments: &[String]) -> Result<()> {
     for flag in arguments.iter().filter_map(|one| one.strip_prefix("--")) {
         let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
         options.0.insert(name.to_owned(), vec![value.to_owned()]);
+    }
+    // The real k3s checks all names. This is the typo that the tests make.
+    if options.0.remove("secret-encryption").is_some() {
+        eprintln!(r#"level=warning msg="Unknown flag --secret-encryption found in config.yaml, skipping\n""#);
+    }
+    if options.last_value("node-taint") == Some("") {
+        bail!("invalid taint spec");
     }
     let reset = options.last_value("cluster-reset").is_some();
     let restored = snapshots::restore(&options)?;

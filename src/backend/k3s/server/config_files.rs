@@ -192,6 +192,9 @@ fn render_yaml(options: &BTreeMap<String, Vec<String>>) -> String {
             && option != "tls-san"
         {
             let _ = writeln!(text, "{option}: {}", quote_yaml(value));
+        } else if values.is_empty() {
+            // k3s would make one empty value of a null.
+            let _ = writeln!(text, "{option}: []");
         } else {
             let _ = writeln!(text, "{option}:");
             for value in values {
@@ -242,7 +245,7 @@ pub(crate) fn infer_user_config(configuration: &str, defaults: &str) -> BTreeMap
         if option == "tls-san" {
             values.retain(|value| default.is_none_or(|default| !default.contains(value)));
         }
-        if is_reserved(&option) || values.is_empty() || default == Some(&values) {
+        if is_reserved(&option) || (values.is_empty() && option == "tls-san") || default == Some(&values) {
             return None;
         }
         let text = match values.as_slice() {

@@ -8,6 +8,7 @@ use super::apply_context::K3sServerApplyContext;
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
 use crate::backend::k3s::{MOVE_ASIDE_FUNCTIONS, cluster_config_dir, etcd_client};
+use crate::config::k3s_warnings::K3sWarning;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::data::inner_mount::mount_inside_data_advice;
 use crate::core::membership::member::start::ObservedStart;
@@ -21,6 +22,7 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file, run_on_each_server};
 use crate::host::file_system::access;
+use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, Secret, UnitProperties};
 
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -121,6 +123,7 @@ impl<'a> K3sServerApplyContext<'a> {
         // This marker records that the cluster was bootstrapped, even if the data is lost later.
         let write_marker = Script::new("noting that k3s runs")
             .set("etc", &etc)
+            .line(include_str!("unknown_options.sh"))
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_only_one_line_file(format!("{etc}/founded"), self.server.cluster.id()));
@@ -133,7 +136,12 @@ impl<'a> K3sServerApplyContext<'a> {
                 )
                 .await?;
             if UnitProperties::for_main_unit(&output).is_active() {
-                host.run_checked(&write_marker).await?;
+                let options: Vec<String> =
+                    host.run_checked(&write_marker).await?.values("unknown").map(to_single_line).collect();
+                if !options.is_empty() {
+                    self.connections
+                        .warn_after_change(K3sWarning::UnknownOptions { server: &self.server.server, options }.into());
+                }
                 return Ok(());
             }
             start_watch.observe_if_due(Box::pin(self.observe_and_report_start(host))).await;

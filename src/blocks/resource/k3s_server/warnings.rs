@@ -170,7 +170,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::RestartsForDerivedOptions { server, options } => {
                 let detail = format!(
-                    "The provider derives these k3s options from the cluster and the server, and their values change: {}. The servers restart one at a \
+                    "The provider writes these k3s options differently, although `config` does not change them: {}. The servers restart one at a \
                      time, and their pods keep running. No action is needed.",
                     options.join(", ")
                 );
