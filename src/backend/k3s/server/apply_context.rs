@@ -1,5 +1,6 @@
 //! The context of one create or update of a k3s server, and the explanations of its failures.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,12 +79,16 @@ impl K3sServerApplyContext<'_> {
 
     /// Returns the URL of a healthy server to join through, in this server's network if possible, and that server's
     /// join token. The token says which CA to trust.
-    pub(super) async fn join_url_and_token(&self, survey: &Survey) -> Result<(String, Secret), K3sApplyError> {
+    pub(super) async fn join_url_and_token(
+        &self,
+        survey: &Survey,
+        closed_api_servers: &BTreeSet<String>,
+    ) -> Result<(String, Secret), K3sApplyError> {
         let own_name = &self.server.server;
         let distance = |name: &String| {
             let (_, own) = self.topology.find_server(own_name).ok()?;
             let (_, peer) = self.topology.find_server(name).ok()?;
-            Some((peer.outbound_only, peer.network != own.network))
+            Some((closed_api_servers.contains(name), peer.outbound_only, peer.network != own.network))
         };
         let mut peers = Vec::from_iter(survey.member_list.healthy_servers());
         peers.retain(|name| name != own_name);

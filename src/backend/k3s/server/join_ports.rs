@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use super::apply_context::K3sServerApplyContext;
 use crate::core::membership::k3s::join_ports::PortDial;
 use crate::core::topology::DialResult;
+use crate::core::topology::IpOrDnsName;
 use crate::core::topology::k3s_address_translation::K3S_ETCD_CLIENT_AND_PEER_PORTS;
 use crate::fleet::servers::dialing::{DialTarget, add_dial_steps, parse_dial_results};
 use crate::host::{Host, Script};
@@ -29,7 +30,7 @@ impl K3sServerApplyContext<'_> {
                 let port = endpoint.port();
                 targets.push(DialTarget {
                     server_name: format!("{server}:{port}"),
-                    address: endpoint.ip().into(),
+                    address: IpOrDnsName::Ip(endpoint.ip()),
                     port,
                 });
                 dials.push(PortDial { from: self.server.server.clone(), to: server.clone(), port, failure: None });

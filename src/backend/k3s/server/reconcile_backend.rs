@@ -52,6 +52,8 @@ struct K3sServerBackend<'a, 'b> {
     binary_fetch_guard: BinaryFetchGuard,
     installed_binary: OnceCell<K3sBinary>,
     clock_skew_was_checked: OnceCell<()>,
+    /// The servers whose API this one did not reach when it last dialed them.
+    closed_api_servers: tokio::sync::Mutex<BTreeSet<String>>,
     last_survey: Mutex<LastSurveyFindings>,
 }
 
@@ -336,7 +338,8 @@ impl Backend for K3sServerBackend<'_, '_> {
             (StartMode::Join, Some(survey)) => {
                 self.context.db_size_at_join.get_or_init(|| survey.leader_db_size());
                 self.context.delete_stale_kubernetes_node(survey).await?;
-                let (url, token) = self.context.join_url_and_token(survey).await?;
+                let (url, token) =
+                    self.context.join_url_and_token(survey, &*self.closed_api_servers.lock().await).await?;
                 (Some(token), StartPermit::Join(url))
             }
             // A new machine has the old data volume.

@@ -12,6 +12,7 @@ use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
 use crate::config::k3s_warnings::K3sWarning;
+use crate::config::model::k3s::KUBERNETES_API_PORT;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::membership::k3s::join_ports::{ClosedPorts, PortDial};
 use crate::core::membership::k3s::step::NotInMemberListReason;
@@ -66,7 +67,14 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     }
 
     async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial> {
-        self.context.dial_ports(self.host, servers).await
+        let dials = self.context.dial_ports(self.host, servers).await;
+        let closed: BTreeSet<String> = dials
+            .iter()
+            .filter(|dial| dial.port == KUBERNETES_API_PORT && dial.failure.is_some())
+            .map(|dial| dial.to.clone())
+            .collect();
+        *self.closed_api_servers.lock().await = closed;
+        dials
     }
 
     fn report_closed_ports(&self, closed: &ClosedPorts) {

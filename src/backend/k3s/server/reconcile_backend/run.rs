@@ -35,6 +35,7 @@ impl K3sServerApplyContext<'_> {
             installed_binary: OnceCell::new(),
             clock_skew_was_checked: OnceCell::new(),
             last_survey: Mutex::default(),
+            closed_api_servers: tokio::sync::Mutex::default(),
         };
         let desired = DesiredMemberOnServer {
             server: self.server.server.clone(),
