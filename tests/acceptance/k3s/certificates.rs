@@ -141,6 +141,14 @@ fn an_expired_client_certificate_is_not_borrowed() -> Result<()> {
     lab.exec("b1", "systemctl stop k3s; systemctl start --no-block k3s")?.ok()?;
     let alone = "curl -s http://127.0.0.1:2381/metrics | grep '^etcd_server_has_leader 0'";
     eventually("b1 runs without a leader", || Ok(lab.exec("b1", alone)?.success()))?;
-    lab.exec("a1", "systemctl restart k3s")?.ok()?;
+    let command = "sudo systemctl restart k3s";
+    let refused =
+        terraform.run_with_codes("apply", &[])?.expect_refusal("member-k3s-rule", &[&format!("`{command}` on a1")])?;
+    ensure!(
+        refused.error_codes.len() == 1
+            && !["no-quorum", "writes-stalled"].iter().any(|code| refused.warning_codes.contains(*code)),
+        "{refused}"
+    );
+    lab.exec("a1", command)?.ok()?;
     terraform.apply().context("the leader's certificates have expired").map(drop)
 }

@@ -16,7 +16,7 @@ fn copy_etcd_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
 
 /// Removes the member of `host` through the member on `through`. Retries, since etcd allows that only after the others
 /// have been connected for five seconds.
-fn remove_member(lab: &Lab, host: &str, through: &str) -> Result<()> {
+pub(super) fn remove_member(lab: &Lab, host: &str, through: &str) -> Result<()> {
     eventually("it is taken out", || {
         let listed = k3s_etcdctl(lab, through, "member list")?;
         let Some(line) = listed.lines().find(|line| line.contains(&format!(" {host}-"))) else {

@@ -58,6 +58,7 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
         ensure!(real_k3s_binary().is_some(), "{slow:#}");
     }
     wait_for_one_cluster(&lab, &HOSTS)?;
+    wait_until_active(&lab)?;
     terraform.assert_empty_plan().context("after a reboot")?;
     steps.log_step("one rebooted");
 
@@ -77,8 +78,9 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
     .ok()?;
     ensure!(terraform.assert_empty_plan().is_err(), "rules that are gone make no difference");
     terraform.apply()?;
-    terraform.assert_empty_plan()?;
     wait_for_one_cluster(&lab, &HOSTS)?;
+    wait_until_active(&lab)?;
+    terraform.assert_empty_plan()?;
     steps.log_step("rules flushed, and taken away");
 
     // Another public address: the others dial it, no member becomes another one, and what is connected elsewhere stays
@@ -92,8 +94,9 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
     moved.base = moved.base.with_server("b1", "public_address", hcl_string(&new.to_string()));
     terraform.write_file("main.tf", &moved.render())?;
     terraform.apply()?;
-    terraform.assert_empty_plan()?;
     wait_for_one_cluster(&lab, &HOSTS)?;
+    wait_until_active(&lab)?;
+    terraform.assert_empty_plan()?;
     ensure!(voter_addresses(&lab, "a1")? == all, "somebody is another member: {:?}", voter_addresses(&lab, "a1")?);
     ensure!(lab.read_file("a1", "/etc/etcd-k3s/main/rules.nft")?.contains("dnat to 203.0.113.77"));
     watch.assert_connection_survived()?;
@@ -233,4 +236,11 @@ echo "$rules" | /usr/sbin/nft.whole "$@"
     lab.exec("a1", "mv /usr/sbin/nft.whole /usr/sbin/nft")?.ok()?;
     terraform.apply()?;
     assert_one_cluster(&lab, &HOSTS[..2]).map(drop)
+}
+
+/// The real k3s exits when it loses a lease, and a plan would show that it is starting again.
+fn wait_until_active(lab: &Lab) -> Result<()> {
+    HOSTS
+        .iter()
+        .try_for_each(|host| eventually("k3s is active", || Ok(lab.exec(host, "systemctl is-active k3s")?.success())))
 }
