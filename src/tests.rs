@@ -56,7 +56,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     fleet::members::warnings::MemberWarning::VARIANTS,
     backend::etcd::member::errors::MemberApplyErrorCode::VARIANTS,
     fleet::servers::clock_skew::ClockRefusalCode::VARIANTS,
-    config::k3s_warnings::K3sWarning::VARIANTS,
+    config::k3s::warnings::K3sWarning::VARIANTS,
     config::warnings::SharedWarning::VARIANTS,
     core::topology::FailureDomainWarning::VARIANTS,
 ];

@@ -7,7 +7,7 @@ pub(crate) mod accepted_warnings;
 pub(crate) mod declare;
 pub mod distribution_wording;
 pub mod field;
-pub(crate) mod k3s_warnings;
+pub(crate) mod k3s;
 pub mod model;
 pub mod provider;
 pub(crate) mod refusals;

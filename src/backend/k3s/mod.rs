@@ -7,7 +7,7 @@ pub(crate) mod server;
 pub mod server_queries;
 pub mod service_units;
 
-use crate::config::k3s_warnings::K3sWarning;
+use crate::config::k3s::warnings::K3sWarning;
 use crate::etcd::binary_version;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::shell_fragments::CHOSEN_DISK_FUNCTION;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::backend::k3s::etcd_client::PEER_PORT;
 use crate::backend::k3s::observe::{K3sServerObservation, MISSING_NFT_FIB_MODULE_MESSAGE};
 use crate::backend::k3s::service_units;
-use crate::config::k3s_warnings::K3sWarning;
+use crate::config::k3s::warnings::K3sWarning;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::topology::k3s_address_translation::defers_to_firewall;

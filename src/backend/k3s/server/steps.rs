@@ -8,7 +8,7 @@ use super::apply_context::K3sServerApplyContext;
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
 use crate::backend::k3s::{MOVE_ASIDE_FUNCTIONS, cluster_config_dir, etcd_client};
-use crate::config::k3s_warnings::K3sWarning;
+use crate::config::k3s::warnings::K3sWarning;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::data::inner_mount::mount_inside_data_advice;
 use crate::core::membership::member::start::ObservedStart;

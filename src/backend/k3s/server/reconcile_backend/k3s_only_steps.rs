@@ -11,7 +11,7 @@ use crate::backend::k3s::server::binary::version_of_replacement;
 use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
-use crate::config::k3s_warnings::K3sWarning;
+use crate::config::k3s::warnings::K3sWarning;
 use crate::config::model::k3s::KUBERNETES_API_PORT;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::membership::k3s::join_ports::{ClosedPorts, PortDial};

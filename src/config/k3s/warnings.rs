@@ -20,7 +20,8 @@ impl From<K3sWarning<'_>> for Diagnostic {
             K3sWarning::UnknownOptions { server, options } => {
                 let detail = format!(
                     "k3s logged \"Unknown flag\" at its start, and runs without these options: {}. `k3s server --help` lists those that it knows. \
-                     Correct them in `config`, or in your own files in /etc/rancher/k3s, and apply again.",
+                     Correct them in `config`, and apply again. If they are in your own files in /etc/rancher/k3s, correct them there, \
+                     change `restart_triggers` so that k3s reads the files, and apply again.",
                     options.join(", ")
                 );
                 Diagnostic::warning(code, format!("k3s on server {server} skips unknown options"), detail)

@@ -1,0 +1,3 @@
+//! What the provider tells the user about k3s.
+
+pub(crate) mod warnings;
