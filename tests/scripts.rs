@@ -184,6 +184,9 @@ fn one_function_decides_whether_a_member_has_data() {
         "backend/etcd/member/versions/old_entries.sh",
         "backend/etcd/member/versions/old_api.sh",
         "etcd/adoptable_member.rs",
+        // These ask for the size of the spare segments, and whether the directory is a mount point.
+        "backend/etcd/cluster/data_facts.sh",
+        "backend/k3s/server/steps.rs",
     ];
     assert_only_in("use has_log", &allowed, |line| line.contains("member/wal") || line.contains("*.wal"));
 }
@@ -255,7 +258,7 @@ fn changes_of_files_outlast_a_power_cut() {
         let Some(last) = lines.iter().rposition(|line| line.contains("mv -T ") || line.contains("mv -fT ")) else {
             continue;
         };
-        let syncs = ["sync_names ", "sync -f ", "put_restored"];
+        let syncs = ["sync_names ", "sync -f ", "put_restored", "remove_files "];
         let is_synced = lines[last..].iter().any(|line| syncs.iter().any(|sync| line.contains(sync)));
         assert!(
             is_synced || unsynced.contains(&name.as_str()),
