@@ -90,7 +90,7 @@ put_k3s_aside() (
     if [ "$own" = server/db/snapshots ] && chooses_disk "$top/$own"; then continue; fi
     case ${own##*/} in lost+found | k3s.removed-*) continue ;; esac
     if [ ! -e "$own" ] && [ ! -L "$own" ]; then continue; fi
-    if [ "$own" = server/db ] && has_disk_in "$top/$own"; then asides="$asides $top/$own"; continue; fi
+    if [ "$own" = server/db ] && has_disk_in "$top/$own/etcd"; then asides="$asides $top/$own"; continue; fi
     # A rename stays on its disk, so a disk of its own gets a folder of its own.
     above=$top/$own aside=$top.removed-$stamp place=$top.removed-$stamp/$own
     while [ "$above" != "$top" ]; do

@@ -53,3 +53,18 @@ fn delete_data_deletes_only_the_entries_of_k3s_behind_a_link() -> Result<()> {
     ensure!(left == "/srv/fast/mine /srv/k3s/mine /srv/k3s/server/db /srv/volume/mine /var/lib/rancher/k3s", "{left}");
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_disk_for_only_the_member_serves_the_next_k3s_cluster() -> Result<()> {
+    let lab = k3s_lab("k3s-member-disk", &["a1"])?;
+    add_disk(&lab, "a1", &format!("{DB}/etcd"))?;
+    run_on(&lab, "a1", &format!("mount {DB}/etcd"))?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform
+        .write_config_and_init(&K3sConfiguration::new(&lab, &["a1"])?.with_server("on_destroy", "null").render())?;
+    terraform.apply()?;
+    terraform.destroy()?;
+    terraform.apply()?;
+    run_on(&lab, "a1", &format!("cd {DB}/etcd && mountpoint -q . && ls member/wal k3s.removed-*/member/wal")).map(drop)
+}

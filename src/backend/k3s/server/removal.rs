@@ -88,7 +88,7 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
         let script = Script::new("looking for mounts in the data")
             .set("db", format!("{DEFAULT_DATA_DIR}/server/db"))
             .include(MOUNT_FUNCTIONS)
-            .line("has_disk_in \"$db\" || :");
+            .line("has_disk_in \"$db/etcd\" || :");
         let disk = match must_rename {
             true => host.run_checked(&script).await.ok(),
             false => None,
