@@ -159,6 +159,7 @@ fn member_refusal_actions_by_excerpt(refusal: &MemberRefusal) -> ActionsByMessag
         | ExpiredCaWithVersionOrPortChange
         | ForeignMemberNotImported
         | WalDeleted
+        | K3s(K3sChangeRefusal::PortsClosed(_) | K3sChangeRefusal::LeaderCertificatesExpired(_))
         | ManuallyAddedVoterNeverStarted(_) => {
             vec![]
         }
