@@ -52,8 +52,8 @@ fn start_ufw(lab: &Lab, host: &str, admitted: &[(String, u16)]) -> Result<()> {
     // This is what the packages' scripts do. The kernel may lack the modules for logging and for IPv6.
     let mut script =
         "set -e; mkdir -p /etc/ufw/applications.d; cp -L /usr/share/ufw/*.rules /usr/share/ufw/ufw.conf /etc/ufw/
-        for name in iptables iptables-restore ip6tables; do ln -s xtables-nft-multi /usr/sbin/$name; done
-        sed -i s/^IPV6=.*/IPV6=no/ /etc/default/ufw; ufw logging off; ufw allow 22/tcp\n"
+        for name in iptables iptables-restore ip6tables ip6tables-restore; do ln -s xtables-nft-multi /usr/sbin/$name; done
+        sed -i -e s/^IPV6=.*/IPV6=no/ -e /^IPT_SYSCTL/d /etc/default/ufw; ufw logging off; ufw allow 22/tcp\n"
             .to_owned();
     for rules in admitted.chunk_by(|one, next| one.0 == next.0) {
         let ports: Vec<String> = rules.iter().map(|(_, port)| port.to_string()).collect();
@@ -121,7 +121,11 @@ fn form_cluster(lab: &Lab) -> Result<Terraform<'_>> {
     let terraform = Terraform::new(lab, "1.15")?;
     terraform.write_config_and_init(&k3s.render())?;
     let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
-    ensure!(!["k3s-firewall", "k3s-ports"].iter().any(|code| applied.flat_text().contains(code)), "{applied}");
+    // Only the API port is closed to the stranger, which joins through a2.
+    ensure!(
+        !["k3s-firewall", "TCP 2379:", "TCP 2380:"].iter().any(|code| applied.flat_text().contains(code)),
+        "{applied}"
+    );
     assert_firewalls_decide(lab)?;
     // An admitted source is no change of the rules.
     run_on(lab, "b1", "sh /etc/etcd-k3s/main/translation in-force")?;
