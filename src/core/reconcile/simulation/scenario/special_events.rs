@@ -206,11 +206,9 @@ impl ScenarioRunner {
         for machine in &mut self.simulation().machines {
             machine.start_duration = duration;
         }
-        self.run_scenario_step(&ScenarioStep {
-            changes_options: true,
-            ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM)
-        })
-        .await?;
+        let roll = ScenarioStep { changes_options: true, ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM) };
+        self.apply_step_changes_to_config(&roll);
+        self.run_scenario_step(&roll).await?;
         for server in &self.config.member_servers {
             let machine = &mut self.simulation().machines[*server];
             if machine.running_settings() != Some(self.config.member_settings) || machine.starting_for().is_some() {
@@ -228,6 +226,7 @@ impl ScenarioRunner {
         }
         let began_at = tokio::time::Instant::now();
         let roll = ScenarioStep { changes_options: true, ..ScenarioStep::with_parallelism(DEFAULT_PARALLELISM) };
+        self.apply_step_changes_to_config(&roll);
         self.run_scenario_step(&roll).await?;
         for machine in &mut self.simulation().machines {
             machine.start_duration = Duration::ZERO;
