@@ -55,7 +55,10 @@ async fn plan_each_with(
                 },
                 proposed_new_state: config.clone(),
                 config: config.clone(),
-                prior_private: json!({ "version": 1, "object": object }).to_string().into(),
+                prior_private: match *object {
+                    NO_PRIOR_STATE => Vec::new(),
+                    _ => json!({ "version": 1, "object": object }).to_string().into(),
+                },
                 ..Default::default()
             };
             results.push(
