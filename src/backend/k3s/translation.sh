@@ -19,8 +19,8 @@ up() {
   if [ -s "$rules" ] && ! cat "$rules" | nft -c -f -; then rules=$here/basic-rules.nft; fi
   nft -f "$rules"
   mkdir -p /run/etcd-k3s
-  listing >"$live.new"
-  mv -fT "$live.new" "$live"
+  listing >"$live.$$"
+  mv -fT "$live.$$" "$live"
 }
 case $1 in
 up) up ;;
