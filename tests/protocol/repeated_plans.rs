@@ -56,7 +56,7 @@ async fn plan_each_with(
                 proposed_new_state: config.clone(),
                 config: config.clone(),
                 prior_private: match *object {
-                    NO_PRIOR_STATE => Vec::new(),
+                    NO_PRIOR_STATE => String::new().into(),
                     _ => json!({ "version": 1, "object": object }).to_string().into(),
                 },
                 ..Default::default()
