@@ -110,7 +110,8 @@ async fn a_second_plan_without_a_prior_state_is_no_second_block() {
         };
         for first in [NO_PRIOR_STATE, "0a"] {
             assert_eq!(plan(&["-minimal-refresh"], [first, NO_PRIOR_STATE]).await, "");
-            assert!(plan(&[], [first, NO_PRIOR_STATE]).await.starts_with("Two blocks manage"));
+            let summaries = plan(&[], [first, NO_PRIOR_STATE]).await;
+            assert!(summaries.starts_with("Two blocks manage"), "{type_name} after {first:?}: {summaries}");
         }
         assert!(plan(&["-minimal-refresh"], ["0a", "0b"]).await.starts_with("Two blocks manage"));
     }
