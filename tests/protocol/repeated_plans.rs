@@ -44,6 +44,11 @@ async fn plan_each_with(
         let prior_state = client.upgrade_resource_state(request).await.unwrap().into_inner().upgraded_state;
         let mut changed = decode(prior_state.as_ref().unwrap(), &value_type).unwrap().as_map().unwrap().clone();
         changed.insert(name.to_owned(), new_value);
+        // The cluster is write-only, so a plan without a prior state has it only from the configuration.
+        if objects.contains(&NO_PRIOR_STATE) {
+            let cluster = ["name", "token"].map(|key| (key, Value::from(attributes["cluster"][key].as_str().unwrap())));
+            changed.insert("cluster".to_owned(), Value::object(cluster));
+        }
         let config = encode(&Value::Map(changed), &value_type).ok();
         let mut results = Vec::new();
         for object in objects {
