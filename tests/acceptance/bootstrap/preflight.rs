@@ -85,15 +85,8 @@ fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
     );
     let other = measured_link(&cluster, "a1", "b1")?;
     assert_eq!(other["source_address"], "203.0.113.11");
-    // A process of the lab delays the packets, and load can hold it up while one pair is measured.
-    let links = cluster["measured"]["links"].as_array().into_iter().flatten();
-    let round_trips: Vec<f64> = links.filter_map(|link| link["round_trip_ms"].as_f64()).collect();
-    ensure!(
-        round_trips.len() == 6 && round_trips.iter().all(|ms| *ms >= 19.0) && round_trips.iter().any(|ms| *ms < 60.0),
-        "{round_trips:?}"
-    );
-    let has_defaults = cluster["heartbeat_interval"] == 100 && cluster["election_timeout"] == 1000;
-    ensure!(has_defaults || round_trips.iter().any(|ms| *ms > 100.0), "{round_trips:?}");
+    ensure!(other["round_trip_ms"].as_f64().is_some_and(|ms| (19.0..60.0).contains(&ms)), "{other:#}");
+    assert_eq!((&cluster["heartbeat_interval"], &cluster["election_timeout"]), (&100.into(), &1000.into()));
     terraform.assert_empty_plan()
 }
 

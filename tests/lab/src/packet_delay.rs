@@ -25,6 +25,8 @@ use crate::wan::Delay;
 pub(crate) const TUN_DEVICE: &str = "wan0";
 /// How often the rules file is checked for changes.
 const RULES_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// As a nice value.
+const HIGHEST_PRIORITY: i32 = -20;
 
 /// The source and destination addresses of a packet.
 pub(crate) type AddressPair = (IpAddr, IpAddr);
@@ -48,6 +50,9 @@ pub fn delay_packets(namespace: &Path, rules: &Path, stop: &AtomicBool) -> Resul
         .open("/dev/net/tun")
         .context("opening /dev/net/tun")?;
     tun::attach(&device, TUN_DEVICE).context("attaching to the TUN device")?;
+    // Each wait for a processor would add to the link's delay. Linux applies this to the calling thread only. A container
+    // without CAP_SYS_NICE refuses it, and its delays are less exact under load.
+    rustix::process::setpriority_process(None, HIGHEST_PRIORITY).ok();
     let mut link = LinkScheduler::default();
     let mut held: BinaryHeap<DelayedPacket> = BinaryHeap::new();
     let mut number = 0_u64;
