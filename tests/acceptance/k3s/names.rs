@@ -4,10 +4,9 @@ use super::*;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
-/// The files, rules and k3s process of each host.
+/// The files, rules and k3s process of each host. The set of admitted clients is left out, since each connection changes it.
 fn host_files_and_processes(lab: &Lab) -> Result<Vec<String>> {
-    let probe =
-        "cd /etc/etcd-k3s && find . -type f | sort | xargs sha256sum; nft list ruleset; systemctl show -p MainPID k3s";
+    let probe = "cd /etc/etcd-k3s && find . -type f | sort | xargs sha256sum; nft --terse list ruleset; systemctl show -p MainPID k3s";
     HOSTS.iter().map(|host| lab.exec(host, probe)?.ok()).collect()
 }
 
@@ -36,7 +35,7 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
         let output = terraform.apply_expecting_failure()?;
         ensure!(output.contains("Server a1 (private_address = \"10.0.0.11\", public_address = \"203.0.113.21\") leads to the machine that holds the member b1"), "{output}");
         ensure!(output.contains("leads to the machine that holds the member a1"), "{output}");
-        ensure!(host_files_and_processes(&lab)? == before, "something was changed");
+        assert_eq!(host_files_and_processes(&lab)?, before);
     }
 
     // Two public addresses change places, which are the routers', and the provider logs in by others.
@@ -55,7 +54,7 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
                 && output.contains("has the public_address 203.0.113.11, at which the member of a1 answers"),
             "{output}"
         );
-        ensure!(host_files_and_processes(&lab)? == before, "something was changed");
+        assert_eq!(host_files_and_processes(&lab)?, before);
     }
 
     // No state has b1's k3s, and its server is to leave the map.
@@ -68,7 +67,7 @@ fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     for _ in 0..3 {
         output = terraform.apply_expecting_failure()?;
         ensure!(output.contains("Server b1 can't be removed: the cluster still lists its member"), "{output}");
-        ensure!(host_files_and_processes(&lab)? == before, "something was changed");
+        assert_eq!(host_files_and_processes(&lab)?, before);
     }
     // The first way out.
     terraform.write_file("main.tf", &three.render())?;
