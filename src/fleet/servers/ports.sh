@@ -21,7 +21,11 @@ report_ports() {
       preflight=
       if [ -n "$pid" ]; then preflight=$(sed -n '\|/user\.slice/|d; s|.*/system\.slice/\(preflight-etcd-[^/]*\.service\)$|\1|p' "/proc/$pid/cgroup" 2>/dev/null | head -n 1); fi
       if [ -n "$preflight" ]; then process=$preflight
-      elif [ -n "$pid" ]; then process="$(tr -cd '[:alnum:]._-' <"/proc/$pid/comm" 2>/dev/null) (process $pid)"; fi
+      elif [ -n "$pid" ] && ! process="$(tr -cd '[:alnum:]._-' 2>/dev/null <"/proc/$pid/comm") (process $pid)"; then
+        # The process has ended since the listing, but its child may still listen.
+        process=
+        listening=$(ss -Hltn "sport = :$port" 2>/dev/null)
+      fi
     else
       listening=$(cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk -v port="$(printf '%04X' "$port")" \
         '$4 == "0A" { split($2, part, ":"); if (part[2] == port) { print "socket:[" $10 "]"; exit } }')
