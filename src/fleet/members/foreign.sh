@@ -21,7 +21,7 @@ main=$(service_value MainPID "etcd-$cluster.service")
 if [ "${main:-0}" != 0 ]; then tell ours yes; else main=$(service_value MainPID "$former"); fi
 if [ "${main:-0}" != 0 ]; then
   tell process "$main"
-  executable=$(readlink "/proc/$main/exe")
+  executable=$(readlink "/proc/$main/exe") || process_ended
   tell executable "${executable% (deleted)}"
   tell version "$(version_of_process "$main")"
   tell arguments "$(tr '\0' '\n' <"/proc/$main/cmdline" | head -c 200000)"

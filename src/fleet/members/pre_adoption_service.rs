@@ -21,6 +21,9 @@ use crate::host::{
     server_text_sanitizing,
 };
 
+const PROCESS_ENDED_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("pre_adoption_service/process_ended.sh"), &[]);
+
 const OBSERVE_SERVICE_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("foreign.sh"),
     &[
@@ -28,6 +31,7 @@ const OBSERVE_SERVICE_SCRIPT: ShellFragment = ShellFragment::commands(
         REPORT_FILE_AS_PROCESS_USER_FUNCTION,
         ETCD_PACKAGE_CHECK_FUNCTION,
         READ_CONFIG_FUNCTIONS,
+        PROCESS_ENDED_FUNCTION,
     ],
 );
 
@@ -319,6 +323,26 @@ mod tests {
         let reported = refusal_reasons(&adoptable_observation(), &elsewhere);
         assert!(reported.contains("for clients on port 2379, but the server's client_port is 4001"), "{reported}");
         assert!(reported.contains("for peers neither on the server's private_address 10.0.0.12"), "{reported}");
+    }
+
+    #[test]
+    fn a_process_that_ends_during_the_observation_gives_a_clear_error() {
+        // Linux gives no process an ID as high as this.
+        let server = "cluster=of-a-test former=old.service wanted=
+            service_value() { if [ $1 = MainPID ]; then echo 5000000; fi; }
+            for function in tell tell_first_line tell_pairs tell_lines service_values has_package_of_etcd; do
+              eval \"$function() { :; }\"
+            done";
+        let (service, data_dir) = (include_str!("foreign.sh"), include_str!("pre_adoption_service/data.sh"));
+        for shell in crate::host::installed_shells_for_tests() {
+            for (script, data) in [(service, ""), (data_dir, "default.etcd"), (data_dir, "/tmp")] {
+                let script = format!("{server}\ndata={data}\n{PROCESS_ENDED_FUNCTION}\n{script}");
+                let output =
+                    std::process::Command::new(shell[0]).args(&shell[1..]).args(["-euc", &script]).output().unwrap();
+                let error = String::from_utf8_lossy(&output.stderr);
+                assert!(!output.status.success() && error.contains("has just ended"), "{shell:?}: {output:?}");
+            }
+        }
     }
 
     #[test]

@@ -4,10 +4,10 @@ main=$(service_value MainPID "etcd-$cluster.service")
 if [ "${main:-0}" = 0 ]; then main=$(service_value MainPID "$former"); fi
 case $data in
   /*) ;;
-  *) data=$(readlink "/proc/$main/cwd")/$data ;;
+  *) data=$(readlink "/proc/$main/cwd")/$data || process_ended ;;
 esac
 data=$(readlink -f "$data")
-owner=$(stat -c %u "/proc/$main" 2>/dev/null)
+owner=$(stat -c %u "/proc/$main" 2>/dev/null) || process_ended
 # The process says where its data is. Unless it is root's it could name a folder of others.
 if [ "$owner" != 0 ] && [ "$(stat -c %u "$data/member" 2>/dev/null)" != "$owner" ]; then
   tell others yes

@@ -7,7 +7,7 @@ use crate::host::{PATH_USABILITY_SHELL_FUNCTIONS, PRIVILEGE_FUNCTIONS, ScriptOut
 
 pub(super) const OBSERVE_DATA_DIR_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("data.sh"),
-    &[HAS_WAL_FUNCTION, PRIVILEGE_FUNCTIONS, PATH_USABILITY_SHELL_FUNCTIONS],
+    &[HAS_WAL_FUNCTION, PRIVILEGE_FUNCTIONS, PATH_USABILITY_SHELL_FUNCTIONS, super::PROCESS_ENDED_FUNCTION],
 );
 
 #[derive(Clone, Debug, Default)]
