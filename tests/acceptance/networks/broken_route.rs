@@ -47,6 +47,15 @@ fn cut(lab: &Lab) -> Result<()> {
     eventually("a1 is stranded", || Ok(write_test_key(lab, "a1").is_err()))
 }
 
+/// Whether `host` has received data from `peer` within the five seconds for which the status counts a peer as heard.
+fn has_heard(lab: &Lab, host: &str, peer: &str) -> Result<bool> {
+    let address = lab.public_address(peer)?.context("no public address")?;
+    let sockets = run_on(lab, host, &format!("ss -Htin state established dst {address}:2380"))?;
+    let mut ages_ms =
+        sockets.split_whitespace().filter_map(|field| field.strip_prefix("lastrcv:")?.parse::<u64>().ok());
+    Ok(ages_ms.any(|age| age < 5000))
+}
+
 fn timer_logs(lab: &Lab) -> String {
     let log = |host| format!("{host}: {}\n", leader_timer_log(lab, host).unwrap_or_default());
     lab.hosts().into_iter().map(log).collect()
@@ -138,6 +147,9 @@ fn the_provider_names_the_bridge_and_keeps_it_running() -> Result<()> {
         terraform.output_value("status")
     };
     cut(&lab)?;
+    eventually("the last data across the cut is old", || {
+        Ok(!has_heard(&lab, "a1", "b1")? && !has_heard(&lab, "b1", "a1")?)
+    })?;
     let problems = status()?["problems"].to_string();
     ensure!(problems.contains("c1 reaches all members"), "{problems}");
     let plan =
