@@ -55,6 +55,8 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     config::refusals::SharedRefusal::VARIANTS,
     fleet::members::warnings::MemberWarning::VARIANTS,
     backend::etcd::member::errors::MemberApplyErrorCode::VARIANTS,
+    fleet::programs::refusals::ProgramRefusalCode::VARIANTS,
+    fleet::programs::warnings::ProgramWarning::VARIANTS,
     fleet::servers::warnings::ServerFaultWarning::VARIANTS,
     fleet::servers::clock_skew::ClockRefusalCode::VARIANTS,
     config::k3s::warnings::K3sWarning::VARIANTS,

@@ -83,7 +83,7 @@ fn root_never_runs_a_binary_for_its_version() {
     assert_only_in(
         "a program is run to say its version",
         // The last two ask only programs of the system.
-        &["etcd/program.sh", "host/init.rs", "host/mounts.sh"],
+        &["etcd/program.sh", "fleet/programs/try.sh", "host/init.rs", "host/mounts.sh"],
         |line| {
             (line.contains(" --version ") || line.ends_with("--version)") || line.contains(" --version;"))
                 && !line.contains('`')

@@ -118,6 +118,9 @@ pub fn required_binaries(version: &Version) -> &'static [&'static str] {
 /// archive's line in `SHA256SUMS` beside it, which takes an `https` address. If it fails, a sentence on standard error
 /// gives the reason. The binaries may be at the top of the archive, or in one directory. It needs
 /// [`DOWNLOAD_FUNCTION`].
+///
+/// The caller defines `passes_trial FILE`. If that fails for the unpacked etcd, `FOLDER` stays as it is, and the
+/// function prints `refused`. If `$fetch_again` is not empty, it also fetches an archive that `FOLDER` came from.
 pub const FETCH_ETCD_FUNCTION: ShellFragment =
     ShellFragment::functions(include_str!("release/fetch.sh"), &[DOWNLOAD_FUNCTION]);
 

@@ -2,6 +2,7 @@
 //!
 //! * [`servers`]: this process's connections, and queries to all servers.
 //! * [`members`]: queries and requests to the members of a running cluster.
+//! * `programs`: the checks of a new etcd or k3s, before a member runs it.
 //! * [`ssh_links`]: the SSH links of `outbound_only` servers.
 //! * [`shell_fragments`]: shell functions for a cluster's files on a server.
 //! * [`newest_terraform_objects`]: which Terraform object was created last in this process.
@@ -10,6 +11,7 @@
 
 pub mod members;
 pub mod newest_terraform_objects;
+pub(crate) mod programs;
 pub mod repeated_plans;
 pub mod run_notes;
 pub(crate) mod run_phase;

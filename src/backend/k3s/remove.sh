@@ -135,8 +135,8 @@ remove_k3s() {
   for installed in /usr/local/lib/etcd-k3s/* /opt/terraform-etcd-k3s/*; do
     if [ ! -L "$installed" ] && is_installed_k3s "$installed/k3s"; then
       # With the checksum of a release, and what is left of a transfer that was cut off.
-      remove_files "$installed/k3s" "$installed"/k3s.??????
-      rmdir "$installed" 2>/dev/null || true
+      remove_files "$installed/k3s" "$installed"/k3s.?????? "$installed"/.new/k3s*
+      rmdir "$installed/.new" "$installed" 2>/dev/null || true
     fi
   done
   rmdir /usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s 2>/dev/null || true

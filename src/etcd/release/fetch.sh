@@ -10,7 +10,7 @@ fetch_etcd() (
   # A folder is only ever renamed into place whole, but its programs may have been taken away since.
   complete=yes
   for program in "$@"; do { [ -x "$folder/$program" ] && [ -s "$folder/$program" ]; } || complete=no; done
-  if [ $complete = yes ] && [ -f "$stamp" ]; then
+  if [ $complete = yes ] && [ -z "${fetch_again-}" ] && [ -f "$stamp" ]; then
     if [ -n "$sum" ] && [ "$(cat "$stamp")" = "$sum" ]; then echo unchanged; exit 0; fi
     # Published archives don't change.
     if [ -z "$sum" ] && [ "$(cat "$folder/.archive-url" 2>/dev/null)" = "$source" ]; then echo unchanged; exit 0; fi
@@ -56,7 +56,9 @@ fetch_etcd() (
     mv -T "$place" "$work/new/$program" && chmod 0755 "$work/new/$program" || fail 73 "$work/new can't be written"
     if [ "$(id -u)" = 0 ]; then chown 0:0 "$work/new/$program" || fail 73 "$work/new can't be written"; fi
   done
-  chmod 0755 "$work/new"
+  # The trial runs as nobody, who gets to see only the programs.
+  chmod go= "$work"/* && chmod 0755 "$work/new" "$work" || fail 73 "$work/new can't be written"
+  passes_trial "$work/new/etcd" || { echo refused; exit 0; }
   printf '%s\n' "$sum" >"$work/new/.archive-sha256" && printf '%s\n' "$source" >"$work/new/.archive-url" || fail 73 "$work/new can't be written"
   sync_files "$work"/new/* "$work"/new/.archive-* "$work/new" || fail 73 "$work/new can't be written"
   if [ -e "$folder" ]; then

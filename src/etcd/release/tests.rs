@@ -216,7 +216,8 @@ fn run_fetch_etcd_with_ca(
         command.env_remove(proxy);
     }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let script = format!("{DISK_SYNC_FUNCTIONS}{DOWNLOAD_FUNCTION}{FETCH_ETCD_FUNCTION}\nfetch_etcd \"$@\"\n");
+    let trial = r#"passes_trial() { [ "$("$1")" != broken/etcd ]; }"#;
+    let script = format!("{DISK_SYNC_FUNCTIONS}{DOWNLOAD_FUNCTION}{FETCH_ETCD_FUNCTION}\n{trial}\nfetch_etcd \"$@\"\n");
     child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
 }
@@ -232,6 +233,21 @@ fn stderr_of_failure(output: &Output, status: u8) -> String {
 }
 
 const ALL_BINARIES: &[&str] = &["etcd", "etcdctl", "etcdutl"];
+
+#[test]
+fn an_etcd_that_fails_its_trial_replaces_nothing() {
+    let files = FakeFileServer::start();
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("3.6.14");
+    for (name, expected) in [("good/etcd", "changed"), ("broken/etcd", "refused")] {
+        let archive = build_fake_archive(&[name]);
+        files.set_file("/etcd.tar.gz", &archive);
+        let output = run_fetch_etcd(None, &folder, &files.url("/etcd.tar.gz"), &sha256_hex(&archive), &["etcd"]);
+        assert_eq!(stdout_of_success(&output), expected);
+        assert_eq!(fs::read_to_string(folder.join("etcd")).unwrap(), "#!/bin/sh\necho good/etcd\n");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}
 
 #[test]
 fn a_server_downloads_verifies_and_unpacks_an_archive() {

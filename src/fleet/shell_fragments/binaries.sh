@@ -36,5 +36,7 @@ remove_unused() {
     if is_installed "$1" $unused; then remove_files "$1/$unused"; fi
   done
   remove_marks "$1"
-  rmdir "$1" 2>/dev/null || true
+  # An upload that was cut off leaves its candidate.
+  remove_files "$1"/.new-*/etcd*
+  rmdir "$1"/.new-* "$1" 2>/dev/null || true
 }

@@ -6,4 +6,5 @@ pub(crate) mod preflight;
 pub(crate) mod rebootstrap;
 mod refusals;
 mod server;
+pub(crate) mod unusable_programs;
 mod user_binaries;

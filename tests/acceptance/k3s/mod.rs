@@ -48,6 +48,7 @@ mod servers;
 mod silent_connections;
 mod snapshots;
 mod translation;
+mod unusable_programs;
 mod volumes;
 
 const ETCD_VERSION: &str = "3.6.16";

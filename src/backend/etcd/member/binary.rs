@@ -18,9 +18,12 @@ use crate::etcd::release::{
     official_url,
 };
 use crate::etcd::version::Version;
+use crate::fleet::programs::Program;
+use crate::fleet::programs::trial::{TRIAL_FUNCTIONS, Trial, UnusableProgram, shown_url};
 use crate::fleet::shell_fragments::BINARY_OWNERSHIP_FUNCTIONS;
+use crate::host::platform;
 use crate::host::shell_quoting::quote;
-use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, Upload, UploadError};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, ScriptOutput, Upload, UploadError};
 use file_ownership::UploadedBinaries;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +35,8 @@ pub(crate) enum BinaryError {
     ScriptFailed(#[from] RunError),
     #[error(transparent)]
     UploadFailed(#[from] UploadError),
+    #[error(transparent)]
+    FailedTrial(#[from] Box<UnusableProgram>),
     #[error("{path} can't be read: {source}")]
     LocalFileUnreadable { path: String, source: std::io::Error },
     /// `binary.sha256` is not a valid SHA-256 checksum.
@@ -253,7 +258,7 @@ pub(crate) fn executable_path(
 ///
 /// # Errors
 ///
-/// If the binaries can't be installed, or do not have the desired version.
+/// If the binaries can't be installed, or etcd does not report the desired version. The installed ones stay then.
 pub(super) async fn install_binaries(
     host: &Host,
     member: &MemberModel,
@@ -268,7 +273,7 @@ pub(super) async fn install_binaries(
     let force = is_damaged || expected.checksum_differs(&observed.binary.checksum);
     let directory = install_dir(version, observed);
     let previous_upload = expected.previously_uploaded_binaries.as_ref();
-    match binary {
+    let finish = match binary {
         BinarySourceModel { host_path: Some(path), .. } => {
             let server = member.server.clone();
             Err(match &observed.binary.version {
@@ -282,26 +287,29 @@ pub(super) async fn install_binaries(
             })
         }
         BinarySourceModel { upload: Some(local), .. } => {
-            upload_binaries(host, member, previous_upload, &local, &directory).await
+            upload_binaries(host, member, version, previous_upload, &local, &directory).await
         }
         _ => {
             file_ownership::check_no_user_file_is_replaced(host, member, previous_upload, &directory, &[]).await?;
-            download_on_server(host, member, version, observed, force, time_limit).await
+            download_on_server(host, member, version, observed, force, time_limit).await?;
+            Ok(Script::new("labelling the binaries"))
         }
     }?;
-    let relabel = Script::new("labelling the binaries").set("folder", install_dir(version, observed).as_str());
-    host.run_checked(&relabel.line("relabel -R \"${folder%/*}\"")).await?;
+    host.run_checked(&finish.set("folder", directory.as_str()).line("relabel -R \"${folder%/*}\"")).await?;
     expected.mark_installed_by_this_run();
     Ok(())
 }
 
+/// Uploads etcd as a candidate, and the other binaries once it has passed its trial. Returns the script that gives etcd
+/// its place. That comes last, so that an interrupted upload is continued.
 async fn upload_binaries(
     host: &Host,
     member: &MemberModel,
+    version: &Version,
     previous_upload: Option<&UploadedBinaries>,
     local: &str,
     directory: &ServerPath,
-) -> Result<(), BinaryError> {
+) -> Result<Script, BinaryError> {
     let mut files = Vec::new();
     for (local_path, name) in local_binaries_to_upload(local)? {
         let sha256 = sha256_of(&local_path).await?;
@@ -321,24 +329,66 @@ async fn upload_binaries(
     let uploads: Vec<(&str, &str)> = files.iter().map(|(_, name, checksum)| (*name, checksum.as_str())).collect();
     file_ownership::check_no_user_file_is_replaced(host, member, previous_upload, directory, &uploads).await?;
     let names: Vec<&str> = uploads.iter().map(|(name, _)| *name).collect();
-    let prepare = Script::new("creating the directory for binaries")
-        .set("directory", directory.as_str())
-        .include(PRIVILEGE_FUNCTIONS)
-        .line("umask 022; mkdir -p \"$directory\"; only_roots \"$directory\" passable")
+    let (etcd, tools): (Vec<_>, Vec<_>) = files.iter().partition(|(_, name, _)| *name == "etcd");
+    let (local_etcd, _, etcd_checksum) = etcd[0];
+    let send = async |local_path: &Path, remote_path: String, sha256: &str| {
+        let (local_path, sha256) = (local_path.to_owned(), sha256.to_owned());
+        host.upload(&Upload { local_path, remote_path, mode: 0o755, sha256, skip_if_present: true }).await
+    };
+
+    // Several clusters on one server share the directory.
+    let candidate = format!("{directory}/.new-{}/etcd", member.cluster.name);
+    let script = |title: &str| {
+        Script::new(title).set("directory", directory.as_str()).set("candidate", &candidate).include(TRIAL_FUNCTIONS)
+    };
+    let prepare = script("creating the directory for binaries")
+        .set("sum", etcd_checksum)
+        .line(r#"umask 022; mkdir -p "$directory"; only_roots "$directory" passable"#)
+        .line(r#"if has_program "$directory/etcd" "$sum"; then tell present yes; else mkdir -p "${candidate%/*}"; fi"#);
+    let is_present = host.run_checked(&prepare).await?.value("present").is_some();
+    let tried = if is_present { format!("{directory}/etcd") } else { candidate.clone() };
+    let trial = script("trying the new etcd")
+        .set("tried", tried)
+        .set("wanted", version.to_string())
         .include(BINARY_OWNERSHIP_FUNCTIONS)
-        .line(format!("note_uploaded \"$directory\" {}", names.join(" ")));
-    host.run_checked(&prepare).await?;
-    for (local_path, name, sha256) in files {
-        let remote_path = format!("{directory}/{name}");
-        host.upload(&Upload { local_path, remote_path, mode: 0o755, sha256, skip_if_present: true }).await?;
+        .line(r#"try_program "$tried""#)
+        .line(format!(r#"if [ "$version" = "$wanted" ]; then note_uploaded "$directory" {}; fi"#, names.join(" ")));
+    let result = async {
+        if !is_present {
+            send(local_etcd, candidate.clone(), etcd_checksum).await?;
+        }
+        check_trial(&host.run_checked(&trial).await?, member, version, &local_etcd.display().to_string())?;
+        for (local_path, name, sha256) in tools {
+            send(local_path, format!("{directory}/{name}"), sha256).await?;
+        }
+        Ok(())
+    };
+    if let Err(error) = Box::pin(result).await {
+        host.run_checked(&script("removing the new etcd").line(r#"discard_candidate "$candidate""#)).await.ok();
+        return Err(error);
     }
-    Ok(())
+    Ok(match is_present {
+        true => Script::new("labelling the binaries"),
+        false => script("putting etcd into place").line(r#"accept_candidate "$candidate" "$directory/etcd""#),
+    })
+}
+
+/// Refuses an etcd that a script has tried, unless it has reported `version`.
+fn check_trial(
+    output: &ScriptOutput,
+    member: &MemberModel,
+    version: &Version,
+    source: &str,
+) -> Result<(), Box<UnusableProgram>> {
+    let version = version.to_string();
+    Trial::from_output(output)
+        .map_or(Ok(()), |trial| trial.check(Program::Etcd, &member.server, source, Some(&version)))
 }
 
 /// Returns the local binaries to upload, each with its name on the server: the file `local` itself, or the etcd
 /// binaries in that directory.
 fn local_binaries_to_upload(local: &str) -> Result<Vec<(PathBuf, &'static str)>, BinaryError> {
-    let path = PathBuf::from(local);
+    let path = platform::local_path(local);
     let unreadable = |source| BinaryError::LocalFileUnreadable { path: local.to_owned(), source };
     if !std::fs::metadata(&path).map_err(unreadable)?.is_dir() {
         return Ok(vec![(path, "etcd")]);
@@ -389,21 +439,21 @@ async fn download_on_server(
     time_limit: Duration,
 ) -> Result<(), BinaryError> {
     let directory = install_dir(version, observed);
-    let arguments = fetch_etcd_shell_arguments(
-        &release_archive(member, version, server_arch(&member.server, observed)?)?,
-        version,
-        &directory,
-    );
+    let archive = release_archive(member, version, server_arch(&member.server, observed)?)?;
+    let arguments = fetch_etcd_shell_arguments(&archive, version, &directory);
     let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
-    let remove_stamps = format!("rm -f {directory}/.archive-sha256 {directory}/.archive-url");
     let script = Script::new("fetching etcd")
         .with_fixed_timeout(time_limit)
         .include(PRIVILEGE_FUNCTIONS)
         .line(format!("only_roots {} passable", quote(directory.as_str())))
-        .line(if force { remove_stamps } else { String::new() })
+        .set_flag("fetch_again", force)
+        .set("wanted", version.to_string())
+        .include(TRIAL_FUNCTIONS)
+        .line(r#"passes_trial() { try_program "$1"; [ "$version" = "$wanted" ]; }"#)
         .include(FETCH_ETCD_FUNCTION)
         .line(format!("umask 022; fetch_etcd {}", arguments.join(" ")));
-    host.run_checked(&script).await.map(drop).map_err(BinaryError::ScriptFailed)
+    let source = format!("the etcd in {}", shown_url(&archive.url));
+    Ok(check_trial(&host.run_checked(&script).await?, member, version, &source)?)
 }
 
 /// Returns the CPU architecture of a server.

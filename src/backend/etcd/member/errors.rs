@@ -19,6 +19,7 @@ use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, format_as_lines, unhealthy_members_paragraph};
+use crate::fleet::programs::refusals::ProgramRefusalCode;
 use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
@@ -304,6 +305,9 @@ impl MemberApplyError {
             Self::UnplannedRestartNeeded(..) => return MemberApplyErrorCode::ChangedSincePlan.into(),
             Self::JoinRefused { refusal, .. } | Self::TransferFillsDisk { refusal, .. } => return refusal.into(),
             Self::VersionOlderThanSnapshot { .. } => return "version-older-than-snapshot",
+            Self::BinaryInstallOrCheckFailed(BinaryError::FailedTrial(_)) => {
+                return ProgramRefusalCode::ProgramUnusable.into();
+            }
             Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
             Self::DataCopiedBetweenServers { .. } => {
                 ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)

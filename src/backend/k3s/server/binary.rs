@@ -6,6 +6,10 @@ use super::config_files::{K3sBinarySourceModel, K3sServerModel, binary_path_for_
 use super::errors::K3sApplyError;
 use super::install::{ObservedK3sInstallation, RESOLVE_BINARY_PATH_FUNCTION, observe_installation, with_v_prefix};
 use super::release;
+use crate::backend::k3s::BINARY_INFO_FUNCTIONS;
+use crate::fleet::programs::Program;
+use crate::fleet::programs::trial::{FileWithoutVersion, TRIAL_FUNCTIONS, Trial, shown_url};
+use crate::host::platform;
 use crate::host::shell_quoting::quote;
 use crate::host::{DOWNLOAD_FUNCTION, Host, RunError, Script, ShellFragment, Upload};
 use crate::store::checksum::local_checksum;
@@ -20,6 +24,34 @@ pub(crate) struct K3sBinary {
     pub version: String,
     /// The SHA-256 of the binary.
     pub checksum: Option<String>,
+    /// What the binary is, if it reports no version and is new to the server.
+    pub new_without_version: Option<FileWithoutVersion>,
+}
+
+/// The files of an upload or a download on the server.
+struct Destination {
+    /// The binary's path on this server, which may be in the fallback directory.
+    place: String,
+    /// The path of a new binary until it has passed its trial.
+    candidate: String,
+}
+
+impl Destination {
+    fn script(&self, title: &str) -> Script {
+        Script::new(title).set("place", &self.place).set("candidate", &self.candidate).include(TRIAL_FUNCTIONS)
+    }
+
+    async fn accept_candidate(&self, host: &Host) -> Result<(), RunError> {
+        let script = self.script("putting k3s into place").line(r#"accept_candidate "$candidate" "$place""#);
+        host.run_checked(&script).await.map(drop)
+    }
+
+    async fn discard_candidate(&self, host: &Host) -> Result<(), RunError> {
+        let script = self
+            .script("removing the new k3s")
+            .line(r#"if [ ! -e "$place" ]; then remove_files "$place.sha256"; fi; discard_candidate "$candidate""#);
+        host.run_checked(&script).await.map(drop)
+    }
 }
 
 /// Returns the desired path of the k3s binary on the server, and its SHA-256 if the configuration determines it. `None`
@@ -33,13 +65,14 @@ pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(Stri
         return Some((path.clone(), configured));
     }
     let checksum = match &install.upload {
-        Some(local) => local_checksum(local).ok()?,
+        Some(local) => local_checksum(platform::local_path(local)).ok()?,
         None => configured?,
     };
     Some((binary_path_for_checksum(&checksum), Some(checksum)))
 }
 
-/// Installs the k3s binary on the server, and checks its permissions, checksum and version.
+/// Installs the k3s binary on the server, and checks its permissions, checksum and version. `applied_checksum` is that of
+/// the binary that the last apply left.
 ///
 /// # Errors
 ///
@@ -47,17 +80,26 @@ pub(crate) fn desired_path_and_checksum(server: &K3sServerModel) -> Option<(Stri
 pub(super) async fn install_binary(
     host: &Host,
     server: &K3sServerModel,
+    applied_checksum: Option<&str>,
     time_limit: Duration,
 ) -> Result<K3sBinary, K3sApplyError> {
     let install = &server.install.clone().unwrap_or_default();
     let failed = |why: String| K3sApplyError::BinaryInstallFailed { server: server.server.clone(), why };
-    let path = place_binary(host, server, "", time_limit).await?;
+    let (path, destination) = fetch_candidate(host, server, time_limit).await?;
+    if let Some(destination) = destination {
+        try_candidate(host, server, &destination).await?;
+        destination.accept_candidate(host).await?;
+    }
+    let observed = observe_installation(host, server, &path).await?;
+    let is_already_running = observed.service_state().is_active()
+        && observed.binary_path.as_ref() == Some(&path)
+        && !observed.binary_checksum_differs(applied_checksum);
     let ObservedK3sInstallation {
         binary_version: actual,
         binary_path_writable_by_non_root: writable_path,
         binary_checksum: checksum,
         ..
-    } = observe_installation(host, server, &path).await?;
+    } = observed;
     if let Some(writable_path) = writable_path {
         return Err(failed(format!(
             "a user other than root can modify the binary at {path}, which runs as root ({writable_path}). Make the binary and its parent directories writable \
@@ -65,12 +107,19 @@ pub(super) async fn install_binary(
         )));
     }
     check_checksum(install, &path, checksum.as_deref()).map_err(&failed)?;
+    let mut new_without_version = None;
+    if actual.as_deref() == Some("unknown")
+        && !is_already_running
+        && let Some(Trial::NoVersion(file)) = try_binary(host, server, &path).await?
+    {
+        new_without_version = Some(file);
+    }
     match (actual, &server.version) {
         (None, _) => Err(failed(format!("there is no k3s binary at {path}. Correct `install`, and apply again"))),
         (Some(actual), Some(desired)) if with_v_prefix(&actual) != with_v_prefix(desired) => Err(failed(format!(
             "the binary at {path} is k3s {actual}, but `version` is {desired}. Set `version` to the binary's version, or provide a binary of the configured version"
         ))),
-        (Some(version), _) => Ok(K3sBinary { path, version, checksum }),
+        (Some(version), _) => Ok(K3sBinary { path, version, checksum, new_without_version }),
     }
 }
 
@@ -81,7 +130,6 @@ pub(super) async fn version_of_replacement(
     server: &K3sServerModel,
     time_limit: Duration,
 ) -> Result<Option<String>, K3sApplyError> {
-    const SUFFIX: &str = ".candidate";
     let is_preinstalled = server.install.as_ref().is_some_and(|install| install.host_path.is_some());
     let Some((path, checksum)) = desired_path_and_checksum(server).filter(|_| !is_preinstalled) else {
         return Ok(None);
@@ -90,61 +138,97 @@ pub(super) async fn version_of_replacement(
         return Ok(None);
     }
 
-    place_binary(host, server, SUFFIX, time_limit).await?;
-    let candidate = prepare_binary_dir(host, &path).await? + SUFFIX;
-    let version = observe_installation(host, server, &candidate).await?.binary_version;
-    host.run_checked(&Script::new("removing the copy of k3s").set("copy", candidate).line(r#"remove_files "$copy""#))
-        .await?;
-    Ok(version)
+    let (_, Some(destination)) = fetch_candidate(host, server, time_limit).await? else {
+        return Ok(None);
+    };
+    let trial = try_candidate(host, server, &destination).await?;
+    destination.discard_candidate(host).await?;
+    Ok(trial.map(|trial| trial.version().unwrap_or("unknown").to_owned()))
 }
 
-/// Uploads or downloads the binary, unless it is preinstalled. Returns its path as a plan knows it. The name
-/// of the written file ends with `suffix`.
-async fn place_binary(
+/// Runs the binary at `path` once, and refuses it if k3s must not be started with it.
+async fn try_binary(host: &Host, server: &K3sServerModel, path: &str) -> Result<Option<Trial>, K3sApplyError> {
+    let script = Script::new("trying the new k3s")
+        .set("tried", path)
+        .include(TRIAL_FUNCTIONS)
+        .include(BINARY_INFO_FUNCTIONS)
+        .include(RESOLVE_BINARY_PATH_FUNCTION)
+        .line(r#"try_program "$(place_of "$tried")""#);
+    let trial = Trial::from_output(&host.run_checked(&script).await?);
+    let source = match server.install.clone().unwrap_or_default() {
+        K3sBinarySourceModel { host_path: Some(path), .. } => path,
+        K3sBinarySourceModel { upload: Some(local), .. } => platform::local_path(&local).display().to_string(),
+        K3sBinarySourceModel { url: Some(url), .. } => shown_url(&url),
+        _ => release::download_base_url(server.version.as_deref().unwrap_or_default()),
+    };
+    if let Some(trial) = &trial {
+        trial.check(Program::K3s, &server.server, &source, server.version.as_deref())?;
+    }
+    Ok(trial)
+}
+
+/// Like [`try_binary`], for a candidate, which is removed if it fails.
+async fn try_candidate(
     host: &Host,
     server: &K3sServerModel,
-    suffix: &str,
+    destination: &Destination,
+) -> Result<Option<Trial>, K3sApplyError> {
+    let result = try_binary(host, server, &destination.candidate).await;
+    if result.is_err() {
+        destination.discard_candidate(host).await.ok();
+    }
+    result
+}
+
+/// Uploads or downloads the binary as a candidate, unless the server has it. Returns its path as a plan knows it, and
+/// the destination if there is a candidate.
+async fn fetch_candidate(
+    host: &Host,
+    server: &K3sServerModel,
     time_limit: Duration,
-) -> Result<String, K3sApplyError> {
+) -> Result<(String, Option<Destination>), K3sApplyError> {
     let install = &server.install.clone().unwrap_or_default();
     let failed = |why: String| K3sApplyError::BinaryInstallFailed { server: server.server.clone(), why };
-    let fetch = async |command: String| {
-        let script = Script::new("fetching k3s").with_fixed_timeout(time_limit).include(DOWNLOAD_K3S_FUNCTIONS);
-        host.run_checked(&script.line(command)).await
+    let download = async |path: String, command: String| {
+        let (destination, _) = prepare_destination(host, &path, None).await?;
+        let script = Script::new("fetching k3s")
+            .with_fixed_timeout(time_limit)
+            .include(DOWNLOAD_K3S_FUNCTIONS)
+            .line(format!("{command} {} {}", quote(&destination.place), quote(&destination.candidate)));
+        let was_fetched = host.run_checked(&script).await?.value("fetched").is_some();
+        Ok((path, was_fetched.then_some(destination)))
     };
-    let path = match install {
-        K3sBinarySourceModel { host_path: Some(path), .. } => path.clone(),
+    match install {
+        K3sBinarySourceModel { host_path: Some(path), .. } => Ok((path.clone(), None)),
         K3sBinarySourceModel { upload: Some(local), .. } => {
-            let checksum = local_checksum(local).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
+            let local_path = platform::local_path(local);
+            let checksum =
+                local_checksum(&local_path).map_err(|error| failed(format!("{local} can't be read: {error}")))?;
             check_checksum(install, local, Some(&checksum)).map_err(&failed)?;
             let path = binary_path_for_checksum(&checksum);
-            let upload = Upload {
-                local_path: local.into(),
-                remote_path: prepare_binary_dir(host, &path).await? + suffix,
-                mode: 0o755,
-                sha256: checksum,
-                skip_if_present: true,
-            };
-            host.upload(&upload).await.map_err(|error| failed(error.to_string()))?;
-            path
+            let (destination, is_present) = prepare_destination(host, &path, Some(&checksum)).await?;
+            if is_present {
+                return Ok((path, None));
+            }
+            let remote_path = destination.candidate.clone();
+            let upload = Upload { local_path, remote_path, mode: 0o755, sha256: checksum, skip_if_present: true };
+            if let Err(error) = host.upload(&upload).await {
+                destination.discard_candidate(host).await.ok();
+                return Err(failed(error.to_string()));
+            }
+            Ok((path, Some(destination)))
         }
         K3sBinarySourceModel { url: Some(url), sha256: Some(checksum), .. } => {
             let checksum = checksum.to_ascii_lowercase();
-            let path = binary_path_for_checksum(&checksum);
-            let remote_path = prepare_binary_dir(host, &path).await? + suffix;
-            fetch(format!("fetch_k3s {} {} {}", quote(url), quote(&checksum), quote(&remote_path))).await?;
-            path
+            let command = format!("fetch_k3s {} {}", quote(url), quote(&checksum));
+            download(binary_path_for_checksum(&checksum), command).await
         }
         _ => {
             let version = server.version.as_deref().unwrap_or_default();
-            let path = release::install_path(version);
-            let remote_path = prepare_binary_dir(host, &path).await? + suffix;
-            fetch(format!("fetch_release {} {}", quote(&release::download_base_url(version)), quote(&remote_path)))
-                .await?;
-            path
+            let command = format!("fetch_release {}", quote(&release::download_base_url(version)));
+            download(release::install_path(version), command).await
         }
-    };
-    Ok(path)
+    }
 }
 
 /// Uploads the k3s binary if the server lacks it. Returns the time that took, which does not count against `timeouts`.
@@ -157,19 +241,35 @@ pub(super) async fn upload_binary_and_measure_time(
         && let Some((path, _)) = desired_path_and_checksum(server)
         && observe_installation(host, server, &path).await?.binary_checksum.is_none()
     {
-        install_binary(host, server, Duration::ZERO).await?;
+        install_binary(host, server, None, Duration::ZERO).await?;
     }
     Ok(began.elapsed())
 }
 
-/// Creates the directory for a k3s binary, and returns the binary's path on this server: `default_path`, or the fallback path.
-async fn prepare_binary_dir(host: &Host, default_path: &str) -> Result<String, RunError> {
-    let script = Script::new("creating the directory for k3s").set("usual", default_path).include(RESOLVE_BINARY_PATH_FUNCTION)
-        .line("place=$(place_of \"$usual\"); only_roots \"$place\"; umask 022; mkdir -p \"${place%/*}\"; tell place \"$place\"");
-    Ok(match host.run_checked(&script).await?.value("place") == Some(default_path) {
+/// Creates the directory for a k3s binary, at `default_path` or in the fallback directory. With the checksum of an
+/// upload, it also returns whether the server has that file, and otherwise creates the candidate's directory.
+async fn prepare_destination(
+    host: &Host,
+    default_path: &str,
+    upload_checksum: Option<&str>,
+) -> Result<(Destination, bool), RunError> {
+    let mut script = Script::new("creating the directory for k3s")
+        .set("usual", default_path)
+        .include(RESOLVE_BINARY_PATH_FUNCTION)
+        .line(r#"place=$(place_of "$usual"); only_roots "$place"; umask 022; mkdir -p "${place%/*}"; tell place "$place""#);
+    if let Some(checksum) = upload_checksum {
+        script = script
+            .set("sum", checksum)
+            .include(TRIAL_FUNCTIONS)
+            .line(r#"if has_program "$place" "$sum"; then tell present yes; else mkdir -p "${place%/*}/.new"; fi"#);
+    }
+    let output = host.run_checked(&script).await?;
+    let place = match output.value("place") == Some(default_path) {
         true => default_path.to_owned(),
         false => default_path.replacen("/usr/local/lib/", "/opt/terraform-", 1),
-    })
+    };
+    let candidate = format!("{}/.new/k3s", place.trim_end_matches("/k3s"));
+    Ok((Destination { place, candidate }, output.value("present").is_some()))
 }
 
 /// Checks that a binary's SHA-256 is the one in `install.sha256`, if that is set.

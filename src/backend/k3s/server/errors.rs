@@ -11,6 +11,8 @@ use crate::core::reconcile::member::ReconcileMemberError;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, unhealthy_members_paragraph};
+use crate::fleet::programs::refusals::ProgramRefusalCode;
+use crate::fleet::programs::trial::UnusableProgram;
 use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
@@ -27,6 +29,8 @@ pub(crate) enum K3sApplyError {
     /// The k3s binary could not be installed on the server.
     #[error("k3s could not be installed on server {server}: {why}")]
     BinaryInstallFailed { server: String, why: String },
+    #[error(transparent)]
+    BinaryFailedTrial(#[from] Box<UnusableProgram>),
     /// The server can't change from the k3s version that it has run to the desired one.
     #[error("server {server} has run k3s {from_version}, and the binary to install is k3s {to_version}. {refusal}")]
     VersionChangeRefused {
@@ -152,6 +156,7 @@ impl K3sApplyError {
             Self::WrongToken(mismatch) => return mismatch.into(),
             Self::ServerNotChanged { reconcile_error_code: Some(refusal_code), .. }
             | Self::ClusterWideOptionsDiffer { refusal_code, .. } => return refusal_code,
+            Self::BinaryFailedTrial(_) => return ProgramRefusalCode::ProgramUnusable.into(),
             Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
             Self::DataCopiedBetweenServers { .. } => {
                 ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)

@@ -40,6 +40,7 @@ use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::fleet::members::{closed_peer_ports, cuts, data_comparison, database_preload};
+use crate::fleet::programs::warnings::ProgramWarning;
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not respond. Each survey connects to all members.
@@ -83,9 +84,18 @@ impl<'b> K3sServerBackend<'_, 'b> {
 
     /// Returns the server's k3s binary. The first call installs it.
     async fn ensure_binary_installed(&self) -> Result<&K3sBinary, K3sApplyError> {
-        self.installed_binary
-            .get_or_try_init(|| install_binary(self.host, self.context.server, self.context.time_remaining()))
-            .await
+        let K3sServerApplyContext { server, connections, expected_binary_path_and_checksum, .. } = self.context;
+        let install = || async {
+            let applied_checksum = expected_binary_path_and_checksum.map(|(_, checksum)| checksum);
+            let binary =
+                Box::pin(install_binary(self.host, server, applied_checksum, self.context.time_remaining())).await?;
+            if let Some(file) = &binary.new_without_version {
+                let warning = ProgramWarning::VersionNotReported { server: &server.server, path: &binary.path, file };
+                connections.warn_after_change(warning.into());
+            }
+            Ok(binary)
+        };
+        self.installed_binary.get_or_try_init(install).await
     }
 
     /// Installs the server's k3s binary. A server that runs a different binary then waits until the other servers of

@@ -15,6 +15,7 @@ use crate::plugin::diagnostics::Diagnostic;
 pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
     let path = match error {
         K3sApplyError::BinaryInstallFailed { .. }
+        | K3sApplyError::BinaryFailedTrial(_)
         | K3sApplyError::VersionChangeRefused { .. }
         | K3sApplyError::VersionSkew { .. } => K3S_SERVER.install().to_path(),
         K3sApplyError::ClusterWideOptionsDiffer { differences, .. } => option_attribute_path(
@@ -31,7 +32,9 @@ pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyEr
         K3sApplyError::PeersNotConnected(_) | K3sApplyError::PeersRejected(_) => {
             "The etcd members of k3s are not all connected".to_owned()
         }
-        K3sApplyError::StartRequirementMissing { .. } | K3sApplyError::ClusterTurnNotAcquired { .. } => {
+        K3sApplyError::BinaryFailedTrial(_)
+        | K3sApplyError::StartRequirementMissing { .. }
+        | K3sApplyError::ClusterTurnNotAcquired { .. } => {
             format!("k3s on server {name} was not changed")
         }
         _ => format!("k3s on server {name} is not up"),

@@ -12,8 +12,9 @@ use crate::config::model::member_move_refusal;
 use crate::config::schema::k3s::{K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::k3s::tokens::TokenFingerprint;
 use crate::core::membership::k3s::versions::check_upgrade;
+use crate::fleet::programs::{Program, upload};
 use crate::plugin::block::{PlanRequest, PlanResponse, Resource};
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 impl K3sServerResource {
@@ -30,6 +31,7 @@ impl K3sServerResource {
 
         diagnostics.append(member_move_refusal::refuse_move_to_other_server(self.name(), prior, &planned));
         diagnostics.append(self.check_version_change(prior, &planned, config));
+        diagnostics.extend(check_upload(prior, &planned));
         diagnostics.append(self.check_options(prior, &planned, config));
         diagnostics.append(local_volume_warnings::volume_loss_warning_for_plan(prior, &planned));
 
@@ -88,6 +90,15 @@ impl K3sServerResource {
         diagnostics.extend(plan::dual_stack_error(old.as_ref(), &new));
         diagnostics
     }
+}
+
+/// Checks the local file of `install.upload`, if this plan installs it. The path in `binary` follows from the file's
+/// checksum.
+fn check_upload(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let changes = prior.get(K3S_SERVER.binary()) != planned.get(K3S_SERVER.binary());
+    let path = planned.known(K3S_SERVER.install().upload()).filter(|_| changes)?;
+    let diagnostic = upload::check_planned_upload(Program::K3s, planned.known(K3S_SERVER.server())?, path)?;
+    Some(diagnostic.at(K3S_SERVER.install().upload()))
 }
 
 /// Plans `join_token`, which contains the cluster's token: null if that is not stored, and unknown if it changes.

@@ -1,8 +1,6 @@
 //! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails
 //! for them.
 
-use std::path::Path;
-
 use super::warnings::Warning;
 use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
@@ -17,6 +15,7 @@ use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::host::platform::local_path;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -91,7 +90,7 @@ pub(super) async fn check_server_has_leader_timer_tools(
     let binary = planned.get(MEMBER.binary());
     let host_path = binary.known(BINARY.host_path()).unwrap_or_default();
     let mut missing = missing_tools(&host, host_path).await.ok()?;
-    if let Some(upload) = binary.known(BINARY.upload()).map(Path::new) {
+    if let Some(upload) = binary.known(BINARY.upload()).map(local_path) {
         // The server will have what the local directory has.
         missing.lacks_etcdctl = upload.exists() && !upload.join("etcdctl").exists();
     }

@@ -1,17 +1,28 @@
-//! The plan's check that a server can download etcd. It only warns, since another resource of the same apply may
-//! install what is missing.
+//! The plan's checks of the source of a member's binaries. What is missing only causes a warning, since another resource
+//! of the same apply may provide it.
 
 use super::warnings::Warning;
-use super::{REFRESH_TIMEOUT, plan};
+use super::{REFRESH_TIMEOUT, drift, plan};
 use crate::backend::etcd::member::binary::download_tools;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::ClusterName;
 use crate::etcd::version::Version;
+use crate::fleet::programs::{Program, upload};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
+
+/// Checks the local file of `binary.upload`, if this plan installs it.
+pub(super) fn check_upload(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let changes = [MEMBER.version().untyped(), MEMBER.binary().untyped()]
+        .iter()
+        .any(|field| planned.get(field).is_wholly_known() && planned.get(field) != prior.get(field));
+    let path = planned.known(MEMBER.binary().upload()).filter(|_| changes || drift::needs_binary_reinstall(prior))?;
+    let diagnostic = upload::check_planned_upload(Program::Etcd, planned.known(MEMBER.server())?, path)?;
+    Some(diagnostic.at(MEMBER.binary().upload()))
+}
 
 /// A warning if the member's server lacks the programs to download and unpack etcd. Only a machine that has responded
 /// in this run is checked. For any other, the plan during the apply checks.

@@ -176,6 +176,7 @@ impl Resource for MemberResource {
         }
         diagnostics.extend(v2_api::v2_keys_lost_warning(&self.connections, &request.prior, &planned));
         diagnostics.append(adoption_diagnostics);
+        diagnostics.extend(download_checks::check_upload(&request.prior, &planned));
         diagnostics.extend(cipher_suites::check_cipher_suites(&planned));
         diagnostics.append(plan::check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);

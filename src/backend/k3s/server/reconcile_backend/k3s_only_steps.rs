@@ -119,6 +119,12 @@ impl member::k3s::Backend for K3sServerBackend<'_, '_> {
         self.context.repair_in_place(self.host, observed).await?;
         self.context.check_start_requirements(self.host, observed).await?;
         self.check_version_change().await.inspect_err(|_| self.binary_fetch_guard.finish(observed.is_running()))?;
+        // A refused binary must leave no restart pending. Only an install that overwrites a file needs the mark first.
+        if self.context.server.install.as_ref().is_some_and(|install| install.host_path.is_some()) {
+            self.ensure_binary_installed()
+                .await
+                .inspect_err(|_| self.binary_fetch_guard.finish(observed.is_running()))?;
+        }
         let is_restart_planned = self.context.planned_restart == PlannedRestart::ByRestartTriggers
             || (self.context.planned_restart == PlannedRestart::ShownInPlan && observed.needs_restart_to_renew_certs());
         if observed.is_running()

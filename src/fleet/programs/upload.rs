@@ -1,0 +1,38 @@
+//! The plan's check of the local file that a member's `upload` names.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use super::Program;
+use super::file_kind::{FileKind, HEAD_BYTES};
+use super::refusals::archive_upload_error;
+use super::warnings::ProgramWarning;
+use crate::host::platform::local_path;
+use crate::plugin::diagnostics::Diagnostic;
+
+/// Checks the upload of a plan that installs it. Only an archive is refused, since the apply may still create or fill
+/// any other file.
+pub(crate) fn check_planned_upload(program: Program, server: &str, upload: &str) -> Option<Diagnostic> {
+    let mut file = local_path(upload);
+    if program == Program::Etcd && file.is_dir() {
+        file.push(program.name());
+    }
+    let path = &file.display().to_string();
+    match kind_of_local_file(&file) {
+        Ok(FileKind::Archive(format)) => Some(archive_upload_error(program, server, path, format)),
+        Ok(_) => None,
+        Err(error) => Some(ProgramWarning::UploadMissing { program, server, path, error }.into()),
+    }
+}
+
+fn kind_of_local_file(path: &Path) -> io::Result<FileKind> {
+    let metadata = path.metadata()?;
+    // Opening a named pipe would block.
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut head = Vec::new();
+    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(FileKind::of(&head, metadata.len()))
+}
