@@ -351,3 +351,48 @@ fn every_slow_trial_is_in_the_nightly_run() {
         assert!(words.iter().any(|word| trial.contains(word)), "tests/slow runs no {trial}");
     }
 }
+
+/// The loops that replace a path with its parent, each with the name of its variable.
+fn loops_that_climb_a_path(lines: &[String]) -> Vec<(String, String)> {
+    let starts = lines.iter().enumerate().filter(|(_, line)| line.starts_with("while ["));
+    let loops = starts.filter_map(|(start, head)| {
+        let rest = lines[start..].join("\n");
+        let end = ["; done", "\ndone"].iter().filter_map(|end| Some(rest.find(end)? + end.len())).min()?;
+        let text = &rest[..end];
+        let mut words = head.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
+        let variable = words.find(|name| {
+            text.contains(&format!("{name}=${{{name}%/*}}")) || text.contains(&format!("{name}=$(dirname \"${name}\")"))
+        })?;
+        Some((variable.to_owned(), text.to_owned()))
+    });
+    loops.collect()
+}
+
+/// `${path%/*}` leaves a name without a slash as it is, and `dirname` never gets beyond `.`.
+#[test]
+fn every_loop_that_climbs_a_path_ends() {
+    // The loops run without programs, in an empty directory. These functions give the answers that keep them going.
+    let stubs = r#"PATH=/nowhere top=no
+        dirname() { case $1 in /*/* | [!/]*/*) echo "${1%/*}" ;; /*) echo / ;; *) echo . ;; esac; }
+        stat() { echo "No such file"; return 1; }
+        others_write() { echo somebody; }"#;
+    let directory = tempfile::tempdir().unwrap();
+    let (mut count, mut endless) = (0, Vec::new());
+    for (name, lines) in scripts_in_src() {
+        for (variable, text) in loops_that_climb_a_path(&lines) {
+            count += 1;
+            // This loop climbs from a path below `top` to `top`.
+            let paths: &[&str] =
+                if text.contains("!= \"$top\"") { &["no/such"] } else { &["no/such", "/no/such", "~/no", ""] };
+            let ends = |path: &&str| {
+                let script = format!("{stubs}\n{variable}='{path}'\n{text}\necho ended");
+                let mut shell = std::process::Command::new("timeout");
+                shell.args(["5", "sh", "-c", &script]).current_dir(&directory).stderr(std::process::Stdio::null());
+                shell.output().unwrap().stdout.ends_with(b"ended\n")
+            };
+            endless.extend(paths.iter().find(|path| !ends(path)).map(|path| format!("{name}: {variable}={path:?}")));
+        }
+    }
+    assert!(count >= 13, "only {count} loops were found");
+    assert!(endless.is_empty(), "{endless:#?}");
+}

@@ -20,6 +20,6 @@ is_noexec() { case ,$(findmnt -n -o OPTIONS -T "$1" 2>/dev/null | tail -n 1), in
 needs_other_place() (
   if [ -e "$1" ]; then exit 1; elif [ -e "$2" ]; then exit 0; fi
   above=$1
-  while [ ! -d "$above/" ]; do above=${above%/*}; done
+  while [ ! -d "$above/" ]; do case $above in */*) above=${above%/*} ;; *) above=. ;; esac; done
   [ ! -w "$above/" ] || is_noexec "$above/" || [ -n "$(closed_to nobody "$above")" ]
 )

@@ -17,7 +17,7 @@ is_silent() {
     alone_on "$probe" 2 || exit
     # shellcheck disable=SC2016 # the inner shell expands them
     LC_ALL=C timeout 5 sh -c 'at=$1
-      while [ -n "$at" ] && ! said=$(stat -f -- "$at" 2>&1); do
+      while [ "$at" != "${at%/*}" ] && ! said=$(stat -f -- "$at" 2>&1); do
         case $said in *"No such file"* | *"Not a dir"* | *"Permission denied"*) at=${at%/*} ;; *) exit 124 ;; esac
       done' sh "$1" || exit
     rm -f "${locks:-/run}/terraform-provider-etcd.$probe.lock"

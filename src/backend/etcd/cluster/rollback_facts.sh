@@ -4,7 +4,7 @@ unit=etcd-$cluster.service
 locate_data "$cluster"
 if [ -f "$etc/rollback" ]; then tell_pairs record. <"$etc/rollback"; fi
 place=$data
-while [ ! -d "$place/" ]; do place=${place%/*}; done
+while [ ! -d "$place/" ]; do case $place in */*) place=${place%/*} ;; *) place=. ;; esac; done
 tell free "$(df -Pk "$place/" | awk 'NR == 2 { print $4 }')"
 if has_unit "$unit" && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
   user=$(unit_user "$unit")

@@ -22,9 +22,9 @@ while [ $block -lt 19 ]; do
   esac
 done'
 measure_disk() {
-  place=$disk_of
+  place=${disk_of:-/}
   while [ ! -d "$place" ]; do
-    place=${place%/*}
+    case $place in */*) place=${place%/*} ;; *) place=$PWD ;; esac
     place=${place:-/}
   done
   tell disk "$place"

@@ -16,7 +16,7 @@ elif has_log "$data"; then
 fi
 # A folder that only the former user may pass through is opened for the new one. A folder that a group uses too, or another user's, is not.
 above=$(dirname "$data")
-while [ "$above" != / ]; do
+while [ "$above" != / ] && [ "$above" != . ]; do
   case $(stat -c '%A %u' "$above") in
     *[xt]\ *) ;;
     d???------\ "$owner") if [ "$owner" = 0 ]; then tell_each closed "$above"; fi ;;
@@ -26,14 +26,15 @@ while [ "$above" != / ]; do
 done
 # A rename stays within one mount, even if two mounts have the same device.
 mount_of() (
-  while [ ! -d "$1/" ]; do set -- "${1%/*}"; done
-  stat -c %d "$1/"
-  findmnt -n -o TARGET -T "$1/" 2>/dev/null | tail -n 1
+  at=$1
+  while [ ! -d "$at/" ]; do case $at in */*) at=${at%/*} ;; *) at=. ;; esac; done
+  stat -c %d "$at/"
+  findmnt -n -o TARGET -T "$at/" 2>/dev/null | tail -n 1
 )
 # The top of what belongs to the old installation.
 top=$(readlink -f /var/lib/etcd)
 case $data/ in "$top"/*) ;; *) top=$data ;; esac
-while [ -n "${top%/*}" ] && [ -n "$(others_write "${top%/*}")" ]; do top=${top%/*}; done
+while [ -n "${top%/*}" ] && [ "$top" != "${top%/*}" ] && [ -n "$(others_write "${top%/*}")" ]; do top=${top%/*}; done
 mounted_at=$(mount_of "$data/member")
 for place in "/var/lib/etcd-members/$cluster" "${top%/*}/etcd-members/$cluster" "/var/lib/etcd/$cluster" $wanted; do
   if [ -n "$(ls -A "$place" 2>/dev/null)" ] || [ "$(mount_of "$place")" != "$mounted_at" ]; then continue; fi

@@ -53,7 +53,7 @@ if [ "$(service_value MainPID "$former")" != 0 ]; then
     stat -c owner=%u:%g "$from/member"
     stat -c 'folder=%u:%g %a %n' "$from"
     above=${data%/*}
-    while [ -n "$above" ]; do
+    while [ "$above" != "${above%/*}" ]; do
       if [ -d "$above" ] && [ "$above" != "$from" ]; then find "$above" -prune -type d ! -perm -001 -exec stat -c 'folder=%u:%g %a %n' {} +; fi
       above=${above%/*}
     done

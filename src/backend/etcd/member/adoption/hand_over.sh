@@ -18,7 +18,7 @@ fi
 (its_own "$data"; close_folders . "$user:$user"; chown -hR "$user:$user" .; chmod 0700 .)
 # The way there may have been for the previous user alone: it is opened for the new one, and for no other.
 above=$(dirname "$data")
-while [ "$above" != / ]; do
+while [ "$above" != / ] && [ "$above" != . ]; do
   case $(stat -c '%A %G' "$above") in
     *[xt]\ * | d?????x*\ "$user") ;;
     *) (its_own "$above"; chgrp "$user" .; chmod g+x .) ;;

@@ -44,7 +44,7 @@ sync_names "$data/member"
 # Debian's package, for one, has /var/lib/etcd for its own user alone.
 if ! as_user "$user" 5 test -w "$data/."; then
   closed='' path=$data
-  while [ -n "$path" ]; do
+  while [ "$path" != "${path%/*}" ]; do
     if ! as_user "$user" 5 test -x "$path/."; then closed=$path; fi
     path=${path%/*}
   done
