@@ -5,7 +5,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::destination::SnapshotDestination;
-use crate::host::platform::{create_private, create_private_folder, delete_left_over, file_in_use_error, sync_folder};
+use crate::host::platform::{
+    create_private, create_private_folder, delete_left_over, file_in_use_error, local_path, sync_folder,
+};
 
 /// A temporary file that is being written. It is deleted when dropped, unless it was persisted.
 pub struct DraftFile {
@@ -20,11 +22,11 @@ impl DraftFile {
     pub fn create_in_destination(destination: &SnapshotDestination, cluster: &str) -> io::Result<Self> {
         let (folder, name) = match destination {
             SnapshotDestination::File(path) => {
-                let path = Path::new(path);
+                let path = local_path(path);
                 let name = path.file_name().ok_or(io::Error::from(ErrorKind::InvalidFilename))?;
-                (parent_dir(path), name.to_string_lossy().into_owned())
+                (parent_dir(&path), name.to_string_lossy().into_owned())
             }
-            SnapshotDestination::Directory(folder) => (folder.into(), cluster.to_owned()),
+            SnapshotDestination::Directory(folder) => (local_directory(folder), cluster.to_owned()),
         };
         create_private_folder(&folder)?;
         let path = folder.join(format!(".{name}.partial"));
@@ -72,6 +74,11 @@ impl Drop for DraftFile {
             fs::remove_file(&self.path).ok();
         }
     }
+}
+
+/// Resolves the directory in which the files [`super::join`]ed to `folder` are, which also covers a bare `~`.
+pub(super) fn local_directory(folder: &str) -> PathBuf {
+    local_path(&super::join(folder, ""))
 }
 
 fn parent_dir(path: &Path) -> PathBuf {

@@ -14,6 +14,7 @@ use self::disk::LocalDiskStore;
 use crate::etcd::snapshot::encryption::{decrypt, has_age_header, is_encrypted};
 use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::host::Secret;
+use crate::host::platform::local_path;
 use crate::store::s3::{Location, Settings};
 use crate::store::{SnapshotMetadata, Store};
 
@@ -54,7 +55,7 @@ impl Stores {
     /// Whether the provider's configuration is known as far as reading this file needs it.
     pub fn is_config_known_for(&self, file: &str) -> bool {
         let store = self.store_for_path(file);
-        let may_be_encrypted = !store.is_on_local_disk() || is_encrypted(file.as_ref());
+        let may_be_encrypted = !store.is_on_local_disk() || is_encrypted(&local_path(file));
         store.is_provider_config_known() && (self.age_identity_is_known || !may_be_encrypted)
     }
 
@@ -101,7 +102,7 @@ fn decrypt_and_verify(
     identity: Option<&Secret>,
 ) -> Result<VerifiedLocalSnapshot, SnapshotError> {
     let unreadable = |source| SnapshotError::Unreadable { path: path.clone(), source };
-    let mut contents = download.map_or_else(|| snapshot::open_regular_file(path.as_ref()), Ok)?;
+    let mut contents = download.map_or_else(|| snapshot::open_regular_file(&local_path(&path)), Ok)?;
     if has_age_header(&contents) {
         let plaintext = tempfile::tempfile().map_err(unreadable)?;
         decrypt(&contents, &plaintext, identity).map_err(|error| unreadable(std::io::Error::other(error)))?;

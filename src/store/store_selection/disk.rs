@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
 
 use async_trait::async_trait;
 
 use crate::core::membership::terraform::object_id::TerraformObjectId;
-use crate::host::platform::set_read_only;
+use crate::host::platform::{local_path, set_read_only};
 use crate::store::destination::SnapshotDestination;
-use crate::store::file::DraftFile;
+use crate::store::file::{DraftFile, local_directory};
 use crate::store::{OnProgress, SnapshotMetadata, Store};
 
 pub(super) struct LocalDiskStore;
@@ -49,7 +48,7 @@ impl Store for LocalDiskStore {
         file: &str,
         _on_progress: OnProgress<'_>,
     ) -> io::Result<Option<TerraformObjectId>> {
-        draft.persist(Path::new(file))?;
+        draft.persist(&local_path(file))?;
         Ok(self.metadata(file).await?.and_then(|metadata| metadata.write_id))
     }
 
@@ -58,7 +57,7 @@ impl Store for LocalDiskStore {
             let since_epoch = metadata.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
             TerraformObjectId::parse(&since_epoch.as_nanos().to_string())
         };
-        Ok(none_if_not_found(fs::metadata(file))?
+        Ok(none_if_not_found(fs::metadata(local_path(file)))?
             .map(|metadata| SnapshotMetadata { size: metadata.len(), write_id: write_id_of(&metadata) }))
     }
 
@@ -68,7 +67,7 @@ impl Store for LocalDiskStore {
 
     async fn list_files(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();
-        for entry in none_if_not_found(fs::read_dir(folder))?.into_iter().flatten() {
+        for entry in none_if_not_found(fs::read_dir(local_directory(folder)))?.into_iter().flatten() {
             let entry = entry?;
             let size = none_if_not_found(entry.metadata())?.map(|metadata| metadata.len());
             files.extend(entry.file_name().into_string().ok().zip(size));
@@ -77,24 +76,26 @@ impl Store for LocalDiskStore {
     }
 
     async fn delete(&self, file: &str) -> io::Result<()> {
-        none_if_not_found(fs::remove_file(file)).map(drop)
+        none_if_not_found(fs::remove_file(local_path(file))).map(drop)
     }
 
     async fn set_protected_from_pruning(&self, file: &str, protected: bool) -> io::Result<()> {
         // Some file systems have no modes.
-        if let Err(error) = set_read_only(Path::new(file), protected) {
+        if let Err(error) = set_read_only(&local_path(file), protected) {
             tracing::debug!(file, %error, "whether the snapshot is read-only was not changed");
         }
         Ok(())
     }
 
     async fn is_protected_from_pruning(&self, file: &str) -> io::Result<bool> {
-        Ok(fs::metadata(file).is_ok_and(|metadata| metadata.permissions().readonly()))
+        Ok(fs::metadata(local_path(file)).is_ok_and(|metadata| metadata.permissions().readonly()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::core::membership::maintenance::snapshot::Retention;
 

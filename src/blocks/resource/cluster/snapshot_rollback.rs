@@ -27,6 +27,7 @@ use crate::etcd::snapshot::name::SnapshotName;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::connections::Connections;
+use crate::host::platform::local_path;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
@@ -136,7 +137,7 @@ fn describe_snapshot_time(file: &str) -> String {
     if let Some(name) = SnapshotName::from_path(file) {
         return format!("was taken at {}", name.taken_at_rfc3339());
     }
-    let modified = std::fs::metadata(file).and_then(|file| file.modified()).ok();
+    let modified = std::fs::metadata(local_path(file)).and_then(|file| file.modified()).ok();
     let modified =
         modified.and_then(|time| OffsetDateTime::from(time).replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
     modified.map_or_else(|| "has no time in its name".to_owned(), |time| format!("was last modified at {time}"))

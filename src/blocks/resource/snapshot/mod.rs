@@ -19,6 +19,7 @@ use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::schema::timeouts;
 use crate::core::reconcile::deadline::TimeLimit;
 use crate::fleet::servers::connections::Connections;
+use crate::host::platform::local_path;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
@@ -71,7 +72,7 @@ impl SnapshotResource {
         }
         let is_overwritten = store.metadata(file).await?.is_some_and(|metadata| match own_id {
             Some(_) => metadata.write_id != own_id,
-            None => !file_matches_sha256(file.as_ref(), request.prior.get(SNAPSHOT.sha256())),
+            None => !file_matches_sha256(&local_path(file), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_overwritten {
             return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
