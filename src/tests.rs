@@ -60,6 +60,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     fleet::servers::warnings::ServerFaultWarning::VARIANTS,
     fleet::servers::clock_skew::ClockRefusalCode::VARIANTS,
     config::k3s::warnings::K3sWarning::VARIANTS,
+    config::schema::warnings::ValueWarning::VARIANTS,
     config::warnings::SharedWarning::VARIANTS,
     core::topology::FailureDomainWarning::VARIANTS,
 ];

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod environment;
+mod merged_checks;
 mod openssh_config;
 mod openssh_paths;
 mod schema;

@@ -5,6 +5,7 @@ mod client;
 mod data_sources;
 mod deferral;
 mod durations;
+mod empty_values_and_paths;
 mod fake_blocks;
 mod fake_provider;
 mod invalid_values;

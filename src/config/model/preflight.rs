@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use super::bootstrap_phase::PHASE_NEEDS_NEW_PERMITS;
 use super::server::{may_be_another_machine, ssh_link_settings_change};
+use crate::config::schema::checks;
 use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::PreflightModel;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::preflight::{CHECKS, PEER_PORTS, ROUND_TRIPS};
+use crate::core::membership::preflight::{CHECKS, DISK, PEER_PORTS, ROUND_TRIPS};
+use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::{Value, from_value};
 
 impl PreflightModel {
@@ -31,6 +33,16 @@ impl PreflightModel {
     pub fn measures_round_trips(&self) -> bool {
         self.tests_peer_ports() && self.is_check_enabled(ROUND_TRIPS.name)
     }
+}
+
+/// Refuses a `data_dir` with a leading `~`, if the plan has the disk of a new server measured.
+pub fn check_measured_data_dir(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let is_new = |name: &String| prior.get(CLUSTER.servers()).entry(name).is_null();
+    let adds_server = prior.is_null() || planned.known(CLUSTER.servers())?.keys().any(is_new);
+    let is_measured = planned.get(CLUSTER.preflight()).entry(DISK.name);
+    let data_dir = CLUSTER.preflight().data_dir();
+    let error = checks::check_no_tilde_on_server(planned.get(data_dir))?;
+    (adds_server && matches!(is_measured, Value::Null | Value::Bool(true))).then(|| error.at(data_dir))
 }
 
 /// The servers that stay on their machine while the plan changes their peer port.

@@ -26,9 +26,9 @@ attributes! {
     pub struct UserModel as USER {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the user. A client whose certificate has this common name logs in as this user.
-        name: String [required, requires_replace],
+        name: String [required, requires_replace, check(check_name)],
         /// The names of the user's roles. The role `root` allows everything.
-        roles: BTreeSet<String>,
+        roles: BTreeSet<String> [check(check_role_names)],
         /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a
         /// password, the user can log in only with such a certificate. Needs `password_wo_version`.
         password_wo: String [sensitive, write_only, check(check_password_not_empty)],
@@ -42,7 +42,7 @@ attributes! {
     pub struct RoleModel as ROLE {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the role.
-        name: String [required, requires_replace],
+        name: String [required, requires_replace, check(check_name)],
         /// The permissions of the role. All other access is denied.
         permissions: BTreeSet<PermissionModel>,
         /// The ID of the role: `<cluster>/<name>`.
@@ -141,6 +141,17 @@ fn check_prefix(value: &Value) -> Option<Diagnostic> {
          different prefix, such as \"/config/\"."
     );
     prefix::overlap(prefix, RESERVED_PREFIX).then(|| Diagnostic::error("This prefix can't be managed", detail))
+}
+
+/// etcd takes any name for a user or a role, except for the empty one.
+fn check_name(value: &Value) -> Option<Diagnostic> {
+    let detail = "etcd has no user or role without a name. Give it a name, or leave the resource out with `count`.";
+    value.as_str()?.is_empty().then(|| Diagnostic::error("The name is empty", detail))
+}
+
+fn check_role_names(value: &Value) -> Option<Diagnostic> {
+    let detail = "etcd has no role without a name. Remove the empty element, for example with `compact(…)`.";
+    value.as_list()?.contains(&"".into()).then(|| Diagnostic::error("The name of a role is empty", detail))
 }
 
 fn check_key_name(value: &Value) -> Option<Diagnostic> {

@@ -1,5 +1,6 @@
 //! The attributes of `etcd_client_certificate`.
 
+use super::checks;
 use super::cluster::{CA, CLUSTER, CLUSTER_CAS, ClusterModel, cluster_argument_with};
 use crate::config::declare::attributes;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
@@ -26,7 +27,7 @@ attributes! {
         client_ca_private_key_wo: String [sensitive, write_only],
         /// The private key of your own client CA, in PEM. Needed if the provider's `certificate_authorities` does not
         /// have it.
-        client_ca_private_key: String [sensitive],
+        client_ca_private_key: String [sensitive, check(checks::check_not_empty)],
         /// The certificate in PEM.
         certificate_pem: String [computed, verbatim],
         /// The private key of the certificate, in PEM.

@@ -3,7 +3,9 @@
 use std::ops::RangeBounds;
 
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
+use crate::config::schema::warnings::ValueWarning;
 use crate::etcd::snapshot::encryption::is_valid_age_public_key;
+use crate::host::platform::{directory_named_tilde, local_path};
 use crate::input;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -43,9 +45,95 @@ pub(crate) fn check_port(value: &Value) -> Option<Diagnostic> {
     check_whole_number(value, 1..=65535, "Invalid port", detail)
 }
 
+/// What a variable without a value, or a `file()`, leaves in an attribute.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TextFlaw {
+    Empty,
+    LastNewline,
+}
+
+impl TextFlaw {
+    pub(crate) fn of(text: &str) -> Option<Self> {
+        if text.trim_end_matches('\n').is_empty() {
+            Some(Self::Empty)
+        } else {
+            text.ends_with('\n').then_some(Self::LastNewline)
+        }
+    }
+
+    /// The flaw of a path on the machine that runs Terraform, unless a file really has that name.
+    pub(crate) fn of_local_path(path: &str, resolved: &std::path::Path) -> Option<Self> {
+        Self::of(path).filter(|_| !resolved.exists())
+    }
+
+    /// The error, whose text begins with `subject`. It omits the value, which may be a secret.
+    pub(crate) fn error_about(self, subject: &str) -> Diagnostic {
+        match self {
+            Self::Empty => Diagnostic::error(
+                "The value is empty",
+                format!("{subject} is empty, which can't work. Give it a value, or set it to `null` to leave it out."),
+            ),
+            Self::LastNewline => Diagnostic::error(
+                "The value ends with a newline",
+                format!("{subject} ends with a newline, as the text of a file does. Write `trimspace(…)` around it."),
+            ),
+        }
+    }
+
+    fn error(self) -> Diagnostic {
+        self.error_about("The value")
+    }
+}
+
+/// Refuses an empty text and a last newline, for an attribute with which both can only fail later.
+pub(super) fn check_not_empty_or_newline(value: &Value) -> Option<Diagnostic> {
+    TextFlaw::of(value.as_str()?).map(TextFlaw::error)
+}
+
+/// Refuses an empty text, for an attribute that may end with a newline.
+pub(crate) fn check_not_empty(value: &Value) -> Option<Diagnostic> {
+    TextFlaw::of(value.as_str()?).filter(|flaw| *flaw == TextFlaw::Empty).map(TextFlaw::error)
+}
+
+/// Checks a path on the machine that runs Terraform. Its reader reports a file that is missing.
+pub(super) fn check_local_path(value: &Value) -> Option<Diagnostic> {
+    check_not_file_contents(value).or_else(|| directory_named_tilde_warning(value.as_str()?))
+}
+
+/// Checks the path of a program to upload, which the same apply may create.
+pub(super) fn check_upload_path(value: &Value) -> Option<Diagnostic> {
+    let path = value.as_str()?;
+    check_not_file_contents(value)
+        .or_else(|| TextFlaw::of_local_path(path, &local_path(path)).map(TextFlaw::error))
+        .or_else(|| directory_named_tilde_warning(path))
+}
+
+pub(super) fn directory_named_tilde_warning(path: &str) -> Option<Diagnostic> {
+    directory_named_tilde(path).map(|directory| ValueWarning::DirectoryNamedTilde { directory }.into())
+}
+
+/// Checks a path on a server that may be relative. An empty one passes, since it works for some readers.
+pub(super) fn check_server_path(value: &Value) -> Option<Diagnostic> {
+    check_not_file_contents(value)
+        .or_else(|| check_no_tilde_on_server(value))
+        .or_else(|| relative_server_path_warning(value))
+}
+
+/// Refuses a leading `~` in a path on a server, where nothing expands it.
+pub(crate) fn check_no_tilde_on_server(value: &Value) -> Option<Diagnostic> {
+    let path = value.as_str().filter(|path| path.starts_with('~'))?;
+    let detail = format!("{path:?} is a path on the server, where `~` is not expanded. Write the absolute path.");
+    Some(Diagnostic::error("Invalid path", detail))
+}
+
+pub(super) fn relative_server_path_warning(value: &Value) -> Option<Diagnostic> {
+    let path = value.as_str().filter(|path| !path.is_empty() && !path.starts_with('/'))?;
+    Some(ValueWarning::ServerPathRelative { path }.into())
+}
+
 /// Refuses a path attribute that holds a file's contents instead of a path. The message omits the value, which may be a
 /// private key.
-pub(crate) fn check_path(value: &Value) -> Option<Diagnostic> {
+pub(super) fn check_not_file_contents(value: &Value) -> Option<Diagnostic> {
     let detail =
         "The value is the contents of a file, but must be the path of the file. Remove `file(…)` from around the path.";
     input::resembles_file_contents(value.as_str()?).then(|| Diagnostic::error("Invalid path", detail))
@@ -57,4 +145,61 @@ pub(crate) fn check_key_or_certificate(value: &Value) -> Option<Diagnostic> {
     let flaw =
         input::find_common_mistake_in_key_text(value.as_str()?).filter(|flaw| *flaw != input::KeyTextError::Empty)?;
     Some(Diagnostic::error("Invalid key or certificate", format!("This value can't be read: {flaw}.")))
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::io::Write as _;
+    use std::path::Path;
+
+    use super::*;
+    use crate::config::schema::snapshot::check_directory;
+    use crate::store::destination::SnapshotDestination;
+    use crate::store::store_selection::Stores;
+
+    /// Stores, finds and deletes snapshots below `~`, and asserts that they are in `directory`.
+    async fn assert_snapshots_go_to(directory: &Path) {
+        let store = Stores::default().store_for_path("~/s.db");
+        for (destination, file) in [
+            (SnapshotDestination::File("~/s.db".into()), "~/s.db"),
+            (SnapshotDestination::Directory("~".into()), "~/t.db"),
+        ] {
+            let draft = store.create_draft_file(&destination, "main").unwrap();
+            draft.writer().unwrap().write_all(b"data").unwrap();
+            store.store_atomically(draft, file, &|_, _| ()).await.unwrap();
+            assert!(directory.join(&file[2..]).is_file(), "{file}");
+            assert_eq!(store.metadata(file).await.unwrap().map(|metadata| metadata.size), Some(4));
+            assert_eq!(store.list_files("~").await.unwrap(), [(file[2..].to_owned(), 4)]);
+            let error = Stores::default().fetch_decrypt_and_verify(file).await.err().unwrap();
+            assert!(!error.to_string().contains("No such file"), "{error}");
+            store.delete(file).await.unwrap();
+            assert!(!directory.join(&file[2..]).exists(), "{file}");
+        }
+    }
+
+    /// The test runs itself again, as a process with its own home directory and working directory.
+    #[tokio::test]
+    async fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
+        let Some(home) = std::env::var_os("HOME_OF_TILDE_TEST") else {
+            let [home, work] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+            test.arg("a_tilde_is_the_home_directory_unless").current_dir(&work);
+            let ran = test.envs([("HOME", home.path()), ("HOME_OF_TILDE_TEST", home.path())]).output().unwrap();
+            assert!(ran.status.success() && work.path().join("~").is_dir(), "{ran:?}");
+            return;
+        };
+        let warnings =
+            || [check_local_path(&"~/s.db".into()), check_upload_path(&"~/etcd".into()), check_directory(&"~".into())];
+        let literal = std::env::current_dir().unwrap().join("~");
+        assert_snapshots_go_to(home.as_ref()).await;
+        assert!(!literal.exists());
+        assert_eq!(warnings(), [None, None, None]);
+
+        std::fs::create_dir(&literal).unwrap();
+        assert_snapshots_go_to(&literal).await;
+        for warning in warnings().map(Option::unwrap) {
+            assert_eq!(warning.code, Some("directory-named-tilde"));
+            assert!(warning.detail.contains(literal.to_str().unwrap()), "{warning:?}");
+        }
+    }
 }

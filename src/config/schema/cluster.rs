@@ -29,7 +29,7 @@ attributes! {
         /// CA.
         pub tls: Option<TlsModel>,
         /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random.
-        pub token: Option<String> [optional_computed, use_state_for_unknown],
+        pub token: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
         /// The domain of the members' host names, which only the cluster's own servers resolve. Default:
         /// `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
@@ -186,7 +186,7 @@ attributes! {
     pub struct PreflightModel as PREFLIGHT {
         /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default:
         /// `/var/lib/etcd/<cluster>`.
-        pub data_dir: Option<String> [check(checks::check_path)],
+        pub data_dir: Option<String> [check(check_preflight_data_dir)],
     } + {
         /// By the names of the checks.
         #[serde(flatten)]
@@ -198,7 +198,7 @@ attributes! {
     pub struct RestoreModel {
         /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is
         /// encrypted, the provider needs `age_identity`.
-        pub snapshot_file: String [required, check(checks::check_path)],
+        pub snapshot_file: String [required, check(checks::check_local_path)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
         /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
         /// revisions, such as `1000000000`, and `1000000000000000` at most. Needs etcd 3.6, or a later release of 3.5.
@@ -226,7 +226,7 @@ attributes! {
         /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be
         /// known in the plan. A rollback ends the cluster even if it is healthy, and runs only while the state has the
         /// token that `accept_data_loss` names.
-        pub snapshot_file: Option<String> [check(checks::check_path)],
+        pub snapshot_file: Option<String> [check(checks::check_local_path)],
         /// The servers that are permanently lost. They must no longer be in `servers`. Default: none.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
         /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and
@@ -335,6 +335,11 @@ fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     from_value::<AdvertisedClientUrlKind>(value)
         .err()
         .map(|_| Diagnostic::error("Invalid advertise_to_clients", detail))
+}
+
+/// A leading `~` fails only if the disk is measured, so the plan refuses that.
+fn check_preflight_data_dir(value: &Value) -> Option<Diagnostic> {
+    checks::check_not_file_contents(value).or_else(|| checks::relative_server_path_warning(value))
 }
 
 fn check_extra_names(value: &Value) -> Option<Diagnostic> {

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::checks;
 use super::cluster::CLUSTER;
 use super::server::ServerModel;
+use super::warnings::ValueWarning;
 use crate::config::declare::attributes;
 use crate::config::schema::download_password::DOWNLOAD;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
@@ -38,10 +39,10 @@ attributes! {
         pool: String [default(DEFAULT_VIRTUAL_ADDRESS_POOL)],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
         /// first.
-        token: String [optional_computed, use_state_for_unknown, sensitive],
+        token: String [optional_computed, use_state_for_unknown, sensitive, check(check_token)],
         /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set
         /// `token_wo` of every `etcd_k3s_server` too.
-        token_wo: String [write_only, sensitive],
+        token_wo: String [write_only, sensitive, check(check_token)],
         /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with
         /// `agent_join_token` of an `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes
         /// a rolling restart.
@@ -96,11 +97,11 @@ attributes! {
         /// The value of k3s' `datastore-endpoint`, such as the `client_url` of all members, with commas between them.
         pub endpoint: String [required],
         /// The path, on every server, of the CA certificate that signed the datastore's certificate.
-        pub ca_file: Option<String> [check(checks::check_path)],
+        pub ca_file: Option<String> [check(check_datastore_file)],
         /// The path, on every server, of the client certificate that k3s presents to the datastore.
-        pub cert_file: Option<String> [check(checks::check_path)],
+        pub cert_file: Option<String> [check(check_datastore_file)],
         /// The path, on every server, of the private key for `cert_file`.
-        pub key_file: Option<String> [check(checks::check_path)],
+        pub key_file: Option<String> [check(check_datastore_file)],
     }
 
     /// The attributes of `etcd_k3s_server`.
@@ -115,7 +116,7 @@ attributes! {
         pub install: Option<K3sBinarySourceModel>,
         /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that
         /// release. With `install`, a binary of a different version is refused.
-        pub version: Option<String>,
+        pub version: Option<String> [check(checks::check_not_empty_or_newline)],
         /// Options of `k3s server` by their names, without dashes in front, such as
         /// `{ "disable" = jsonencode(["traefik"]) }`. Lists are written with `jsonencode`.
         pub config: Option<BTreeMap<String, String>>,
@@ -129,7 +130,7 @@ attributes! {
         /// the local volumes, and `/var/lib/kubelet`.
         pub on_destroy: Option<String> [default("keep_data"), check(check_on_destroy)],
         /// The cluster's token. Needed if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
-        token_wo: String [write_only, sensitive],
+        token_wo: String [write_only, sensitive, check(check_token)],
         /// The ID of the k3s server: `<cluster>/<server>`. Unknown until k3s is installed.
         id: String [computed, use_state_for_unknown],
         /// The path of the k3s binary on the server.
@@ -179,11 +180,11 @@ attributes! {
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
     pub struct K3sBinarySourceModel as INSTALL {
         /// The path of a `k3s` binary that is already on the server. The binary must be writable only by root.
-        pub host_path: Option<String> [check(checks::check_path)],
+        pub host_path: Option<String> [check(|value| checks::check_not_empty(value).or_else(|| checks::check_server_path(value)))],
         /// The path of a `k3s` binary on the machine that runs Terraform, which is copied to the server.
-        pub upload: Option<String> [check(checks::check_path)],
+        pub upload: Option<String> [check(checks::check_upload_path)],
         /// The URL from which the server downloads the `k3s` binary.
-        pub url: Option<String>,
+        pub url: Option<String> [check(checks::check_not_empty)],
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
         /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is
         /// refused.
@@ -268,6 +269,18 @@ fn check_files(value: &Value) -> Option<Diagnostic> {
     });
     let problems: Vec<String> = problems.collect();
     (!problems.is_empty()).then(|| Diagnostic::error("Invalid files", problems.join("\n")))
+}
+
+fn check_token(value: &Value) -> Option<Diagnostic> {
+    value.as_str()?.trim().is_empty().then(|| ValueWarning::EmptyK3sToken.into())
+}
+
+/// Checks a file of `datastore`. k3s takes an empty path for none.
+fn check_datastore_file(value: &Value) -> Option<Diagnostic> {
+    value.as_str().filter(|path| !path.is_empty())?;
+    checks::check_not_file_contents(value)
+        .or_else(|| checks::check_not_empty_or_newline(value))
+        .or_else(|| checks::check_server_path(value))
 }
 
 fn check_on_destroy(value: &Value) -> Option<Diagnostic> {

@@ -42,7 +42,7 @@ attributes! {
         pub binary: Option<BinarySourceModel>,
         /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted,
         /// the default is usually `/var/lib/etcd-members/<cluster>`, outside of the old installation.
-        pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_path)],
+        pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Additional etcd options by the names of their flags, without leading dashes, such as
         /// `{ "quota-backend-bytes" = "8589934592" }`.
         pub config: Option<BTreeMap<String, String>>,
@@ -132,10 +132,10 @@ attributes! {
     pub struct BinarySourceModel as BINARY {
         /// The path of an `etcd` binary, or of a directory with it, that is already on the server. The binary must be
         /// writable only by root.
-        pub host_path: Option<String> [check(checks::check_path)],
+        pub host_path: Option<String> [check(checks::check_not_file_contents)],
         /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to
         /// the server.
-        pub upload: Option<String> [check(checks::check_path)],
+        pub upload: Option<String> [check(checks::check_upload_path)],
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
@@ -174,7 +174,7 @@ attributes! {
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
         /// The directory for the snapshots on the server, which only root can access. Default:
         /// `/var/lib/etcd-snapshots/<cluster>`.
-        pub directory: Option<String> [optional_computed, check(checks::check_path)],
+        pub directory: Option<String> [optional_computed, check(checks::check_not_file_contents)],
         /// A bucket of an S3-compatible store that the server copies each snapshot to. Default: none.
         pub s3: Option<SnapshotBucketModel>,
     }

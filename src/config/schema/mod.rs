@@ -12,3 +12,4 @@ pub mod member;
 pub mod server;
 pub mod snapshot;
 pub mod timeouts;
+pub(crate) mod warnings;

@@ -10,6 +10,7 @@ use crate::config::declare::attributes;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
+use crate::store;
 use crate::store::store_selection::Stores;
 
 attributes! {
@@ -22,7 +23,7 @@ attributes! {
         pub cluster: ClusterModel [required, nested(cluster_argument_without_ca_keys())],
         /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new
         /// snapshot replaces the whole file.
-        pub path: Option<String> [check(|value| check_snapshot_path(value, "Invalid path"))],
+        pub path: Option<String> [check(check_file)],
         /// The directory for snapshots, in place of `path`: a directory on the machine that runs Terraform, or
         /// `s3://bucket/prefix`. Each file is named after cluster, time and revision, such as
         /// `main-20260131T235959Z-r4711.db`.
@@ -73,6 +74,11 @@ attributes! {
 /// Checks the path of a snapshot directory, on this machine or in a bucket.
 pub fn check_directory(value: &Value) -> Option<Diagnostic> {
     check_snapshot_path(value, "Invalid directory")
+        .or_else(|| checks::directory_named_tilde_warning(&store::join(value.as_str()?, "")))
+}
+
+fn check_file(value: &Value) -> Option<Diagnostic> {
+    check_snapshot_path(value, "Invalid path").or_else(|| checks::directory_named_tilde_warning(value.as_str()?))
 }
 
 fn check_snapshot_path(value: &Value, summary: &str) -> Option<Diagnostic> {

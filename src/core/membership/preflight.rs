@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 pub use clock::describe_clock_difference;
-pub use disk::{DiskMeasurements, FSYNC_ERROR_MS};
+pub use disk::{CHECK as DISK, DiskMeasurements, FSYNC_ERROR_MS};
 pub use failed_pairs_table::render_failed_pairs_table;
 pub use firewall::{Firewall, SuspectFirewall};
 pub use mtu::LARGE_MESSAGES_LOST_CODE as MTU_CODE;

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
 use super::connection_record::ServerConnectionRecord;
 use crate::config::model::server::ServerModel;
+use crate::config::schema::cluster::CLUSTER;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
 use crate::core::membership::bootstrap::accidental_rebootstrap::ClustersInPlan;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
@@ -23,7 +24,9 @@ use crate::core::reconcile::deadline::Deadline;
 use crate::fleet::newest_terraform_objects::NewestTerraformObjects;
 use crate::host::{ConnectError, ConnectOptions, Host, HostKey, SshConnectionPool, SshTarget};
 use crate::plugin::block::Deferral;
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::path::Path;
+use crate::plugin::value::Value;
 use crate::store::store_selection::Stores;
 
 pub use crate::config::provider::CaKeysModel;
@@ -159,6 +162,21 @@ impl Connections {
             .ssh_config
             .resolve_target(&ssh_settings, server.default_ssh_address(), HostKeysPinnedInState::default())
             .ok()
+    }
+
+    /// Refuses the SSH settings with which no login to a planned server can work. It refuses nothing while the
+    /// provider's settings are unknown.
+    pub fn check_ssh_settings(&self, server: &Value, path: &Path) -> Diagnostics {
+        let configured = self.configured_state();
+        configured.map(|configured| configured.ssh_config.check_merged_with_server(server, path)).unwrap_or_default()
+    }
+
+    /// [`Self::check_ssh_settings`] for the `servers` of a planned cluster, which need not be `etcd_server`s.
+    pub fn check_ssh_settings_of_cluster(&self, cluster: &Value) -> Diagnostics {
+        let servers = cluster.known(CLUSTER.servers()).into_iter().flatten();
+        servers
+            .flat_map(|(name, server)| self.check_ssh_settings(server, &CLUSTER.servers().entry_path(name)))
+            .collect()
     }
 
     /// The host of the bastion in the provider's configuration. `None` if it has none, or the provider is not

@@ -1,6 +1,7 @@
 //! Installation, examples, modules, and the programs that use a cluster.
 
 mod advertised;
+mod empty_values_and_paths;
 mod examples;
 mod functions;
 mod installed_files;

@@ -13,6 +13,7 @@ use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
+use crate::config::schema::checks;
 use crate::etcd::certificates::parse;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
@@ -129,12 +130,14 @@ impl Resource for ClientCertificateResource {
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let prior = &request.prior;
         let mut planned = request.planned;
+        let is_due = needs_different_certificate(prior, &planned)
+            || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue);
+        // Only a new certificate needs the key.
+        let key = CERTIFICATE.client_ca_private_key_wo();
+        let refusal = checks::check_not_empty(request.config.get(key)).filter(|_| is_due).map(|error| error.at(key));
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || settings::renew_before(&planned).ok() > settings::renew_before(prior).ok();
-        if needs_different_certificate(prior, &planned)
-            || renews_earlier
-            || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue)
-        {
+        if is_due || renews_earlier {
             for field in ATTRIBUTES_SET_AT_ISSUANCE {
                 planned.set(field, Value::Unknown);
             }
@@ -145,7 +148,7 @@ impl Resource for ClientCertificateResource {
             planned,
             requires_replace: Vec::new(),
             private: request.private,
-            diagnostics: Diagnostics::new(),
+            diagnostics: refusal.into_iter().collect(),
         }
     }
 

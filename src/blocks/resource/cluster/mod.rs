@@ -41,6 +41,7 @@ use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
+use crate::config::model::preflight;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::timeouts;
@@ -113,7 +114,11 @@ impl Resource for ClusterResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        self.make_plan(request).await
+        let mut refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        refusals.extend(preflight::check_measured_data_dir(&request.prior, &request.config));
+        let mut response = self.make_plan(request).await;
+        response.diagnostics.append(refusals);
+        response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

@@ -158,7 +158,10 @@ impl Resource for K3sClusterResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        self.make_plan(request).await
+        let refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        let mut response = self.make_plan(request).await;
+        response.diagnostics.append(refusals);
+        response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

@@ -4,9 +4,9 @@ use super::{metrics, snapshots};
 use crate::backend::etcd::member::derived_settings::{default_data_dir, parse_renewal_window};
 use crate::config::field::Field;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
-use crate::config::schema::download_password;
 use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
+use crate::config::schema::{checks, download_password};
 use crate::etcd::config::{OptionError, check_and_convert_option, reason_if_reserved_for_provider};
 use crate::etcd::layout::{PathError, ServerPath, ancestor_hidden_by_sandbox, parse_data_dir};
 use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
@@ -44,6 +44,7 @@ pub fn validate(config: &Value) -> Diagnostics {
     validate_binary(config.get(MEMBER.binary()), version.as_ref(), &mut diagnostics);
     diagnostics
         .append(download_password::validate_url_and_password(config.get(MEMBER.binary()), &MEMBER.binary().to_path()));
+    validate_ca_keys(config, &mut diagnostics);
     metrics::validate(config, &mut diagnostics);
     snapshots::validate(config, &mut diagnostics);
     if let Some(Err(error)) = config.known(MEMBER.data_dir()).map(parse_data_dir) {
@@ -57,6 +58,17 @@ pub(super) fn data_dir_error(block: &Value, error: &PathError) -> Diagnostic {
     let detail =
         format!("{error}. Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get {default}.");
     Diagnostic::error("Invalid data directory", detail).at(MEMBER.data_dir())
+}
+
+/// Refuses an empty CA key, which would take precedence over the real one. A cluster without TLS reads no key.
+fn validate_ca_keys(config: &Value, diagnostics: &mut Diagnostics) {
+    let tls = MEMBER.cluster().tls();
+    let is_tls_known = !config.get(MEMBER.cluster()).is_unknown() && !config.get(tls).is_unknown();
+    if is_tls_known && matches!(config.get(tls.enabled()), Value::Null | Value::Bool(true)) {
+        for key in [MEMBER.peer_ca_private_key_wo(), MEMBER.client_ca_private_key_wo()] {
+            diagnostics.extend(checks::check_not_empty(config.get(key)).map(|error| error.at(key)));
+        }
+    }
 }
 
 fn validate_etcd_options(config: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {

@@ -245,7 +245,11 @@ impl Resource for ServerResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let mut diagnostics = Diagnostics::new();
+        let mut diagnostics = self.connections.check_ssh_settings(&request.config, &Path::root());
+        if diagnostics.has_errors() {
+            let PlanRequest { planned, private, .. } = request;
+            return PlanResponse { diagnostics, planned, requires_replace: Vec::new(), private };
+        }
         let planned = self.plan_computed_attributes(&request, &mut diagnostics).await;
         diagnostics.extend(would_close_terraforms_ssh_link_error(&self.connections, &request.prior, &planned));
         PlanResponse { diagnostics, planned, requires_replace: Vec::new(), private: request.private }

@@ -5,7 +5,7 @@ use super::{
     Severity,
 };
 
-pub(super) const CHECK: PreflightCheck = PreflightCheck {
+pub const CHECK: PreflightCheck = PreflightCheck {
     name: "disk",
     description: "Whether the preflight checks the disk of the data directory. Less than 256 MiB free or synchronous writes above 100 ms are errors. \
         Less than 2 GiB free or writes above 10 ms are warnings. Default: true.",
