@@ -120,6 +120,8 @@ remove_member() {
   fi
   # An earlier try may have removed the unit. The file is root's, and of the member's group, which has the name of its user.
   if [ -z "$account" ] && [ -f "$etc/etcd.yaml" ]; then account=$(stat -c %G "$etc/etcd.yaml"); fi
+  # An install that ended before it wrote the configuration has given only the directory to that group.
+  if [ -z "$account" ] && [ -d "$etc" ] && [ "$(stat -c %G "$etc")" = "etcd-$1" ]; then account=etcd-$1; fi
   if [ -n "$data" ] && [ -d "$data" ]; then
     if rmdir "$data" 2>/dev/null; then
       :
