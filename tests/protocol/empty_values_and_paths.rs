@@ -13,9 +13,14 @@ fn block_with(name: &str, attribute: &str) -> Block {
     blocks().into_iter().find(|block| block.name == name && has_it(block)).unwrap()
 }
 
-/// The severity and the text of the diagnostics at `path`, one on each line.
+/// The severity and the text of the diagnostics at `path`, one on each line. The protocol carries only the first name of
+/// a longer path, and the text has the last.
 fn said_at(diagnostics: &[pb::Diagnostic], path: &str) -> String {
-    let is_there = |one: &&pb::Diagnostic| one.attribute.as_ref().is_some_and(|at| path_text(at) == format!(".{path}"));
+    let names: Vec<&str> = path.split('.').collect();
+    let is_there = |one: &&pb::Diagnostic| {
+        let is_named = names.len() == 1 || format!("{} {}", one.summary, one.detail).contains(names[names.len() - 1]);
+        is_named && one.attribute.as_ref().is_some_and(|at| path_text(at) == format!(".{}", names[0]))
+    };
     let line = |one: &pb::Diagnostic| {
         let severity = if one.severity() == Severity::Error { "error" } else { "warning" };
         format!("{severity}: {}\n", one.detail)
