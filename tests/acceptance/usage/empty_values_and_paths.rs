@@ -26,7 +26,8 @@ fn a_state_with_an_empty_token_is_destroyed_once_that_line_is_deleted() -> Resul
         terraform
             .write_config_and_init(&usual.clone().members_on(&[]).with_cluster("token", "\"to-empty\"").render())?;
         terraform.apply()?;
-        terraform.write_file("terraform.tfstate", &terraform.state()?.to_string().replace("to-empty", ""))?;
+        let state = std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?;
+        terraform.write_file("terraform.tfstate", &state.replace("to-empty", ""))?;
         run_on(&lab, "a1", "sed -i s/to-empty// /etc/etcd/main/token /etc/etcd/main/founding-permit")?;
     }
 
