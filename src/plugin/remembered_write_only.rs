@@ -60,6 +60,13 @@ pub(crate) fn keeps_attributes_in_private_state(schema: &Schema) -> bool {
     attributes_kept_in_private_state(schema).next().is_some()
 }
 
+/// The name of a remembered attribute that is null in `config`.
+#[must_use]
+pub(crate) fn first_null_attribute(schema: &Schema, config: &Value) -> Option<&'static str> {
+    let mut names = attributes_kept_in_private_state(schema).map(|(attribute, _)| attribute.name);
+    names.find(|name| config.entry(name).is_null())
+}
+
 /// Whether `value` has null for a remembered attribute that the configuration sets. That shows that this Terraform
 /// supports write-only attributes.
 #[must_use]

@@ -93,6 +93,9 @@ pub struct Attribute {
     /// Whether the computed value is the user's data, or is derived from it, and so is not sanitized for a terminal
     /// ([`super::verbatim_user_data`]).
     pub is_exempt_from_sanitizing: bool,
+    /// Whether the attribute and everything in it may be null, even where it is required. Terraform only demands that a
+    /// required attribute is written.
+    pub is_nullable: bool,
     /// The function that validates the attribute's configured value, if any.
     pub validator: Option<Validator>,
 }
@@ -114,6 +117,7 @@ impl Attribute {
             requires_replace: false,
             use_state_for_unknown: false,
             is_exempt_from_sanitizing: false,
+            is_nullable: false,
             validator: None,
         }
     }
@@ -151,6 +155,13 @@ impl Attribute {
     #[must_use]
     pub fn required(mut self) -> Self {
         self.presence = Presence::Required;
+        self
+    }
+
+    /// Sets [`Self::is_nullable`].
+    #[must_use]
+    pub fn nullable(mut self) -> Self {
+        self.is_nullable = true;
         self
     }
 
@@ -269,11 +280,61 @@ pub struct Schema {
     pub attributes: Vec<Attribute>,
 }
 
-/// Runs the validators of these attributes and of their nested attributes on a configuration.
+/// Runs the validators of these attributes and of their nested attributes on a configuration. Also refuses null for a
+/// required attribute, and for an object in a collection. Terraform lets both through.
 pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
+    refuse_nulls(attributes, config, &Path::root(), &mut diagnostics);
     validate_object(attributes, config, &Path::root(), &mut diagnostics);
     diagnostics
+}
+
+pub(crate) fn null_attribute_error(path: Path) -> Diagnostic {
+    let way_out = if path.steps().len() > 1 { ", or leave out the whole object that it is in" } else { "" };
+    let detail = format!("`{path}` is null, but it is required. Give it a value{way_out}.");
+    Diagnostic::error("A required value is null", detail).at(path)
+}
+
+/// The objects in an attribute's value with their paths, and the attributes that each of them has.
+fn nested_objects<'a>(
+    kind: &'a AttributeKind,
+    value: &'a Value,
+    path: &Path,
+) -> (&'a [Attribute], Vec<(Path, &'a Value)>) {
+    match (kind, value) {
+        (AttributeKind::SingleNested(nested), Value::Map(_)) => (nested, vec![(path.clone(), value)]),
+        (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
+            (nested, (0..).zip(items).map(|(index, item)| (path.index(index), item)).collect())
+        }
+        (AttributeKind::MapNested(nested), Value::Map(entries)) => {
+            (nested, entries.iter().map(|(key, entry)| (path.key(key), entry)).collect())
+        }
+        _ => (&[], Vec::new()),
+    }
+}
+
+fn refuse_nulls(attributes: &[Attribute], object: &Value, path: &Path, diagnostics: &mut Diagnostics) {
+    for attribute in attributes.iter().filter(|attribute| !attribute.is_nullable) {
+        let value = object.entry(attribute.name);
+        let path = path.attribute(attribute.name);
+        // A remembered attribute that is null keeps its last value, so only the plan of a create refuses it.
+        if value.is_null() && attribute.presence == Presence::Required && attribute.kept_in_private_state.is_none() {
+            diagnostics.push(null_attribute_error(path));
+            continue;
+        }
+        let (nested, objects) = nested_objects(&attribute.kind, value, &path);
+        for (path, object) in objects {
+            match object {
+                Value::Null => {
+                    let detail =
+                        format!("`{path}` is null. Give it a value, or leave it out with `if` in a `for` expression.");
+                    diagnostics.push(Diagnostic::error("An element is null", detail).at(path));
+                }
+                Value::Unknown => {}
+                _ => refuse_nulls(nested, object, &path, diagnostics),
+            }
+        }
+    }
 }
 
 fn validate_object(attributes: &[Attribute], object: &Value, path: &Path, diagnostics: &mut Diagnostics) {
@@ -283,19 +344,9 @@ fn validate_object(attributes: &[Attribute], object: &Value, path: &Path, diagno
             continue;
         }
         let path = path.attribute(attribute.name);
-        match (&attribute.kind, value) {
-            (AttributeKind::SingleNested(nested), _) => validate_object(nested, value, &path, diagnostics),
-            (AttributeKind::ListNested(nested) | AttributeKind::SetNested(nested), Value::List(items)) => {
-                for (index, item) in (0..).zip(items) {
-                    validate_object(nested, item, &path.index(index), diagnostics);
-                }
-            }
-            (AttributeKind::MapNested(nested), Value::Map(entries)) => {
-                for (key, entry) in entries {
-                    validate_object(nested, entry, &path.key(key), diagnostics);
-                }
-            }
-            _ => {}
+        let (nested, objects) = nested_objects(&attribute.kind, value, &path);
+        for (path, object) in objects {
+            validate_object(nested, object, &path, diagnostics);
         }
         if let Some(diagnostic) = attribute.validator.and_then(|check| check(value)) {
             diagnostics.push(diagnostic.at(path));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// A Terraform number: an integer, a double, or decimal text if it fits neither.
 #[derive(Clone, Debug, PartialEq)]
@@ -209,6 +209,20 @@ pub fn from_value<T: DeserializeOwned>(value: &Value) -> Result<T, ConversionErr
     Ok(serde_json::from_value(to_json(value))?)
 }
 
+/// Deserializes an optional list or map without its null elements, for serde's `deserialize_with`.
+///
+/// # Errors
+/// If another element does not have the collection's form.
+pub fn without_null_elements<'de, D: Deserializer<'de>, T: DeserializeOwned>(source: D) -> Result<T, D::Error> {
+    let mut collection = serde_json::Value::deserialize(source)?;
+    match &mut collection {
+        serde_json::Value::Array(items) => items.retain(|item| !item.is_null()),
+        serde_json::Value::Object(entries) => entries.retain(|_, entry| !entry.is_null()),
+        _ => {}
+    }
+    serde_json::from_value(collection).map_err(serde::de::Error::custom)
+}
+
 /// Serializes a Rust structure into a value.
 ///
 /// # Errors
@@ -252,8 +266,6 @@ fn from_json(json: serde_json::Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use serde::Deserialize;
-
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]

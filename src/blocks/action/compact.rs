@@ -100,7 +100,8 @@ fn parse_history_to_keep(config: &Value) -> Result<HistoryToKeep, Diagnostic> {
         (Some(_), Some(_)) | (None, None) => Err(Diagnostic::error(
             "Set either revision or keep",
             "`revision` compacts the history before that revision. `keep` is the number of latest revisions to keep.",
-        )),
+        )
+        .at(COMPACT.keep())),
         (Some(_), None) => Err(Diagnostic::error("Invalid revision", "Revisions begin at 1.").at(COMPACT.revision())),
         (None, Some(_)) => Err(Diagnostic::error("Invalid keep", "`keep` can't be negative.").at(COMPACT.keep())),
     }

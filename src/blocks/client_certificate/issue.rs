@@ -7,6 +7,7 @@ use super::settings;
 use crate::config::field::Field;
 use crate::config::model::ca_keys::{CaKeyError, CaKeys};
 use crate::config::schema::certificate::CERTIFICATE;
+use crate::config::schema::checks::check_not_empty;
 use crate::core::membership::remedy::Remedy;
 use crate::etcd::certificates::{LeafRequest, PrivateKeyPem, parse};
 use crate::fleet::servers::connections::Connections;
@@ -31,6 +32,22 @@ impl IssuedCertificate {
     }
 }
 
+const NO_CLIENT_CA: &str =
+    "The cluster has no client CA, so it accepts clients without certificates. Remove this etcd_client_certificate.";
+
+/// Refuses a resource's configuration whose CA is known to be missing or empty. Only a new certificate needs the CA.
+pub fn check_ca(config: &Value) -> Option<Diagnostic> {
+    let ca = CERTIFICATE.cluster().certificate_authorities().client();
+    let way_to_ca =
+        [CERTIFICATE.cluster().untyped(), CERTIFICATE.cluster().certificate_authorities().untyped(), ca.untyped()];
+    if config.get(ca.certificate()).is_null() && !way_to_ca.iter().any(|field| config.get(field).is_unknown()) {
+        return Some(Diagnostic::error("A client certificate can't be issued", NO_CLIENT_CA).at(CERTIFICATE.cluster()));
+    }
+    let own_key = CERTIFICATE.client_ca_private_key_wo();
+    let key = if config.get(own_key).is_null() { ca.private_key() } else { own_key };
+    [ca.certificate(), key].into_iter().find_map(|field| Some(check_not_empty(config.get(field))?.at(field)))
+}
+
 /// Issues the client certificate that `config` describes.
 ///
 /// # Errors
@@ -45,9 +62,7 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
             .at(CERTIFICATE.cluster())
     };
     let Some(ca_certificate) = text(client_ca.certificate()) else {
-        return Err(issue_error(
-            "The cluster has no client CA, so it accepts clients without certificates. Remove this etcd_client_certificate.".to_owned(),
-        ));
+        return Err(issue_error(NO_CLIENT_CA.to_owned()));
     };
 
     let configured_key =

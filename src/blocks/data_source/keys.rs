@@ -13,6 +13,7 @@ use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, data_source_error, unrepresentable_name_refusal,
 };
 use crate::config::declare::attributes;
+use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
@@ -122,6 +123,11 @@ impl DataSource for KeysDataSource {
     }
 
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
+        let mut diagnostics = Diagnostics::new();
+        topology_of_cluster_argument(&config, KEYS.cluster(), &mut diagnostics);
+        if diagnostics.has_errors() {
+            return DataSourceResponse { state: config, diagnostics };
+        }
         let result = match configured_key_range(&config) {
             Ok(range) => {
                 self.read_key_range(&config, &range).await.map_err(|error| data_source_error("The keys", &error))

@@ -28,9 +28,9 @@ attributes! {
     struct SnapshotsAttributes as SNAPSHOTS {
         /// Where to look for snapshots: `s3://bucket/prefix` with everything below it, or one directory on the machine
         /// that runs Terraform.
-        directory: String [required, check(check_directory)],
+        directory: String [required, nullable, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
-        cluster_name: String [required],
+        cluster_name: String [required, nullable],
         /// Up to 1000 snapshots, the newest first.
         snapshots: Vec<StoredSnapshot> [computed],
         /// The newest of `snapshots`. Snapshots of an empty cluster are skipped if an older snapshot has data. Null if

@@ -119,7 +119,7 @@ impl Function for AccessFlowsFunction {
             Parameter {
                 name: "sources",
                 r#type: Type::Map(Box::new(Type::Map(Box::new(Type::String)))),
-                description: "The address ranges that may connect, by purpose and name. The purposes are `ssh`, `client` and `kubernetes`.",
+                description: "The address ranges that may connect, by purpose and name. The purposes are `ssh`, `client` and `kubernetes`. A purpose or range that is null has no connections.",
                 allows_unknown: true,
             },
         ]
@@ -150,11 +150,11 @@ impl Function for AccessFlowsFunction {
                 let message = format!("{purpose:?} is not a known purpose: use one of {}", purposes.join(", "));
                 return Err(argument_error(SOURCES_ARGUMENT, message));
             };
-            let Some(ranges) = ranges.as_map() else {
+            if ranges.is_unknown() {
                 return Ok(Value::Unknown);
-            };
+            }
             for (to, server) in servers {
-                for (source, range) in ranges {
+                for (source, range) in ranges.as_map().into_iter().flatten().filter(|(_, range)| !range.is_null()) {
                     let destination_address = match server.get(SERVER.public_address()) {
                         Value::Null => server.get(SERVER.private_address()),
                         public_address => public_address,

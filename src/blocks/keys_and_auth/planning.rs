@@ -6,6 +6,7 @@ use super::warnings::AccessWarning;
 use super::{cluster_token_or_name_and_addresses, prefix_records, regrouping};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::blocks::ownership::terraform_objects::ObjectPlan;
+use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals::SharedRefusal;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
@@ -61,6 +62,7 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
     record_object_event_in_run_notes(private.terraform_object_id.as_ref(), event);
 
     let mut diagnostics = Diagnostics::new();
+    topology_of_cluster_argument(&planned, AUTH.cluster(), &mut diagnostics);
     if stays || (prior.is_null() && !private.has_flag(PrivateFlag::ResourceStaysInConfig)) {
         let identity = object_identity(&prior, &request.private);
         diagnostics.extend(detect_duplicate_block(connections, &planned_entity, &planned, identity));

@@ -72,5 +72,7 @@ fn cluster_argument_attributes(protect: fn(Attribute) -> Attribute) -> Vec<Attri
             protect(CA.next_private_key().optional_input_schema()),
         ]);
     let description = "The client CA of the cluster.";
-    cluster_argument_with([CLUSTER.certificate_authorities().described_input_schema(description).nested(vec![client])])
+    let cas = CLUSTER.certificate_authorities().described_input_schema(description).nested(vec![client]);
+    // A certificate needs only the CA.
+    cluster_argument_with([cas]).into_iter().map(|attribute| attribute.nullable()).collect()
 }

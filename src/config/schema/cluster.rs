@@ -88,7 +88,7 @@ attributes! {
         links: BTreeMap<String, Vec<String>> [computed],
         /// The servers of the initial members, which bootstrap the cluster together. None for a cluster that was
         /// created by other means.
-        pub founders: Option<Vec<String>> [computed, use_state_for_unknown],
+        founders: Option<Vec<String>> [computed, use_state_for_unknown],
         /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a
         /// cluster that this provider created.
         pub adopted_from: Option<String> [computed, use_state_for_unknown],
@@ -113,6 +113,10 @@ attributes! {
             (TIMEOUTS.update(), "How long to wait for servers, and for the first member of a recovery. Default: `1m`, and up to `30m` while that member starts."),
             (TIMEOUTS.delete(), "How long to wait for servers. Default: `20s`."),
         ]))],
+    } + {
+        /// The names that are not null.
+        #[serde(default, deserialize_with = "crate::plugin::value::without_null_elements")]
+        pub founders: Option<Vec<String>>,
     }
 
     /// The attributes by which a block recognizes an `etcd_k3s_cluster` in its `cluster`.
@@ -232,7 +236,7 @@ attributes! {
         /// Confirms the data loss with a sentence, which the error also shows: `Recover <cluster> from <survivor>, and
         /// lose the writes that only <lost> had`, or `Roll back <cluster> to the snapshot, and lose all later writes of
         /// the cluster with the token <token>`.
-        pub accept_data_loss: String [required],
+        pub accept_data_loss: String [required, nullable],
     }
 
     /// The cluster's attribute `endpoints`: the client URLs of its members, and lines for the clients' hosts files.
@@ -295,9 +299,13 @@ attributes! {
         longest_round_trip_ms: f64 [computed],
         /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that
         /// long while its member leads.
-        pub majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
+        majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, one entry for each direction.
         links: Vec<ServerPairMeasurement> [computed],
+    } + {
+        /// The round trips that are not null.
+        #[serde(default, deserialize_with = "crate::plugin::value::without_null_elements")]
+        pub majority_round_trip_ms: Option<BTreeMap<String, u32>>,
     }
 
     /// An element of `measured.links`: the measurements of the connection from one server to another.
@@ -330,7 +338,17 @@ impl AttributeRustType for AdvertisedClientUrlKind {
     }
 }
 
-fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
+/// Refuses the `certificate_authorities` of a `cluster` argument if a CA has no certificate.
+pub(super) fn check_has_both_cas(cas: &Value) -> Option<Diagnostic> {
+    let lacks_certificate = |ca: &Value| !ca.is_unknown() && ca.get(CA.certificate()).is_null();
+    let ca = [CLUSTER_CAS.peer(), CLUSTER_CAS.client()].into_iter().find(|ca| lacks_certificate(cas.get(ca)))?;
+    let detail = format!(
+        "`certificate_authorities.{ca}.certificate` is null. Pass the whole object of the etcd_cluster: `cluster = etcd_cluster.<name>`."
+    );
+    Some(Diagnostic::error("Incomplete cluster", detail))
+}
+
+pub fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     let detail = "`advertise_to_clients` has to be \"names\", \"private_addresses\" or \"public_addresses\".";
     from_value::<AdvertisedClientUrlKind>(value)
         .err()
@@ -387,7 +405,8 @@ pub fn cluster_argument_with_ca_attributes(ca_attributes: Vec<Attribute>) -> Vec
         CLUSTER
             .certificate_authorities()
             .described_input_schema("The CAs of the cluster, without their private keys.")
-            .nested(cas.into()),
+            .nested(cas.into())
+            .check(check_has_both_cas),
     ])
 }
 

@@ -118,8 +118,9 @@ attributes! {
         /// release. With `install`, a binary of a different version is refused.
         pub version: Option<String> [check(checks::check_not_empty_or_newline)],
         /// Options of `k3s server` by their names, without dashes in front, such as
-        /// `{ "disable" = jsonencode(["traefik"]) }`. Lists are written with `jsonencode`.
-        pub config: Option<BTreeMap<String, String>>,
+        /// `{ "disable" = jsonencode(["traefik"]) }`. Lists are written with `jsonencode`. An option that is null is
+        /// not set.
+        config: Option<BTreeMap<String, String>>,
         /// Files in `/etc/rancher/k3s`, such as `registries.yaml`: a map from a file's name to its text, of 1 MiB at
         /// most. Only root can read them. A change of a text causes a rolling restart.
         files: BTreeMap<String, String> [sensitive, check(check_files)],
@@ -172,6 +173,9 @@ attributes! {
             (TIMEOUTS.delete(), "How long the server may take to leave the cluster. Default: `2m`."),
         ]))],
     } + {
+        /// The options that are set.
+        #[serde(default, deserialize_with = "crate::plugin::value::without_null_elements")]
+        pub config: Option<BTreeMap<String, String>>,
         /// The attribute of this name, in a type that does not print.
         pub files: Option<BTreeMap<String, Option<Secret>>>,
     }

@@ -44,8 +44,8 @@ attributes! {
         /// the default is usually `/var/lib/etcd-members/<cluster>`, outside of the old installation.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Additional etcd options by the names of their flags, without leading dashes, such as
-        /// `{ "quota-backend-bytes" = "8589934592" }`.
-        pub config: Option<BTreeMap<String, String>>,
+        /// `{ "quota-backend-bytes" = "8589934592" }`. An option that is null is not set.
+        config: Option<BTreeMap<String, String>>,
         /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory.
         /// `delete_data` deletes the data directory and the `snapshots` on the server.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
@@ -113,6 +113,10 @@ attributes! {
             (TIMEOUTS.update(), "How long a change may take. Default: `5m` without progress."),
             (TIMEOUTS.delete(), "How long the member may take to leave the cluster. Default: `2m`."),
         ]))],
+    } + {
+        /// The options that are set.
+        #[serde(default, deserialize_with = "crate::plugin::value::without_null_elements")]
+        pub config: Option<BTreeMap<String, String>>,
     }
 
     /// One value, such as the expiry or the serial number, for each certificate of a member.
@@ -273,7 +277,8 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
         CLUSTER
             .certificate_authorities()
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
-            .nested(cas.into()),
+            .nested(cas.into())
+            .check(cluster::check_has_both_cas),
     ].into_iter().chain(cluster::leader_choice_attributes()))
 }
 

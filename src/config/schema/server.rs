@@ -29,7 +29,7 @@ attributes! {
         pub public_address: Option<String>,
         /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`.
         /// Needed only for etcd 3.4 and k3s.
-        pub egress_addresses: Option<Vec<String>>,
+        egress_addresses: Option<Vec<String>>,
         /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then
         /// keeps SSH connections (links) to the servers of other networks, and they reach its member through these
         /// links. Needs a unique `peer_port`, and etcd 3.5 or later. Default: false.
@@ -54,6 +54,10 @@ attributes! {
         pub bastion_host_key: Option<String>,
         /// The value by which `etcd_server` distinguishes a new machine from the previous machine.
         machine_revision: String,
+    } + {
+        /// The addresses that are not null.
+        #[serde(default, deserialize_with = "crate::plugin::value::without_null_elements")]
+        pub egress_addresses: Option<Vec<String>>,
     }
 
     /// A server's own SSH settings, which override the provider's.

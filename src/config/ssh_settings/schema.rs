@@ -49,7 +49,7 @@ attributes! {
         /// How the user becomes root.
         pub(super) sudo: Option<SudoConfig>,
         /// Name or IP address of the bastion.
-        pub(super) host: Option<String> [required],
+        pub(super) host: Option<String> [required, nullable],
         /// The bastion's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub(super) host_key: Option<String>,
         /// A bastion (jump host) for all connections. It never gets the password of `ssh`. It gets the key and agent of

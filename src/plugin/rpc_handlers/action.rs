@@ -54,7 +54,8 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                let validation = entry.implementation(&*provider).validate(&config).await;
+                let mut validation = run_validators(&entry.schema.attributes, &config);
+                validation.append(entry.implementation(&*provider).validate(&config).await);
                 if validation.has_errors() {
                     return validation;
                 }
@@ -103,7 +104,8 @@ impl Service {
         }
 
         // The plan may have had unknown values.
-        let validation = self.provider.validate_block(entry.name, &config);
+        let mut validation = self.provider.validate_block(entry.name, &config);
+        validation.append(run_validators(&entry.schema.attributes, &config));
         if validation.has_errors() {
             return Err(validation);
         }

@@ -176,3 +176,11 @@ fn k3s_opens_no_port_of_etcd_to_an_outbound_only_server() {
     from_b1.retain(|key| key.starts_with("a1") && key.ends_with("from b1"));
     assert_eq!(from_b1, ["a1 kubernetes from b1", "a1 link from b1", "a1 wireguard from b1"]);
 }
+
+#[test]
+fn a_null_source_has_no_flow() {
+    let ssh = Value::object([("office", "198.51.100.0/24".into()), ("home", Value::Null)]);
+    let sources = Value::object([("ssh", ssh), ("client", Value::Null)]);
+    let flows = AccessFlowsFunction.call(&[three_servers("203.0.113.21"), sources]).unwrap();
+    assert_eq!(flow_keys(&flows), ["a1 ssh from office", "a2 ssh from office", "b1 ssh from office"]);
+}

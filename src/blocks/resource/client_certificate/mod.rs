@@ -13,7 +13,6 @@ use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
-use crate::config::schema::checks;
 use crate::etcd::certificates::parse;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
@@ -132,9 +131,7 @@ impl Resource for ClientCertificateResource {
         let mut planned = request.planned;
         let is_due = needs_different_certificate(prior, &planned)
             || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue);
-        // Only a new certificate needs the key.
-        let key = CERTIFICATE.client_ca_private_key_wo();
-        let refusal = checks::check_not_empty(request.config.get(key)).filter(|_| is_due).map(|error| error.at(key));
+        let refusal = issue::check_ca(&request.config).filter(|_| is_due);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || settings::renew_before(&planned).ok() > settings::renew_before(prior).ok();
         if is_due || renews_earlier {

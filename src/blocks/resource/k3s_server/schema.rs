@@ -54,7 +54,8 @@ fn validate_install(config: &Value) -> Diagnostics {
 
 fn validate_options(config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
-    for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten() {
+    for (option, value) in config.known(K3S_SERVER.config()).into_iter().flatten().filter(|(_, value)| !value.is_null())
+    {
         let path = K3S_SERVER.config().entry_path(option);
         let base_name = option.trim_end_matches('+');
         if let Some((_, reason)) =

@@ -6,13 +6,14 @@ use futures::FutureExt as _;
 
 use crate::block::{ApplyRequest, ApplyResponse, PlanRequest, PlanResponse, Provider};
 use crate::diagnostics::{Diagnostic, Diagnostics};
+use crate::path::Path;
 use crate::plan;
 use crate::proto::tfplugin6 as pb;
 use crate::proto::tfplugin6::{apply_resource_change, plan_resource_change};
 use crate::remembered_write_only::{SavedWriteOnlyValues, StateWithSavedValues};
 use crate::rpc_handlers::catalog::ResourceEntry;
 use crate::rpc_handlers::{Service, encode_deferral};
-use crate::schema::Schema;
+use crate::schema::{Schema, null_attribute_error};
 use crate::value::Value;
 use crate::{protobuf_encoding, remembered_write_only, terminal_text_sanitizing};
 
@@ -42,6 +43,9 @@ impl Service {
         let mut prior = restored_state.state;
         // `ignore_changes` leaves the configuration with what the state has: null.
         let config = remembered_write_only::with_missing_values_from(schema, config, &prior);
+        if let Some(name) = remembered_write_only::first_null_attribute(schema, &config).filter(|_| prior.is_null()) {
+            return Err(null_attribute_error(Path::from_attribute(name)).into());
+        }
         remembered_write_only::fill_planned_values_from_config(schema, &mut proposed, &config);
         if restored_state.attribute_with_lost_value.is_some() {
             // The revision is null in the state, so the plan has a change, and its apply stores the value.
