@@ -11,7 +11,7 @@ use crate::etcd::certificates::Serial;
 
 use super::server::{self, ServerModel};
 use crate::config::field::Field;
-use crate::config::schema::cluster::{CLUSTER, TLS};
+use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::{CaModel, ClusterCas, ClusterModel, RestoreModel, TlsModel};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
@@ -125,22 +125,23 @@ impl ClusterModel {
     }
 }
 
+/// Whether a cluster block, or a member's `cluster`, has TLS. `None` while that is not known.
+pub fn uses_tls(block: &Value) -> Option<bool> {
+    let enabled = block.get(CLUSTER.tls().enabled());
+    let is_known = !block.is_unknown() && !block.get(CLUSTER.tls()).is_unknown() && !enabled.is_unknown();
+    is_known.then(|| enabled.as_bool().unwrap_or(true))
+}
+
 /// Builds the topology of a cluster block or of a member's `cluster`, and adds errors to `diagnostics` below the path
 /// `path`. `None` while a needed value is unknown, or if there are errors.
 pub fn topology(block: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Option<Topology> {
     let name = parse_name_attribute(block, CLUSTER.name(), path, diagnostics, ClusterName::parse);
     let servers_path = path.join(CLUSTER.servers());
     let servers = parse_servers(block.get(CLUSTER.servers()), &servers_path, diagnostics);
-    let scheme = match block.get(CLUSTER.tls()) {
-        Value::Unknown => return None,
-        tls if tls.get(TLS.enabled()).is_unknown() => return None,
-        tls if tls.known(TLS.enabled()) == Some(false) => Scheme::Http,
-        _ => Scheme::Https,
-    };
+    let scheme = if uses_tls(block)? { Scheme::Https } else { Scheme::Http };
     let domain = match block.get(CLUSTER.domain()) {
-        Value::String(_) => parse_name_attribute(block, CLUSTER.domain(), path, diagnostics, Domain::parse)?,
-        // Only a plan has it unknown, and only where the configuration leaves it to the default.
-        _ => Domain::default_for_cluster(name.as_ref()?),
+        Value::Null => Domain::default_for_cluster(name.as_ref()?),
+        _ => parse_name_attribute(block, CLUSTER.domain(), path, diagnostics, Domain::parse)?,
     };
     let servers = servers?;
 

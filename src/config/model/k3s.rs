@@ -117,7 +117,12 @@ pub fn topology(block: &Value, path: &Path, diagnostics: &mut Diagnostics) -> Op
         diagnostics.push(refusal);
         return None;
     }
-    (!block.get(K3S_CLUSTER.remote_agents()).is_unknown()).then_some(topology)
+    let needed = [
+        K3S_CLUSTER.remote_agents().untyped(),
+        K3S_CLUSTER.join_ports().untyped(),
+        K3S_CLUSTER.datastore().endpoint().untyped(),
+    ];
+    needed.iter().all(|field| block.get(field).is_wholly_known()).then_some(topology)
 }
 
 /// Refuses the first server that could run an etcd member, but not k3s.

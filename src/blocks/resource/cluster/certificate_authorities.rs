@@ -29,7 +29,12 @@ pub(super) const ROTATION_PHASE_CERTS_REISSUED: &str = "issued";
 /// Plans `certificate_authorities` and `rotation`: no CAs without TLS, the user's own CAs, or CAs that the apply
 /// generates, and the next step of a rotation.
 pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
-    let tls = planned.get(CLUSTER.tls()).clone();
+    let tls = match planned.get(CLUSTER.tls()) {
+        Value::Unknown => {
+            Value::Map(TLS.attributes().iter().map(|one| (one.name.to_owned(), Value::Unknown)).collect())
+        }
+        tls => tls.clone(),
+    };
     if tls.known(TLS.enabled()) == Some(false) {
         planned.set(CLUSTER.certificate_authorities(), Value::Null);
         planned.set(CLUSTER.rotation(), Value::Null);
@@ -40,7 +45,8 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
     let mut prior = prior.clone();
     repair_damaged_ca_pems_in_state(&mut prior);
     if prior.get(CLUSTER.certificate_authorities()).is_null() {
-        planned.set(CLUSTER.certificate_authorities(), first_cas(&tls));
+        let cas = if tls.get(TLS.enabled()).is_unknown() { Value::Unknown } else { first_cas(&tls) };
+        planned.set(CLUSTER.certificate_authorities(), cas);
         planned.set(CLUSTER.rotation(), Value::Null);
     } else {
         diagnostics.append(plan_rotation(&prior, planned, &tls, now));
@@ -81,9 +87,10 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
         (kind, ca)
     });
 
-    let has_unknown_ca = CA_STATE_AND_CONFIG_FIELDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
+    let may_begin = tls.get(TLS.ca_rotation()).is_unknown()
+        || CA_STATE_AND_CONFIG_FIELDS.iter().any(|(_, attribute)| tls.get(attribute).is_unknown());
     let next_phase = match phase {
-        None if has_unknown_ca => Value::Unknown,
+        None if may_begin => Value::Unknown,
         None if cas.iter().any(|(_, ca)| has_next_ca(ca)) => ROTATION_PHASE_TRUSTING_BOTH_CAS.into(),
         None | Some(ROTATION_PHASE_CERTS_REISSUED) => Value::Null,
         Some(ROTATION_PHASE_BOTH_CAS_TRUSTED) => ROTATION_PHASE_REISSUING_CERTS.into(),

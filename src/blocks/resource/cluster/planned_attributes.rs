@@ -76,12 +76,7 @@ pub fn plan_computed_attributes(
     bootstrapped: Option<bool>,
 ) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    if planned.get(CLUSTER.domain()).is_unknown() {
-        let name = planned.known(CLUSTER.name()).and_then(|name| ClusterName::parse(name).ok());
-        if let Some(name) = name {
-            planned.set(CLUSTER.domain(), Domain::default_for_cluster(&name).as_str());
-        }
-    }
+    plan_domain(prior, &mut planned, config);
     let name = planned.get(CLUSTER.name()).clone();
     planned.set(CLUSTER.id(), name);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
@@ -99,6 +94,20 @@ pub fn plan_computed_attributes(
     preflight_measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
     diagnostics.extend(validate_raft_timing(config));
     (planned, diagnostics)
+}
+
+/// Plans a `domain` that is still unknown. A cluster keeps its own, since the plan during the apply refuses another.
+fn plan_domain(prior: &Value, planned: &mut Value, config: &Value) {
+    if !planned.get(CLUSTER.domain()).is_unknown() {
+        return;
+    }
+    if let Some(domain) = prior.known(CLUSTER.domain()) {
+        planned.set(CLUSTER.domain(), domain);
+    } else if config.get(CLUSTER.domain()).is_null()
+        && let Some(Ok(name)) = planned.known(CLUSTER.name()).map(ClusterName::parse)
+    {
+        planned.set(CLUSTER.domain(), Domain::default_for_cluster(&name).as_str());
+    }
 }
 
 /// Sets the attributes that follow from the topology. They are unknown without one.
@@ -204,10 +213,14 @@ pub fn make_stale_bootstrap_phase_unknown(prior: &Value, planned: &mut Value, bo
     }
 }
 
+/// Whether the plan is known to turn TLS on or off.
+fn switches_tls(prior: &Value, planned: &Value) -> bool {
+    model::uses_tls(planned).is_some_and(|uses_tls| Some(uses_tls) != model::uses_tls(prior))
+}
+
 /// Refuses a change of the cluster's name, token, domain or `tls.enabled`, which would bootstrap a new cluster on
 /// servers with the old cluster's data. The token may change in a recovery, or if the cluster's data is lost.
 pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, data_is_lost: bool) -> Diagnostics {
-    let uses_tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let text = |block: &Value, field: Field<String>| block.known(field).map(str::to_owned);
     let changes = |field: Field<String>| text(planned, field).is_some() && text(planned, field) != text(prior, field);
     // A recovery changes the token.
@@ -217,7 +230,7 @@ pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, d
         .filter(|field| changes(*field) && !((recovers || data_is_lost) && *field == CLUSTER.token()))
         .map(Field::untyped)
         .collect();
-    if uses_tls(prior) != uses_tls(planned) {
+    if switches_tls(prior, planned) {
         attributes.push(CLUSTER.tls().enabled().untyped());
     }
     let refuse = |attribute: Field| {
@@ -278,12 +291,11 @@ fn invalid_milliseconds_error(attribute: Field<i64>, max_ms: i64) -> Diagnostic 
 /// `recovers` the cluster. Peer URLs contain the scheme and are the members' identity, so TLS can't be switched on an
 /// existing cluster.
 pub(super) fn paths_requiring_replacement(prior: &Value, planned: &Value, config: &Value, recovers: bool) -> Vec<Path> {
-    let uses_tls = |block: &Value| block.known(CLUSTER.tls().enabled()).unwrap_or(true);
     let mut paths = Vec::new();
     if prior.is_null() {
         return paths;
     }
-    if uses_tls(prior) != uses_tls(config) {
+    if switches_tls(prior, config) {
         paths.push(CLUSTER.tls().enabled().to_path());
     }
     if prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()) && !recovers {

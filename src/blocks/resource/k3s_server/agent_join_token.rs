@@ -36,7 +36,9 @@ pub(super) fn plan_agent_join_token(prior: &Value, planned: &mut Value, config: 
     let token = cluster.get(K3S_CLUSTER.agent_token());
     let id = cluster.get(K3S_CLUSTER.agent_token_id());
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
-    let value = if token.is_null() {
+    let value = if cluster.is_unknown() {
+        Value::Unknown
+    } else if token.is_null() {
         Value::Null
     } else if agent_token_differs(prior, config) || !same_cluster {
         Value::Unknown

@@ -15,8 +15,9 @@ use crate::plugin::value::Value;
 pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     ServiceState::Running.set_as_service_attribute_of(&mut planned);
-    let inputs_are_known =
-        planned.get(K3S_SERVER.install()).is_wholly_known() && planned.get(K3S_SERVER.config()).is_wholly_known();
+    let inputs =
+        [K3S_SERVER.install().untyped(), K3S_SERVER.config().untyped(), K3S_SERVER.cluster().datastore().untyped()];
+    let inputs_are_known = inputs.iter().all(|field| planned.get(field).is_wholly_known());
     let decoded = if inputs_are_known && planned.known(K3S_SERVER.server()).is_some() {
         decode_server(&planned, &mut diagnostics)
     } else {
@@ -47,6 +48,9 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
         None => {
             for field in [K3S_SERVER.configuration(), K3S_SERVER.url(), K3S_SERVER.private_url()] {
                 planned.set(field, Value::Unknown);
+            }
+            if prior.get(K3S_SERVER.cluster().name()) != planned.get(K3S_SERVER.cluster().name()) {
+                planned.set(K3S_SERVER.id(), Value::Unknown);
             }
         }
     }

@@ -107,7 +107,7 @@ impl<'a> DecodedApplyRequest<'a> {
     ) -> Result<Self, Box<ApplyResponse>> {
         let mut request = MemberApplyRequest::new(connections, request)?;
         snapshots::plan_default_directory(&request.config, &mut request.planned_state);
-        plan::set_default_data_dir(&mut request.planned_state);
+        plan::set_default_data_dir(&request.config, &mut request.planned_state);
         let planned = &request.planned_state;
         let config = &request.config;
         let mut decoded_member =

@@ -52,7 +52,7 @@ impl MemberResource {
             state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &subject, &problem))?,
         );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
-        let (state, diagnostics) = plan::plan_computed_attributes(&Value::Null, state);
+        let (state, diagnostics) = plan::plan_computed_attributes(&Value::Null, state, &Value::Null);
         if diagnostics.has_errors() {
             return Err(diagnostics);
         }

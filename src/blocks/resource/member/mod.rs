@@ -166,7 +166,8 @@ impl Resource for MemberResource {
     async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
         let adoption_diagnostics =
             Box::pin(self.plan_adoption(&request.prior, &mut request.planned, &request.config)).await;
-        let (mut planned, mut diagnostics) = plan::plan_computed_attributes(&request.prior, request.planned);
+        let (mut planned, mut diagnostics) =
+            plan::plan_computed_attributes(&request.prior, request.planned, &request.config);
         // A planned member means that its cluster stays.
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.cluster_session(token).shared_plan_info.record_plan_keeps_cluster();

@@ -13,7 +13,7 @@ use crate::backend::etcd::member::parts::configuration::render_configs;
 use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::model::{ca_checks, cluster, member_move_refusal, server, write_only_cluster_argument};
-use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS};
+use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS, check_advertise_to_clients};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
@@ -24,16 +24,14 @@ use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
 
-pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Value, Diagnostics) {
+pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value, config: &Value) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
-    let cluster_name = planned.known(MEMBER.cluster().name()).map(str::to_owned);
-    if let (Some(cluster), Some(server)) = (&cluster_name, planned.known(MEMBER.server())) {
-        let id = format!("{cluster}/{server}");
-        planned.set(MEMBER.id(), id);
-    }
+    let names = planned.known(MEMBER.cluster().name()).zip(planned.known(MEMBER.server()));
+    let id = names.map_or(Value::Unknown, |(cluster, server)| format!("{cluster}/{server}").into());
+    planned.set(MEMBER.id(), id);
     // In an adopted cluster, the data directory depends on the server.
     if planned.get(MEMBER.cluster().adopted_from()).is_null() {
-        set_default_data_dir(&mut planned);
+        set_default_data_dir(config, &mut planned);
     }
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());
@@ -52,11 +50,12 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
     ServiceState::Running.set_as_service_attribute_of(&mut planned);
     planned.set(MEMBER.drift(), BTreeMap::new());
     diagnostics.extend(check_server_is_listed(&planned));
-    // The cluster reports problems with the servers, so they appear only once.
-    let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut Diagnostics::new());
+    // Terraform plans no member of an etcd_cluster with errors, so these concern a `cluster` that was written by hand.
+    let topology = cluster::topology_of_cluster_argument(&planned, MEMBER.cluster(), &mut diagnostics);
     diagnostics.extend(metrics::plan_scrape_target(&mut planned, topology.as_ref()));
-    if let Some(topology) = &topology {
-        plan_urls_and_configuration(&mut planned, topology, &mut diagnostics);
+    match &topology {
+        Some(topology) => plan_urls_and_configuration(&mut planned, topology, &mut diagnostics),
+        None => mark_urls_and_configuration_unknown(prior, &mut planned),
     }
     if planned.known(MEMBER.cluster().tls().enabled()) == Some(false) {
         planned.set(MEMBER.certificate_expiry(), Value::Null);
@@ -107,17 +106,20 @@ fn mark_changing_results_unknown(prior: &Value, planned: &mut Value) {
 }
 
 /// Gives a member the default data directory, if nothing has chosen another one.
-pub(super) fn set_default_data_dir(planned: &mut Value) {
+pub(super) fn set_default_data_dir(config: &Value, planned: &mut Value) {
     if let Some(cluster) = planned.known(MEMBER.cluster().name())
+        && config.get(MEMBER.data_dir()).is_null()
         && planned.get(MEMBER.data_dir()).is_unknown()
     {
         planned.set(MEMBER.data_dir(), default_data_dir(cluster));
     }
 }
 
-/// Whether the plan changes the member's data directory. The rename that is part of an adoption does not count.
+/// Whether the plan changes the member's data directory. The rename that is part of an adoption does not count. Nor
+/// does an unknown directory, which the plan during the apply refuses if it turns out to differ.
 pub(super) fn changes_data_dir(prior: &Value, planned: &Value) -> bool {
-    prior.get(MEMBER.data_dir()) != planned.get(MEMBER.data_dir()) && !drift::is_adoption_not_begun(prior)
+    let data_dir = planned.get(MEMBER.data_dir());
+    !data_dir.is_unknown() && prior.get(MEMBER.data_dir()) != data_dir && !drift::is_adoption_not_begun(prior)
 }
 
 /// Needs only the names of the servers, since their addresses may be unknown until the apply.
@@ -128,6 +130,23 @@ fn check_server_is_listed(planned: &Value) -> Option<Diagnostic> {
     let detail = format!("The cluster has no server {server:?}. Its servers are: {}.", names.join(", "));
     (!servers.contains_key(server))
         .then(|| Diagnostic::error("No such server in the cluster", detail).at(MEMBER.server()))
+}
+
+/// Plans what follows from a topology that is not known yet. The member's URLs contain no address, so they stay unless
+/// a name or a port may change.
+fn mark_urls_and_configuration_unknown(prior: &Value, planned: &mut Value) {
+    planned.set(MEMBER.initial_cluster(), Value::Unknown);
+    planned.set(MEMBER.configuration(), Value::Unknown);
+    let url_parts = |block: &Value| {
+        let cluster = block.get(MEMBER.cluster());
+        let server = cluster.get(CLUSTER.servers()).entry(block.known(MEMBER.server())?);
+        let ports = [SERVER.peer_port(), SERVER.client_port()].map(|port| server.get(port).clone());
+        Some((cluster::uses_tls(cluster)?, cluster.get(CLUSTER.domain()).clone(), ports))
+    };
+    if url_parts(prior) != url_parts(planned) {
+        planned.set(MEMBER.peer_url(), Value::Unknown);
+        planned.set(MEMBER.client_url(), Value::Unknown);
+    }
 }
 
 fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
@@ -186,10 +205,21 @@ fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mu
     }
     let mut known = planned.unknown_as_null();
     set_cas_to_null(&mut known);
-    let (Ok(member), Some(Ok(version))) =
-        (from_value::<MemberModel>(&known), planned.known(MEMBER.version()).map(Version::parse))
-    else {
+    let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) else {
         return;
+    };
+    // It has required values, which may be unknown, and no part in etcd's configuration.
+    known.set(MEMBER.snapshots(), Value::Null);
+    let member = match from_value::<MemberModel>(&known) {
+        Ok(member) => member,
+        Err(error) => {
+            // A validator would refuse the random text that a mocked provider gives this attribute.
+            let field = MEMBER.cluster().advertise_to_clients();
+            let refusal = planned.known(field).and_then(|_| check_advertise_to_clients(planned.get(field)));
+            let unreadable = || Diagnostic::error("The member can't be read", error.to_string());
+            diagnostics.push(refusal.map_or_else(unreadable, |refusal| refusal.at(field)));
+            return;
+        }
     };
     let topology = topology.clone();
     match render_configs(&DecodedMember { member, topology, layout, version }) {
@@ -367,7 +397,7 @@ mod tests {
     fn a_leading_v_does_not_change_the_version() {
         let member = |version: &str| Value::object([("version", version.into()), ("running_version", "3.6.16".into())]);
         let planned = |before: &str, after: &str| {
-            let (planned, _) = plan_computed_attributes(&member(before), member(after));
+            let (planned, _) = plan_computed_attributes(&member(before), member(after), &Value::Null);
             planned.get("version").as_str().map(str::to_owned)
         };
         assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));

@@ -162,8 +162,9 @@ pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnost
     let mut servers = assumed.known(MEMBER.cluster().servers())?.clone();
     servers.retain(|name, _| !prior.get(MEMBER.cluster().servers()).entry(name).is_null());
     assumed.set(MEMBER.cluster().servers(), Value::Map(servers));
-    let reasons = UpdateEffectOnProcess::from_plan(prior, &plan::plan_computed_attributes(prior, assumed).0)
-        .definite_restart_reason_labels();
+    let reasons =
+        UpdateEffectOnProcess::from_plan(prior, &plan::plan_computed_attributes(prior, assumed, &Value::Null).0)
+            .definite_restart_reason_labels();
     let server = planned.known(MEMBER.server())?;
     let size = prior_and_planned_cluster_size(prior, planned);
     let impact = RestartImpact::of_voters(size.prior_servers, size.planned_servers);

@@ -3,6 +3,7 @@
 use super::{metrics, snapshots};
 use crate::backend::etcd::member::derived_settings::{default_data_dir, parse_renewal_window};
 use crate::config::field::Field;
+use crate::config::model::cluster;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
@@ -62,9 +63,7 @@ pub(super) fn data_dir_error(block: &Value, error: &PathError) -> Diagnostic {
 
 /// Refuses an empty CA key, which would take precedence over the real one. A cluster without TLS reads no key.
 fn validate_ca_keys(config: &Value, diagnostics: &mut Diagnostics) {
-    let tls = MEMBER.cluster().tls();
-    let is_tls_known = !config.get(MEMBER.cluster()).is_unknown() && !config.get(tls).is_unknown();
-    if is_tls_known && matches!(config.get(tls.enabled()), Value::Null | Value::Bool(true)) {
+    if cluster::uses_tls(config.get(MEMBER.cluster())) == Some(true) {
         for key in [MEMBER.peer_ca_private_key_wo(), MEMBER.client_ca_private_key_wo()] {
             diagnostics.extend(checks::check_not_empty(config.get(key)).map(|error| error.at(key)));
         }
@@ -72,7 +71,7 @@ fn validate_ca_keys(config: &Value, diagnostics: &mut Diagnostics) {
 }
 
 fn validate_etcd_options(config: &Value, version: Option<&Version>, diagnostics: &mut Diagnostics) {
-    for (key, value) in config.known(MEMBER.config()).into_iter().flatten() {
+    for (key, value) in config.known(MEMBER.config()).into_iter().flatten().filter(|(_, value)| !value.is_null()) {
         let problem = match (version, value.as_str()) {
             (Some(version), Some(text)) => check_and_convert_option(key, text, version).err(),
             _ => reason_if_reserved_for_provider(key).map(|reason_and_alternative| OptionError::ManagedByProvider {
