@@ -79,6 +79,10 @@ fn a_plan_refuses_only_an_archive() {
     }
     std::fs::write(&file, "").unwrap();
     assert_eq!(check(&file), None);
+    std::fs::write(dir.path().join("etcdctl"), "#!/bin/sh\n").unwrap();
+    assert_eq!(check(dir.path()), None);
+    std::fs::write(dir.path().join("etcdutl"), &elf(62)[..30]).unwrap();
+    assert_eq!(check(dir.path()), Some((Severity::Warning, Some("upload-tool-unusable"))));
     std::fs::write(&file, b"\x1f\x8b\x08").unwrap();
     for path in [&*file, dir.path()] {
         assert_eq!(check(path), Some((Severity::Error, Some("upload-is-archive"))));

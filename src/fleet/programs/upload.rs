@@ -12,18 +12,26 @@ use crate::host::platform::local_path;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// Checks the upload of a plan that installs it. Only an archive is refused, since the apply may still create or fill
-/// any other file.
+/// any other file. etcd runs without its tools, so they only get a warning.
 pub(crate) fn check_planned_upload(program: Program, server: &str, upload: &str) -> Option<Diagnostic> {
     let mut file = local_path(upload);
+    let mut tool_warning = None;
     if program == Program::Etcd && file.is_dir() {
+        tool_warning = ["etcdctl", "etcdutl"].iter().find_map(|tool| check_tool(server, &file.join(tool)));
         file.push(program.name());
     }
     let path = &file.display().to_string();
     match kind_of_local_file(&file) {
         Ok(FileKind::Archive(format)) => Some(archive_upload_error(program, server, path, format)),
-        Ok(_) => None,
+        Ok(_) => tool_warning,
         Err(error) => Some(ProgramWarning::UploadMissing { program, server, path, error }.into()),
     }
+}
+
+fn check_tool(server: &str, file: &Path) -> Option<Diagnostic> {
+    let kind = kind_of_local_file(file).ok()?;
+    let may_run = matches!(kind, FileKind::Script | FileKind::LinuxProgram(_) | FileKind::Unknown);
+    (!may_run).then(|| ProgramWarning::UploadToolUnusable { server, path: &file.display().to_string(), kind }.into())
 }
 
 fn kind_of_local_file(path: &Path) -> io::Result<FileKind> {

@@ -1,6 +1,7 @@
 //! The warnings about a member's program. `docs/guides/codes.md` lists their codes.
 
 use super::Program;
+use super::file_kind::FileKind;
 use super::trial::FileWithoutVersion;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -12,6 +13,11 @@ pub(crate) enum ProgramWarning<'a> {
         server: &'a str,
         path: &'a str,
         error: std::io::Error,
+    },
+    UploadToolUnusable {
+        server: &'a str,
+        path: &'a str,
+        kind: FileKind,
     },
     #[strum(serialize = "k3s-version-not-reported")]
     VersionNotReported {
@@ -33,6 +39,13 @@ impl From<ProgramWarning<'_>> for Diagnostic {
                     program.source_attribute()
                 );
                 Diagnostic::warning(code, format!("The file to upload to server {server} is missing"), detail)
+            }
+            ProgramWarning::UploadToolUnusable { server, path, kind } => {
+                let detail = format!(
+                    "{path} is {kind}. The member runs without it, but snapshots and restores may fail. Replace the file with the one from etcd's \
+                     release before you apply, since a later plan does not notice a changed file."
+                );
+                Diagnostic::warning(code, format!("A tool to upload to server {server} can't run"), detail)
             }
             ProgramWarning::VersionNotReported { server, path, file } => {
                 let detail = format!(
