@@ -17,7 +17,7 @@ use crate::client::{Client, client_for, path_text};
 
 /// The kind of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum BlockKind {
+pub(crate) enum BlockKind {
     Provider,
     Resource,
     DataSource,
@@ -27,7 +27,7 @@ enum BlockKind {
 }
 
 pub(crate) struct Block {
-    kind: BlockKind,
+    pub kind: BlockKind,
     pub name: &'static str,
     pub schema: Schema,
 }

@@ -16,6 +16,7 @@ mod process;
 mod remembered;
 mod repeated_plans;
 mod schemas;
+mod sweep;
 mod terraform;
 mod upgrades;
 mod write_only_provider;
