@@ -280,11 +280,18 @@ pub struct Schema {
     pub attributes: Vec<Attribute>,
 }
 
-/// Runs the validators of these attributes and of their nested attributes on a configuration. Also refuses null for a
-/// required attribute, and for an object in a collection. Terraform lets both through.
-pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
+/// Checks a block's whole configuration against its schema. Beyond the validators, that refuses null for a required
+/// attribute, and for an object in a collection. Terraform lets both through.
+pub(crate) fn check_config(attributes: &[Attribute], config: &Value) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     refuse_nulls(attributes, config, &Path::root(), &mut diagnostics);
+    diagnostics.append(run_validators(attributes, config));
+    diagnostics
+}
+
+/// Runs the validators of these attributes and of their nested attributes on a configuration.
+pub fn run_validators(attributes: &[Attribute], config: &Value) -> Diagnostics {
+    let mut diagnostics = Diagnostics::new();
     validate_object(attributes, config, &Path::root(), &mut diagnostics);
     diagnostics
 }

@@ -12,7 +12,7 @@ use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;
 use crate::proto::tfplugin6::invoke_action::event::{self, Completed};
 use crate::proto::tfplugin6::{invoke_action, plan_action, validate_action_config};
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::{protobuf_encoding, terminal_text_sanitizing};
 
 impl Service {
@@ -28,7 +28,7 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                diagnostics.append(run_validators(&entry.schema.attributes, &config));
+                diagnostics.append(check_config(&entry.schema.attributes, &config));
                 diagnostics.append(entry.implementation(&*provider).validate(&config).await);
                 diagnostics
             }
@@ -54,7 +54,7 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                let mut validation = run_validators(&entry.schema.attributes, &config);
+                let mut validation = check_config(&entry.schema.attributes, &config);
                 validation.append(entry.implementation(&*provider).validate(&config).await);
                 if validation.has_errors() {
                     return validation;
@@ -105,7 +105,7 @@ impl Service {
 
         // The plan may have had unknown values.
         let mut validation = self.provider.validate_block(entry.name, &config);
-        validation.append(run_validators(&entry.schema.attributes, &config));
+        validation.append(check_config(&entry.schema.attributes, &config));
         if validation.has_errors() {
             return Err(validation);
         }

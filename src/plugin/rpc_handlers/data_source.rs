@@ -10,7 +10,7 @@ use crate::codec::encode;
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;
 use crate::proto::tfplugin6::{read_data_source, validate_data_resource_config};
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::value::Value;
 use crate::{protobuf_encoding, terminal_text_sanitizing};
 
@@ -27,7 +27,7 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                diagnostics.append(run_validators(&entry.schema.attributes, &config));
+                diagnostics.append(check_config(&entry.schema.attributes, &config));
                 diagnostics.append(entry.implementation(&*provider).validate(&config).await);
                 diagnostics
             }

@@ -14,7 +14,7 @@ use crate::proto::tfplugin6 as pb;
 use crate::proto::tfplugin6::{
     close_ephemeral_resource, open_ephemeral_resource, renew_ephemeral_resource, validate_ephemeral_resource_config,
 };
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::{protobuf_encoding, terminal_text_sanitizing};
 
 fn encode_timestamp(time: SystemTime) -> pb::Instant {
@@ -38,7 +38,7 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                diagnostics.append(run_validators(&entry.schema.attributes, &config));
+                diagnostics.append(check_config(&entry.schema.attributes, &config));
                 diagnostics.append(entry.implementation(&*provider).validate(&config).await);
                 diagnostics
             }

@@ -12,7 +12,7 @@ use crate::block::{ListRequest, ListResult, ListResultSender, Provider};
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;
 use crate::proto::tfplugin6::{list_resource, validate_list_resource_config};
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::value::Value;
 use crate::{protobuf_encoding, terminal_text_sanitizing, verbatim_user_data};
 
@@ -25,7 +25,7 @@ impl Service {
         let config = entry.decode_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn Provider>, _| {
             async move {
-                let mut diagnostics = run_validators(&entry.schema.attributes, &config);
+                let mut diagnostics = check_config(&entry.schema.attributes, &config);
                 diagnostics.append(entry.implementation(&*provider).validate(&config).await);
                 diagnostics
             }

@@ -15,7 +15,7 @@ use crate::proto::tfplugin6::{
     validate_provider_config,
 };
 use crate::protobuf_encoding;
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::value::Value;
 
 /// The name of the provider block in messages.
@@ -103,7 +103,7 @@ impl Service {
         let config = self.decode_provider_config(request.config.as_ref())?;
         let task = move |provider: Arc<dyn super::Provider>, _| {
             async move {
-                let mut diagnostics = run_validators(&provider.schema().attributes, &config);
+                let mut diagnostics = check_config(&provider.schema().attributes, &config);
                 diagnostics.append(provider.validate(&config).await);
                 diagnostics
             }

@@ -19,7 +19,7 @@ use crate::proto::tfplugin6::{
     validate_resource_config,
 };
 use crate::schema::Presence;
-use crate::schema::run_validators;
+use crate::schema::check_config;
 use crate::value::{Value, to_value};
 use crate::{protobuf_encoding, remembered_write_only, terminal_text_sanitizing, verbatim_user_data};
 
@@ -132,7 +132,7 @@ impl Service {
                 if diagnostics.has_errors() {
                     return diagnostics;
                 }
-                diagnostics.append(run_validators(&entry.schema.attributes, &config));
+                diagnostics.append(check_config(&entry.schema.attributes, &config));
                 diagnostics.append(entry.implementation(&*provider).validate(&config).await);
                 diagnostics
             }
