@@ -64,3 +64,25 @@ fn a_run_without_privileges_lists_what_it_left_out() {
         }
     }
 }
+
+/// `autocrlf=true` is the default of Git for Windows.
+#[test]
+fn a_clone_has_the_same_bytes_with_autocrlf() {
+    let git = |arguments: &[&str]| Command::new("git").current_dir(env!("CARGO_MANIFEST_DIR")).args(arguments).output();
+    if !etcd_lab::needs::prerequisite("a clone", git(&["rev-parse"]).is_ok_and(|output| output.status.success())) {
+        return;
+    }
+    let checkouts = ["true", "false"].map(|setting| {
+        let directory = tempfile::tempdir().unwrap();
+        let (option, prefix) =
+            (format!("core.autocrlf={setting}"), format!("--prefix={}/", directory.path().display()));
+        assert!(git(&["-c", &option, "checkout-index", "--all", &prefix]).unwrap().status.success());
+        directory
+    });
+    let files = String::from_utf8(git(&["ls-files", "-z"]).unwrap().stdout).unwrap();
+    assert!(files.contains("proto/protoc.cmd"));
+    for file in files.split_terminator('\0') {
+        let [windows, other] = [0, 1].map(|index| fs::read(checkouts[index].path().join(file)).ok());
+        assert!(windows == other, "{file}");
+    }
+}
