@@ -2,6 +2,7 @@
 
 pub mod marked_output_parser;
 pub mod protocol;
+mod sudo_dialog;
 
 use std::io;
 use std::sync::Arc;
@@ -18,11 +19,12 @@ use super::init::ScriptInitSystem;
 use super::login::target::Sudo;
 use super::output::ScriptOutput;
 use super::script::Script;
+use super::secret::Secret;
 use super::server_text_sanitizing::{decode_lossy, last_lines};
 use crate::ambient::random;
 use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
 use marked_output_parser::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedOutputParser, OutputLimitExceeded};
-use protocol::{ScriptFrame, ScriptStdin, parse_become_root_error, root_shell_command, sudo_password_line};
+use protocol::{ScriptFrame, ScriptStdin, parse_become_root_error, root_shell_command};
 
 const QUEUE_CAPACITY: usize = 64;
 /// How long to wait for the last output of a shell that accepts no more input.
@@ -160,8 +162,8 @@ pub(super) fn random_nonce() -> u128 {
 
 pub(super) struct RunningRootShell {
     remote_shell_process: RemoteCommand,
-    /// The line with the sudo password, until it has been sent.
-    unsent_password_line: Option<String>,
+    /// The password that sudo may ask for, until the shell is root.
+    sudo_password: Option<Secret>,
     has_completed_any_script: bool,
 }
 
@@ -201,11 +203,20 @@ impl From<OutputLimitExceeded> for ScriptExchangeError {
 impl RunningRootShell {
     pub(super) fn start(ssh: &SshConnection, sudo: &Sudo) -> io::Result<Self> {
         let remote_shell_process = ssh.execute(root_shell_command(sudo))?;
-        Ok(Self {
-            remote_shell_process,
-            unsent_password_line: Some(sudo_password_line(sudo)),
-            has_completed_any_script: false,
-        })
+        let sudo_password = match sudo {
+            Sudo::Enabled { password } => password.clone(),
+            Sudo::Disabled => None,
+        };
+        Ok(Self { remote_shell_process, sudo_password, has_completed_any_script: false })
+    }
+
+    /// Waits until the shell takes frames. Without a password it does so at once, and saves a round trip.
+    async fn become_root(&mut self) -> io::Result<sudo_dialog::Outcome> {
+        let Some(password) = self.sudo_password.take() else {
+            return Ok(sudo_dialog::Outcome::Root);
+        };
+        let RemoteCommand { stdio, stderr, .. } = &mut self.remote_shell_process;
+        sudo_dialog::become_root(&password, stdio, stderr).await
     }
 
     /// Whether the server refused to start this shell, for example at its session limit. The check costs a round trip.
@@ -247,27 +258,34 @@ impl RunningRootShell {
         }
     }
 
-    /// Sends a frame, and reads until both output streams have their end marks. The sudo password and the script are
-    /// sent together, without a round trip in between.
+    /// Sends a frame, and reads until both output streams have their end marks.
     async fn send_frame_and_read_output(
         &mut self,
         partial_output: &mut PartialOutput,
         bytes: &[u8],
     ) -> Result<ScriptOutput, ScriptExchangeError> {
-        let password_line = self.unsent_password_line.take().unwrap_or_default();
+        let connection_lost = |script_was_sent, error| ScriptExchangeError::ConnectionLost { script_was_sent, error };
+        if let sudo_dialog::Outcome::Ended(stderr) =
+            self.become_root().await.map_err(|error| connection_lost(false, Some(error)))?
+        {
+            partial_output.stderr.feed(stderr.as_bytes())?;
+            let stdout = &mut self.remote_shell_process.stdio;
+            let mut buffer = vec![0; READ_BUFFER_BYTES];
+            let _ =
+                timeout(LAST_OUTPUT_TIMEOUT, read_remaining_output(stdout, &mut partial_output.stdout, &mut buffer))
+                    .await;
+            return Err(connection_lost(false, None));
+        }
+
         let (mut from_shell, mut to_shell) = split(&mut self.remote_shell_process.stdio);
         let mut script_was_sent = false;
-        let send = async {
-            to_shell.write_all(password_line.as_bytes()).await?;
-            to_shell.write_all(bytes).await
-        };
+        let send = to_shell.write_all(bytes);
         tokio::pin!(send);
 
         let mut stdout_open = true;
         let mut stderr_open = true;
         let mut stdout_buffer = vec![0; READ_BUFFER_BYTES];
         let mut stderr_buffer = vec![0; READ_BUFFER_BYTES];
-        let connection_lost = |script_was_sent, error| ScriptExchangeError::ConnectionLost { script_was_sent, error };
         loop {
             if let Some(output) = ScriptFrame::output_if_complete(
                 &partial_output.reported_value_line_prefix,
@@ -346,8 +364,9 @@ impl RunningRootShell {
     /// Sends the shell's last script, whose standard input is what the caller writes to the returned stream until it
     /// shuts it down.
     pub(super) async fn send_script_that_reads_stdin(mut self, frame: &ScriptFrame, script: &str) -> io::Result<Self> {
-        let password_line = self.unsent_password_line.take().unwrap_or_default();
-        self.remote_shell_process.stdio.write_all(password_line.as_bytes()).await?;
+        if let sudo_dialog::Outcome::Ended(stderr) = self.become_root().await? {
+            return Err(io::Error::other(parse_become_root_error(&stderr)));
+        }
         self.remote_shell_process.stdio.write_all(&frame.encode(script, ScriptStdin::RemainingChannelInput)).await?;
         Ok(self)
     }

@@ -12,6 +12,7 @@ mod privileges;
 mod saved_files;
 mod security_keys;
 mod sshd;
+mod sudo;
 mod trust;
 mod tunnels;
 

@@ -67,7 +67,10 @@ send_file() {
         ;;
       plain) follow_file unless_stalled cat ;;
       -1 | -6) follow_file cat | unless_stalled gzip -c "$request" ;;
+      *) break ;;
     esac
-    break
+    # With `log_output`, sudo drops what it has not passed on when its command exits. So a sender that has sent
+    # everything stays until its input ends.
+    has_bytes "$1" || break
   done
 }

@@ -1,7 +1,7 @@
 //! The protocol between the provider and the root shell on a server.
 //!
-//! One shell is started for each connection. It first reads one line, sudo's password (mostly empty), becomes root, and
-//! then reads *frames*: a header line `FRAME_HEADER_MAGIC length nonce mode size`, and exactly `length` bytes, which are a script of
+//! One shell is started for each connection. It becomes root, for which sudo may need a password
+//! (`super::sudo_dialog`), and then reads *frames*: a header line `FRAME_HEADER_MAGIC length nonce mode size`, and exactly `length` bytes, which are a script of
 //! `size` bytes. So a connection that is cut never runs half a script, and no script is in an argument list. Long
 //! scripts are compressed: TCP sends about 14 kB in the first round trip. Each script's output is between marks with
 //! the frame's nonce, on both streams. The output of a login script comes before them and is dropped.
@@ -12,6 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::marked_output_parser::MarkedOutputParser;
+use super::sudo_dialog::{PROMPT, ROOT_MARK, START_MARK};
 use crate::host::errors::BecomeRootError;
 use crate::host::login::target::Sudo;
 use crate::host::output::ScriptOutput;
@@ -62,8 +63,11 @@ const SUDO_NOEXEC_CHECK_SCRIPT: &str =
 /// The command to execute for a root shell. It holds no newline, exclamation mark or secret: it is seen in the process
 /// list, and the user's login shell may be any.
 pub fn root_shell_command(sudo: &Sudo) -> String {
-    let root_script = quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {ROOT_SHELL_MAIN_LOOP}"));
-    let noexec_check = quote(SUDO_NOEXEC_CHECK_SCRIPT);
+    let announcement = match sudo {
+        Sudo::Enabled { password: Some(_) } => format!("echo {ROOT_MARK} >&2; "),
+        Sudo::Enabled { password: None } | Sudo::Disabled => String::new(),
+    };
+    let root_script = quote(&format!("{SUDO_NOEXEC_CHECK_SCRIPT}; {announcement}{ROOT_SHELL_MAIN_LOOP}"));
     // doas reads passwords from a terminal alone, so it has to allow this user without one.
     let doas_fallback = format!(
         "command -v sudo >/dev/null 2>&1 || {{ command -v doas >/dev/null 2>&1 && exec doas -n sh -c {root_script}; echo tpe:no-sudo >&2; exit 96; }}; "
@@ -76,28 +80,15 @@ pub fn root_shell_command(sudo: &Sudo) -> String {
             "{doas_fallback}sudo -n sh -c {root_script}; code=$?; [ $code = 1 ] && rules=$(sudo -n -l 2>/dev/null) && \
              case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
-        // A first run of sudo is given the password and then the end of its input, so that a wrong one counts once:
-        // otherwise sudo would take what follows for further attempts, and the account may be locked.
-        Sudo::Enabled { password: Some(_) } => format!(
-            "{doas_fallback}printf \"%s\\n\" \"$password\" | sudo -S -p \"\" sh -c {noexec_check} || exit 95; \
-             {{ printf \"%s\\n\" \"$password\"; unset password; exec cat; }} | sudo -S -p \"\" sh -c {root_script}"
-        ),
+        Sudo::Enabled { password: Some(_) } => {
+            format!("{doas_fallback}echo {START_MARK} >&2; exec sudo -S -p {PROMPT} sh -c {root_script}")
+        }
     };
     let login_script = format!(
-        "LC_ALL=C; PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin; export LC_ALL PATH; unset LANGUAGE TMOUT; IFS= read -r password; \
+        "LC_ALL=C; PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin; export LC_ALL PATH; unset LANGUAGE TMOUT; \
          [ \"$(id -u)\" = 0 ] && exec sh -c {root_script}; {become_root}"
     );
     format!("exec sh -c {}", quote(&login_script))
-}
-
-/// Returns the first line that the root shell reads: the sudo password, or an empty line.
-pub fn sudo_password_line(sudo: &Sudo) -> String {
-    match sudo {
-        Sudo::Enabled { password: Some(password) } => {
-            format!("{}\n", password.expose().lines().next().unwrap_or_default())
-        }
-        Sudo::Enabled { password: None } | Sudo::Disabled => "\n".to_owned(),
-    }
 }
 
 /// Where a script's standard input comes from.
@@ -272,6 +263,9 @@ mod tests {
 
     #[test]
     fn scripts_run_one_after_the_other() {
+        if !etcd_lab::needs::program("busybox") {
+            return;
+        }
         if !etcd_lab::needs::root_privileges() {
             return;
         }
@@ -294,6 +288,9 @@ mod tests {
 
     #[test]
     fn a_long_script_is_compressed_where_the_machine_has_gzip() {
+        if !etcd_lab::needs::program("busybox") {
+            return;
+        }
         if !etcd_lab::needs::root_privileges() {
             return;
         }
@@ -378,7 +375,6 @@ mod tests {
         let sudo = Sudo::Enabled { password: Some(Secret::new("hunter2")) };
         let command = root_shell_command(&sudo);
         assert!(!command.contains("hunter2") && !command.contains('\n') && !command.contains('!'));
-        assert_eq!(sudo_password_line(&sudo), "hunter2\n");
     }
 
     #[test]
