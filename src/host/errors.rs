@@ -14,8 +14,31 @@ pub(crate) const PRINT_FINGERPRINTS_COMMAND: &str =
 /// The `step` of [`ConnectError::TimedOut`] for opening the TCP connection, where a firewall is the likely cause.
 pub(super) const TCP_CONNECT_STEP_DESCRIPTION: &str = "opening a TCP connection";
 
+/// The `step` of [`ConnectError::TimedOut`] for a login in which the server has answered, and the agent has not.
+pub(super) const AGENT_STEP_DESCRIPTION: &str = "waiting for the SSH agent on the machine that runs Terraform";
+
+fn advice_after_timeout(step: &str) -> &'static str {
+    match step {
+        TCP_CONNECT_STEP_DESCRIPTION => {
+            ". Check that the machine is up, that the SSH port is right, and that firewalls let it through"
+        }
+        AGENT_STEP_DESCRIPTION => {
+            ". The server has answered. Unlock the agent, approve its request or touch the security key, and run Terraform again"
+        }
+        _ => "",
+    }
+}
+
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
+    #[error(
+        "{server}: no connection was opened, because the machine that runs Terraform has too many open files. Raise the limit that `ulimit -Hn` \
+         shows, or close other programs, and run Terraform again"
+    )]
+    OutOfFiles {
+        /// The server's SSH destination, as `user@host:port`.
+        server: String,
+    },
     /// The host name can't be resolved to an address.
     #[error(
         "{server}: the name {host} can't be resolved: {detail}. Check the name's spelling, and that the name resolves on the machine that runs Terraform"
@@ -35,7 +58,7 @@ pub enum ConnectError {
         server: String,
         detail: String,
     },
-    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), if *.step == TCP_CONNECT_STEP_DESCRIPTION { ". Check that the machine is up, that the SSH port is right, and that firewalls let it through" } else { "" })]
+    #[error("{server}: no answer within {}s while {step}{}", waited.as_secs(), advice_after_timeout(.step))]
     TimedOut {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
@@ -204,6 +227,14 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// The error for a socket or process that could not be opened. `otherwise` describes any cause but a lack of files.
+    pub(crate) fn from_io(server: &str, error: &std::io::Error, otherwise: impl FnOnce(String) -> Self) -> Self {
+        if super::platform::is_out_of_files(error) {
+            return Self::OutOfFiles { server: server.to_owned() };
+        }
+        otherwise(server.to_owned())
+    }
+
     /// Returns the underlying error, without the wrappers for bastions and for exhausted retries.
     pub fn root_cause(&self) -> &Self {
         match self {
@@ -235,6 +266,7 @@ impl ConnectError {
             | Self::ConnectionBroken { .. }
             | Self::BastionCannotReachServer { .. }
             | Self::BastionForbidsForwarding { .. }
+            | Self::OutOfFiles { .. }
             | Self::Cancelled { .. } => false,
         }
     }
@@ -260,6 +292,7 @@ impl ConnectError {
             | Self::NoUsableCredentials { .. }
             | Self::Misconfigured { .. }
             | Self::RetriesExhausted { .. }
+            | Self::OutOfFiles { .. }
             | Self::Cancelled { .. } => false,
         }
     }

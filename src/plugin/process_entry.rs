@@ -55,7 +55,6 @@ pub fn serve(info: ProviderInfo, provider: impl Provider + 'static) -> ExitCode 
     match run(info, &arguments, provider) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Terraform shows standard error when a plugin doesn't come up.
             let _ = writeln!(io::stderr(), "{error:#}");
             ExitCode::FAILURE
         }
@@ -77,7 +76,8 @@ fn run(info: ProviderInfo, arguments: &Arguments, provider: impl Provider + 'sta
         .worker_threads(WORKER_THREADS)
         .enable_all()
         .build()
-        .context("starting the asynchronous runtime")?;
+        .context("starting the asynchronous runtime")
+        .inspect_err(print_in_place_of_handshake)?;
     let shutdown = CancellationToken::new();
     let service = Service::new(Arc::new(provider));
     let result = runtime.block_on(async {
@@ -101,8 +101,11 @@ async fn serve_terraform(
     }
     // Read before Terraform learns of this process, so the parent can't have exited yet.
     let parent = parent_pid();
-    let listener = Listener::bind(&handshake.listen).await?;
-    let tls = handshake.client_certificate.as_deref().map(ServerTls::new).transpose()?;
+    let prepare = async {
+        let listener = Listener::bind(&handshake.listen).await?;
+        anyhow::Ok((listener, handshake.client_certificate.as_deref().map(ServerTls::new).transpose()?))
+    };
+    let (listener, tls) = prepare.await.inspect_err(print_in_place_of_handshake)?;
     let response = handshake.response_line(listener.address(), tls.as_ref().map(|tls| tls.certificate.as_slice()));
     print_line(&response)?;
     tokio::spawn(ignore_interrupts());
@@ -163,6 +166,14 @@ fn parent_pid() -> Option<u32> {
     return Some(std::os::unix::process::parent_id());
     #[cfg(not(unix))]
     None
+}
+
+/// Tells Terraform why the provider does not start. Terraform shows a first line that is no handshake, and hides
+/// standard error.
+fn print_in_place_of_handshake(error: &anyhow::Error) {
+    // Terraform splits the line at each `|`.
+    let reason = format!("{error:#}").replace(['\n', '|'], " ");
+    let _ = print_line(&format!("The provider can't start: {reason}"));
 }
 
 /// Prints a line to standard output and flushes it. No other code writes to standard output.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::destination::SnapshotDestination;
 use crate::host::platform::{
-    create_private, create_private_folder, delete_left_over, file_in_use_error, local_path, sync_folder,
+    create_private, create_private_folder, delete_left_over, file_in_use_error, local_path, sync_file, sync_folder,
 };
 
 /// A temporary file that is being written. It is deleted when dropped, unless it was persisted.
@@ -61,7 +61,7 @@ impl DraftFile {
 
     /// Renames the draft to its final path, and syncs the file and its directory to disk.
     pub fn persist(mut self, destination: &Path) -> io::Result<()> {
-        self.file.sync_all()?;
+        sync_file(&self.file)?;
         fs::rename(&self.path, destination)?;
         self.persisted = true;
         sync_folder(&parent_dir(destination))

@@ -257,3 +257,34 @@ async fn the_provider_does_not_outlive_terraform() {
     }
     assert!(ended.is_ok(), "it ends by itself");
 }
+
+#[tokio::test]
+async fn a_failed_start_is_explained_in_place_of_the_handshake() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new(PROVIDER_BINARY);
+    command
+        .env(MAGIC_COOKIE.0, MAGIC_COOKIE.1)
+        .env("PLUGIN_UNIX_SOCKET_DIR", directory.path().join("long|".repeat(30)));
+    let output = command.output().await.unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(!output.status.success() && said.lines().count() == 1, "{said}");
+    assert!(said.contains("TMPDIR") && !said.contains('|'), "{said}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_limit_of_open_files_is_raised_and_never_lowered() {
+    let hard = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap();
+    for (limits, expected) in [
+        ("ulimit -Sn 256".to_owned(), hard.min(10_240)),
+        ("ulimit -Sn 256; ulimit -Hn 512".to_owned(), 512),
+        (format!("ulimit -Sn {hard}"), hard),
+    ] {
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("{limits}; exec \"$0\""), PROVIDER_BINARY]);
+        let started = start_with(command, &ClientIdentity::new()).await;
+        let table = std::fs::read_to_string(format!("/proc/{}/limits", started.process.id().unwrap())).unwrap();
+        let row = table.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+        assert_eq!(row.split_whitespace().next(), Some(expected.to_string().as_str()), "{limits}");
+    }
+}

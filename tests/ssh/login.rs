@@ -285,3 +285,42 @@ async fn one_prohibited_address_blocks_no_other() {
         assert_eq!(connected.is_ok(), opens, "{:?}", connected.err());
     }
 }
+
+/// An agent such as 1Password's waits for the user's approval before it answers.
+#[tokio::test]
+async fn a_silent_agent_is_named() {
+    let server = Sshd::start("");
+    let _agent = std::os::unix::net::UnixListener::bind(server.path("silent")).expect("a socket");
+    let mut target = server.target();
+    target.credentials =
+        vec![Credential::Agent { socket: Some(server.path("silent")), preferred_keys: Vec::new(), allowed_keys: None }];
+    let options = ConnectOptions { timeout: Duration::from_secs(5), retry_until_timeout: false };
+    let error = hosts().connect(&target, options).await.expect_err("no approval").to_string();
+    assert!(error.contains("SSH agent"), "{error}");
+
+    let silent_server = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    target.port = silent_server.local_addr().expect("bound").port();
+    let error = hosts().connect(&target, options).await.expect_err("no answer").to_string();
+    assert!(error.contains("no answer") && !error.contains("agent"), "{error}");
+}
+
+/// The test runs itself again, as a process that can use up its files.
+#[tokio::test]
+async fn a_lack_of_files_is_named() {
+    if std::env::var_os("OUT_OF_FILES_TEST").is_none() {
+        let mut test = std::process::Command::new("sh");
+        test.args(["-c", r#"ulimit -n 128; exec "$0" a_lack_of_files_is_named"#]).arg(std::env::current_exe().unwrap());
+        let ran = test.env("OUT_OF_FILES_TEST", "yes").output().expect("it runs");
+        assert!(ran.status.success() && String::from_utf8_lossy(&ran.stdout).contains("1 passed"), "{ran:?}");
+        return;
+    }
+    let server = Sshd::start("");
+    let target = server.target();
+    for free in 0..6 {
+        let mut files: Vec<_> = std::iter::from_fn(|| std::fs::File::open("/dev/null").ok()).collect();
+        files.truncate(files.len() - free);
+        let error = connect(&target).await.expect_err("too few files");
+        drop(files);
+        assert!(matches!(error, ConnectError::OutOfFiles { .. }), "{free}: {error}");
+    }
+}

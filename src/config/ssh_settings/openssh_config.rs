@@ -139,8 +139,8 @@ impl OpenSshHostSettings {
                 "hostname" => settings.host = value.trim_matches(['[', ']']).to_owned(),
                 "user" => settings.user = unless_none(),
                 "port" => settings.port = value.parse().ok(),
-                "identityfile" => settings.identity_files.extend(unless_none().map(|path| with_home(&path))),
-                "certificatefile" => settings.certificate_files.extend(unless_none().map(|path| with_home(&path))),
+                "identityfile" => settings.identity_files.extend(unless_none().as_deref().map(paths::resolve)),
+                "certificatefile" => settings.certificate_files.extend(unless_none().as_deref().map(paths::resolve)),
                 "identitiesonly" => settings.identities_only = value == "yes",
                 "identityagent" => settings.agent = IdentityAgent::parse(value),
                 "userknownhostsfile" => {

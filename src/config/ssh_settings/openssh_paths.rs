@@ -8,10 +8,30 @@ use crate::host::platform::with_home;
 /// Separates the paths that `ssh -G` is given to expand.
 const PATH_LIST_SEPARATOR: &str = " /| ";
 
+/// The file that a path in the output of `ssh -G` names.
+pub(super) fn resolve(path: &str) -> PathBuf {
+    if cfg!(windows) {
+        let program_data = std::env::var("ProgramData").unwrap_or_else(|_| r"C:\ProgramData".to_owned());
+        return with_home(&as_windows_path(path, &program_data));
+    }
+    with_home(path)
+}
+
+/// Git's ssh writes a drive as `/c/`, and Windows' own ssh prints a placeholder for `%ProgramData%`.
+fn as_windows_path(path: &str, program_data: &str) -> String {
+    if let Some(rest) = path.strip_prefix("__PROGRAMDATA__") {
+        return format!("{program_data}{rest}");
+    }
+    match path.as_bytes() {
+        [b'/', drive, b'/', ..] if drive.is_ascii_alphabetic() => format!("{}:{}", char::from(*drive), &path[2..]),
+        _ => path.to_owned(),
+    }
+}
+
 /// Splits a line of paths, which may have spaces in them. The longest run of words that names a file is one path.
 pub(super) fn split_path_list(line: &str, is_file: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let words: Vec<&str> = line.split(' ').collect();
-    let path = |from: usize, to: usize| with_home(&words[from..to].join(" "));
+    let path = |from: usize, to: usize| resolve(&words[from..to].join(" "));
     let end_of_file = |from: usize| (from + 1..=words.len()).rev().find(|to| is_file(&path(from, *to)));
     let starts_path = |index: &usize| path(*index, index + 1).is_absolute() || end_of_file(*index).is_some();
     let mut paths = Vec::new();
@@ -36,7 +56,7 @@ pub(super) fn path_expansion_option(paths: &[&str]) -> String {
 /// Extracts the expanded paths from what `ssh -G` prints for [`path_expansion_option`].
 pub(super) fn parse_paths_expanded_by_ssh(response: &str) -> Vec<PathBuf> {
     let line = response.lines().find_map(|line| line.strip_prefix("userknownhostsfile "));
-    line.map_or_else(Vec::new, |line| line.split(PATH_LIST_SEPARATOR).map(PathBuf::from).collect())
+    line.map_or_else(Vec::new, |line| line.split(PATH_LIST_SEPARATOR).map(resolve).collect())
 }
 
 /// The path of a key with `suffix` appended, such as `id_ed25519.pub`.
@@ -49,6 +69,18 @@ pub(super) fn path_with_suffix(key: &Path, suffix: &str) -> PathBuf {
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_kinds_of_ssh_on_windows_are_understood() {
+        for (printed, path) in [
+            ("/c/Users/John Doe/.ssh/known_hosts", "c:/Users/John Doe/.ssh/known_hosts"),
+            (r"__PROGRAMDATA__\ssh/ssh_known_hosts", r"D:\Data\ssh/ssh_known_hosts"),
+            (r"C:\Users\me/.ssh/known_hosts", r"C:\Users\me/.ssh/known_hosts"),
+            ("/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts"),
+        ] {
+            assert_eq!(as_windows_path(printed, r"D:\Data"), path);
+        }
+    }
 
     #[test]
     fn paths_with_spaces_stay_whole() {

@@ -13,7 +13,7 @@ use crate::host::login::host_certificate::HostCertificate;
 use crate::host::login::known_hosts::{self, HostKey, HostKeyCheckResult, KnownKeysOfHost};
 use crate::host::login::target::SshTarget;
 use crate::host::platform::Socket;
-use crate::host::ssh::{Session, Transport, TransportError};
+use crate::host::ssh::{ConnectionStatus, Session, Transport, TransportError};
 use crate::input;
 use changed_host_key_advice::ExpectedKeySource;
 
@@ -48,6 +48,7 @@ pub(crate) fn handshake_and_authenticate(
     socket: Socket,
     timeout: Duration,
     earlier_key: Option<&HostKey>,
+    status: &ConnectionStatus,
 ) -> Result<(Session, PresentedHostKey), LoginFailure> {
     let known_keys = load_known_keys(target, earlier_key)?;
     let to_error = |step: &'static str, error: TransportError| match error {
@@ -80,15 +81,18 @@ pub(crate) fn handshake_and_authenticate(
         _ => verify_host_key_with_cas(target, &known_keys, &key, certificate.as_ref()).map(|()| Vec::new())?,
     };
     check_pinned_key(target, &key)?;
-    credentials::authenticate(&session, target, |error| to_error("authenticating", error))?;
+    credentials::authenticate(&session, target, status, |error| to_error("authenticating", error))?;
     Ok((session, PresentedHostKey { key, unusable_known_hosts_lines }))
 }
 
 /// Collects the machine's known host keys. The known_hosts files are read for a pinned key too: they may revoke it.
 fn load_known_keys(target: &SshTarget, earlier_key: Option<&HostKey>) -> Result<KnownKeysOfHost, ConnectError> {
     let to_error = |detail: String| ConnectError::HostKeySourceUnreadable { server: target.to_string(), detail };
-    let entries = known_hosts::read(target.host_key_policy.known_hosts())
-        .map_err(|(path, error)| to_error(format!("{} can't be read: {error}", path.display())))?;
+    let entries = known_hosts::read(target.host_key_policy.known_hosts()).map_err(|(path, error)| {
+        ConnectError::from_io(&target.to_string(), &error, |_| {
+            to_error(format!("{} can't be read: {error}", path.display()))
+        })
+    })?;
     let (host, port) = target.known_hosts_host_and_port();
     let known_keys = KnownKeysOfHost::from_entries(entries, host, port).map_err(|error| to_error(error.to_string()))?;
     if let Some(key) = earlier_key {

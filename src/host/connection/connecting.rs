@@ -122,15 +122,15 @@ pub(crate) async fn dial(
     let addresses: Vec<SocketAddr> = timeout_at(deadline, tokio::net::lookup_host((target.host.as_str(), target.port)))
         .await
         .map_err(|_| timed_out("resolving its name"))?
-        .map_err(|error| ConnectError::NameResolutionFailed {
-            server: server.clone(),
-            host: target.host.clone(),
-            detail: error.to_string(),
+        .map_err(|error| {
+            let (host, detail) = (target.host.clone(), error.to_string());
+            ConnectError::from_io(&server, &error, |server| ConnectError::NameResolutionFailed { server, host, detail })
         })?
         .collect();
 
-    let to_error =
-        |error: std::io::Error| ConnectError::Unreachable { server: server.clone(), detail: error.to_string() };
+    let to_error = |error: std::io::Error| {
+        ConnectError::from_io(&server, &error, |server| ConnectError::Unreachable { server, detail: error.to_string() })
+    };
     let dial_started = Instant::now();
     let tcp = timeout_at(deadline.min(dial_started + DIAL_TIMEOUT), connect_to_any_address(addresses))
         .await
@@ -195,21 +195,31 @@ pub(crate) async fn log_in(
 ) -> Result<(SshConnection, PresentedHostKey), LoginFailure> {
     let server = target.to_string();
     let started = Instant::now();
-    let to_error = |error: std::io::Error| ConnectError::ConnectionBroken {
-        server: server.clone(),
-        step: "preparing",
-        detail: error.to_string(),
+    let to_error = |error: std::io::Error| {
+        let (step, detail) = ("preparing", error.to_string());
+        ConnectError::from_io(&server, &error, |server| ConnectError::ConnectionBroken { server, step, detail })
     };
     let shutdown_guard = SocketShutdownGuard(Some(session_socket.socket.try_clone().map_err(to_error)?));
     let io_thread_socket = session_socket.try_clone().map_err(to_error)?;
     let time_limit = deadline.saturating_duration_since(started).max(Duration::from_millis(1));
     let owned_target = target.clone();
+    let login_status = Arc::clone(&status);
     let thread = tokio::task::spawn_blocking(move || {
-        handshake_and_authenticate(&owned_target, session_socket.socket, time_limit, earlier_key.as_ref())
+        handshake_and_authenticate(
+            &owned_target,
+            session_socket.socket,
+            time_limit,
+            earlier_key.as_ref(),
+            &login_status,
+        )
     });
     let timed_out = || ConnectError::TimedOut {
         server: server.clone(),
-        step: "performing the SSH handshake and authenticating",
+        step: if status.is_waiting_for_agent() {
+            crate::host::errors::AGENT_STEP_DESCRIPTION
+        } else {
+            "performing the SSH handshake and authenticating"
+        },
         waited: time_limit,
     };
     let (session, host_key) = timeout_at(deadline, thread)

@@ -242,9 +242,12 @@ impl SshConnectionPool {
     ) -> Result<SessionSocket, ConnectError> {
         match (&target.proxy_command, &target.bastion) {
             (Some(line), _) => {
-                let to_error = |error: std::io::Error| ConnectError::Unreachable {
-                    server: target.to_string(),
-                    detail: format!("its ProxyCommand can't be started: {error}"),
+                let to_error = |error: std::io::Error| {
+                    let detail = format!("its ProxyCommand can't be started: {error}");
+                    ConnectError::from_io(&target.to_string(), &error, |server| ConnectError::Unreachable {
+                        server,
+                        detail,
+                    })
                 };
                 SessionSocket::spawn_relay_to(
                     ProxyProcess::start(line, Arc::clone(status)).map_err(to_error)?,

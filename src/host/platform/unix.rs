@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock, open};
 use rustix::io::Errno;
-use rustix::process::geteuid;
+use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
@@ -17,6 +17,25 @@ use super::file_in_use_error;
 pub type Socket = std::os::unix::net::UnixStream;
 /// One end of a pair of local sockets, for tokio.
 pub type Stream = tokio::net::UnixStream;
+
+/// macOS refuses a higher limit, even if the hard limit is infinite (`OPEN_MAX`).
+const MAX_OPEN_FILES: u64 = 10_240;
+
+/// Raises this process's soft limit of open files. A Mac has 256, and each server takes about fifteen.
+pub fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.map_or(MAX_OPEN_FILES, |hard| hard.min(MAX_OPEN_FILES));
+    if limit.current.is_some_and(|soft| soft < wanted) {
+        // The old limit may be enough, and a connection says so if it is not.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
+    }
+}
+
+/// Whether the error says that this process or this machine can open no further file or socket.
+#[must_use]
+pub fn is_out_of_files(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
 
 /// Creates two local sockets that are connected with each other.
 ///
@@ -226,7 +245,25 @@ pub fn delete_left_over(path: &Path) -> io::Result<()> {
 /// # Errors
 /// If the disk fails.
 pub fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    sync_file(&File::open(path)?)
+}
+
+/// Writes a file to its disk.
+///
+/// # Errors
+/// If the disk fails.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    file.sync_all().or_else(|error| fsync_if_unsupported(file, error))
+}
+
+/// On macOS, `sync_all` is `F_FULLFSYNC`, which SMB shares refuse. Other errors stand, since a second sync after a
+/// failed write may succeed without the data.
+fn fsync_if_unsupported(file: &File, error: io::Error) -> io::Result<()> {
+    let refusals = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
+    match Errno::from_io_error(&error) {
+        Some(errno) if refusals.contains(&errno) => Ok(rustix::fs::fsync(file)?),
+        _ => Err(error),
+    }
 }
 
 /// Returns the free bytes on the file system that holds `path`.
@@ -275,4 +312,18 @@ pub fn intercept_agent(
     connect(&path)?;
     let (library_socket, _) = listener.accept()?;
     Ok((library_socket, agent_socket))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_full_sync_falls_back() {
+        let file = tempfile::tempfile().unwrap();
+        assert!(fsync_if_unsupported(&file, Errno::NOTSUP.into()).is_ok());
+        assert!(fsync_if_unsupported(&file, Errno::NOTTY.into()).is_ok());
+        assert!(fsync_if_unsupported(&file, Errno::IO.into()).is_err());
+        assert!(fsync_if_unsupported(&file, Errno::NOSPC.into()).is_err());
+    }
 }

@@ -23,6 +23,18 @@ const IN_USE: i32 = 32;
 /// Where Windows' own ssh-agent listens.
 const AGENT: &str = r"\\.\pipe\openssh-ssh-agent";
 
+/// The Windows error codes `ERROR_TOO_MANY_OPEN_FILES` and `WSAEMFILE`.
+const OUT_OF_FILES: [i32; 2] = [4, 10024];
+
+/// Does nothing, since Windows has no such limit.
+pub fn raise_open_file_limit() {}
+
+/// Whether the error says that this process can open no further file or socket.
+#[must_use]
+pub fn is_out_of_files(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|code| OUT_OF_FILES.contains(&code))
+}
+
 /// Creates two local sockets that are connected with each other.
 ///
 /// # Errors
@@ -140,6 +152,14 @@ pub fn sync_folder(_path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes a file to its disk.
+///
+/// # Errors
+/// If the disk fails.
+pub fn sync_file(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
 /// Returns the free bytes on the file system that holds `path`.
 ///
 /// # Errors
@@ -160,7 +180,9 @@ pub fn system_known_hosts() -> PathBuf {
 pub fn shell_line(line: &str) -> std::process::Command {
     use std::os::windows::process::CommandExt as _;
     let mut command = std::process::Command::new("cmd");
-    command.arg("/C").raw_arg(line);
+    // With /S, cmd removes the outer quotes and keeps those of the line. /D skips the user's AutoRun commands, whose
+    // output would be taken for the server's.
+    command.args(["/D", "/S", "/C"]).raw_arg(format!("\"{line}\""));
     command
 }
 

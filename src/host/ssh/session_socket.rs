@@ -102,6 +102,7 @@ async fn relay_bytes(
             if count == 0 {
                 return Ok::<_, io::Error>(());
             }
+            status.note_sent();
             to_peer.write_all(&bytes[..count]).await?;
             to_peer.flush().await?;
         }

@@ -27,6 +27,10 @@ pub(crate) struct ConnectionStatus {
     /// Whether a new connection would fail in the same way, so that a retry is useless.
     is_permanent_failure: AtomicBool,
     is_logged_in: AtomicBool,
+    /// Whether the credential that the login tries is an agent.
+    uses_agent: AtomicBool,
+    /// Whether the last bytes came from the server, and did not go to it.
+    server_spoke_last: AtomicBool,
     /// The bytes received from the server. The count restarts when the login completes.
     received_bytes: AtomicU64,
     /// The bytes of channel data that were delivered to callers.
@@ -69,6 +73,19 @@ impl ConnectionStatus {
         self.close_reason().filter(|_| self.is_aborted_by_provider.load(Ordering::Acquire))
     }
 
+    pub(crate) fn set_uses_agent(&self, uses_agent: bool) {
+        self.uses_agent.store(uses_agent, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_sent(&self) {
+        self.server_spoke_last.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether a stalled login waits for the agent, and not for the server. One call of libssh2 does both.
+    pub(crate) fn is_waiting_for_agent(&self) -> bool {
+        self.uses_agent.load(Ordering::Relaxed) && self.server_spoke_last.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn mark_logged_in(&self) {
         self.received_bytes.store(0, Ordering::Relaxed);
         self.is_logged_in.store(true, Ordering::Release);
@@ -76,6 +93,7 @@ impl ConnectionStatus {
 
     /// Counts bytes received from the server, and aborts the connection if they exceed a limit.
     pub(crate) fn count_received_or_abort(&self, count: usize) {
+        self.server_spoke_last.store(true, Ordering::Relaxed);
         self.count_received_with_memory_probe(count, platform::memory);
     }
 

@@ -4,16 +4,17 @@ use crate::host::errors::ConnectError;
 use crate::host::login::identity::LoginIdentity;
 use crate::host::login::target::{Credential, SshTarget};
 use crate::host::server_text_sanitizing::to_single_line;
-use crate::host::ssh::{AuthOutcome, RemainingAuthMethods, Transport, TransportError};
+use crate::host::ssh::{AuthOutcome, ConnectionStatus, RemainingAuthMethods, Transport, TransportError};
 
 /// Authenticates with the target's credentials, in order. Queries the server's authentication methods only after all
 /// have failed, since that costs a round trip.
 pub(super) fn authenticate(
     session: &impl Transport,
     target: &SshTarget,
+    status: &ConnectionStatus,
     to_error: impl FnOnce(TransportError) -> ConnectError,
 ) -> Result<(), ConnectError> {
-    let Some(attempts) = offer_credentials(session, target).map_err(to_error)? else {
+    let Some(attempts) = offer_credentials(session, target, status).map_err(to_error)? else {
         return Ok(());
     };
     let methods = match session.remaining_auth_methods(&target.user) {
@@ -35,9 +36,14 @@ struct FailedAttempts {
 }
 
 /// Offers each credential until the login succeeds, which gives `None`.
-fn offer_credentials(session: &impl Transport, target: &SshTarget) -> Result<Option<FailedAttempts>, TransportError> {
+fn offer_credentials(
+    session: &impl Transport,
+    target: &SshTarget,
+    status: &ConnectionStatus,
+) -> Result<Option<FailedAttempts>, TransportError> {
     let mut refused_keys = Vec::new();
     let offer = |credential: &Credential| {
+        status.set_uses_agent(matches!(credential, Credential::Agent { .. }));
         let outcomes = session.try_credential(&target.user, credential, &refused_keys);
         // Each refusal counts towards `MaxAuthTries`, so an agent does not offer the key of a file again.
         if let Credential::PrivateKey { key, certificates, .. } = credential
