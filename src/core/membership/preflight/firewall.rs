@@ -13,10 +13,23 @@ pub enum Firewall {
     /// ufw, the default firewall of Ubuntu.
     Ufw,
     /// Plain iptables rules, as in the images of Oracle Cloud.
-    Iptables,
+    Iptables(SavedRules),
     /// nftables, with the family, table and name of a chain that drops by default.
     Nftables(String),
 }
+
+/// Where the rules of iptables come from at a boot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavedRules {
+    /// From what `netfilter-persistent save` has stored.
+    NetfilterPersistent,
+    /// From this file, which has the rule that rejects everything.
+    File(&'static str),
+    Unknown,
+}
+
+/// The files of rules for IPv4 that [`Firewall::DETECT_SCRIPT`] looks into. Advice names no other path from a server.
+const RULES_FILES: [&str; 3] = ["/etc/iptables/rules.v4", "/etc/sysconfig/iptables", "/etc/iptables/iptables.rules"];
 
 impl Firewall {
     /// The script that detects a server's firewall. It changes nothing.
@@ -39,7 +52,11 @@ impl Firewall {
         match text.splitn(4, ' ').collect::<Vec<_>>().as_slice() {
             ["firewalld"] => Some(Self::Firewalld),
             ["ufw"] => Some(Self::Ufw),
-            ["iptables"] => Some(Self::Iptables),
+            ["iptables", "netfilter-persistent"] => Some(Self::Iptables(SavedRules::NetfilterPersistent)),
+            ["iptables", file @ ..] => {
+                let file = RULES_FILES.into_iter().find(|known| file == [*known]);
+                Some(Self::Iptables(file.map_or(SavedRules::Unknown, SavedRules::File)))
+            }
             ["nftables", chain @ ..] if chain.len() == 3 && chain.iter().all(is_plain) => {
                 Some(Self::Nftables(chain.join(" ")))
             }
@@ -53,7 +70,7 @@ impl Firewall {
             return match self {
                 Self::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"),
                 Self::Ufw => format!("ufw allow {port}/tcp"),
-                Self::Iptables => format!("iptables -I INPUT -p tcp --dport {port} -j ACCEPT"),
+                Self::Iptables(_) => format!("iptables -I INPUT {}", iptables_rule(None, port)),
                 Self::Nftables(chain) => format!("nft insert rule {chain} tcp dport {port} accept"),
             };
         };
@@ -64,10 +81,15 @@ impl Firewall {
                  && firewall-cmd --reload"
             ),
             Self::Ufw => format!("ufw allow proto tcp from {source} to any port {port}"),
-            Self::Iptables => format!("{ip}tables -I INPUT -s {source} -p tcp --dport {port} -j ACCEPT"),
+            Self::Iptables(_) => format!("{ip}tables -I INPUT {}", iptables_rule(Some(source), port)),
             Self::Nftables(chain) => format!("nft insert rule {chain} {ip} saddr {source} tcp dport {port} accept"),
         }
     }
+}
+
+fn iptables_rule(source: Option<IpAddr>, port: u16) -> String {
+    let source = source.map(|source| format!("-s {source} ")).unwrap_or_default();
+    format!("{source}-p tcp --dport {port} -j ACCEPT")
 }
 
 impl PeerPortDialTest {
@@ -132,17 +154,40 @@ pub(super) fn suspect_firewalls(measurements: &PreflightMeasurements) -> Vec<Sus
     suspects.filter(|suspect| !suspect.blocked_sources_and_ports.is_empty()).collect()
 }
 
+impl SuspectFirewall {
+    /// The commands that make the new rules survive a reboot. `None` if they are not known.
+    fn commands_to_keep_rules(&self) -> Option<Vec<String>> {
+        match self.firewall {
+            Firewall::Firewalld | Firewall::Ufw => Some(Vec::new()),
+            Firewall::Iptables(SavedRules::NetfilterPersistent) => Some(vec!["netfilter-persistent save".to_owned()]),
+            Firewall::Iptables(SavedRules::File(file)) => {
+                let insert = |(source, port): &(Option<IpAddr>, u16)| {
+                    let rule = iptables_rule(*source, *port);
+                    let command = format!("sed -i -E '/^-A INPUT -j (DROP|REJECT)/i -A INPUT {rule}' {file}");
+                    source.is_none_or(|source| source.is_ipv4()).then_some(command)
+                };
+                self.blocked_sources_and_ports.iter().map(insert).collect()
+            }
+            Firewall::Iptables(SavedRules::Unknown) | Firewall::Nftables(_) => None,
+        }
+    }
+}
+
 impl std::fmt::Display for SuspectFirewall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (name, is_persistent) = match self.firewall {
-            Firewall::Firewalld => ("firewalld", true),
-            Firewall::Ufw => ("ufw", true),
-            Firewall::Iptables => ("iptables", false),
-            Firewall::Nftables(_) => ("nftables", false),
+        let name = match self.firewall {
+            Firewall::Firewalld => "firewalld",
+            Firewall::Ufw => "ufw",
+            Firewall::Iptables(_) => "iptables",
+            Firewall::Nftables(_) => "nftables",
         };
         writeln!(f, "Server {} filters connections with {name}. To open the port there, run as root:\n", self.server)?;
         for (source, port) in &self.blocked_sources_and_ports {
             writeln!(f, "  {}", self.firewall.open_port_command(*source, *port))?;
+        }
+        let commands_to_keep_rules = self.commands_to_keep_rules();
+        for command in commands_to_keep_rules.iter().flatten() {
+            writeln!(f, "  {command}")?;
         }
         if self.blocked_sources_and_ports.iter().any(|(source, _)| source.is_none()) {
             writeln!(
@@ -151,7 +196,7 @@ impl std::fmt::Display for SuspectFirewall {
                  only the cluster's own keys."
             )?;
         }
-        if !is_persistent {
+        if commands_to_keep_rules.is_none() {
             writeln!(f, "\nAlso add this to the firewall rules that the server loads at boot.")?;
         }
         Ok(())
@@ -165,6 +210,7 @@ mod tests {
     #[test]
     fn a_server_cannot_inject_commands_into_the_advice() {
         assert!(Firewall::parse("nftables inet filter input").is_some());
+        assert_eq!(Firewall::parse("iptables /etc/shadow"), Some(Firewall::Iptables(SavedRules::Unknown)));
         for hostile in
             ["nftables inet filter input;id", "nftables inet filter input accept", "nftables -f a b", "ufw; id"]
         {
