@@ -38,7 +38,9 @@ impl From<ServerRefusal<'_>> for Diagnostic {
                 let actual_addresses: Vec<String> = actual_addresses.iter().map(ToString::to_string).collect();
                 let detail = format!(
                     "None of the server's interfaces has this address. The server's addresses are: {}. Either private_address is wrong, or the SSH \
-                     connection leads to a different machine. Correct `private_address` or `ssh.host` of this etcd_server, and apply again.",
+                     connection leads to a different machine, or the private network is not attached yet, as at Hetzner shortly after the boot. \
+                     Correct `private_address` or `ssh.host` of this etcd_server, or wait until `ip addr` on the server shows the address. Then apply \
+                     again.",
                     actual_addresses.join(", ")
                 );
                 let summary = format!("Server {server} does not have the address {address}");
@@ -63,5 +65,18 @@ impl From<ServerRefusal<'_>> for Diagnostic {
             }
         };
         error.with_default_code(Some(code))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_address_may_be_that_of_a_late_network() {
+        let refusal =
+            ServerRefusal::PrivateAddressNotOnMachine { server: "a1", address: "10.0.0.2", actual_addresses: &[] };
+        let detail = Diagnostic::from(refusal).detail;
+        assert!(["`private_address`", "`ssh.host`", "`ip addr`"].iter().all(|way| detail.contains(way)), "{detail}");
     }
 }
