@@ -15,7 +15,8 @@ pub fn wrapper_path(layout: &Layout) -> String {
 
 /// The text of the wrapper script. `etcd` is the path of the member's binary, next to which etcdctl is. Neither that
 /// nor `endpoint` has a character that is special to a shell, except the brackets of an IPv6 address. The script unsets
-/// variables, since etcdctl exits if a flag is also set in the environment.
+/// variables, since etcdctl exits if a flag is also set in the environment, and since no proxy resolves the members'
+/// names.
 #[must_use]
 pub fn render_wrapper(layout: &Layout, etcd: &str, endpoint: &str) -> String {
     let dir = etcd.rsplit_once('/').map_or("", |(dir, _)| dir);
@@ -26,6 +27,7 @@ pub fn render_wrapper(layout: &Layout, etcd: &str, endpoint: &str) -> String {
     };
     format!(
         "#!/bin/sh\n# Managed by Terraform.\nunset ETCDCTL_API ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_ENDPOINTS ETCDCTL_KEY\n\
+         unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY\n\
          case \" $* \" in *' --endpoints'*) ;; *) set -- '--endpoints={endpoint}' \"$@\" ;; esac\n\
          exec {dir}/etcdctl{tls_flags} \"$@\"\n"
     )
