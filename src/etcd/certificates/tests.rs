@@ -43,6 +43,9 @@ fn sample_leaf_requests() -> [(LeafRequest, &'static str, &'static str); 5] {
 
 #[test]
 fn openssl_verifies_what_is_issued() {
+    if !etcd_lab::needs::program("openssl") {
+        return;
+    }
     let now = OffsetDateTime::now_utc();
     let ca = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
     let other = Ca::generate(&cluster(), CaPurpose::Peers, now).unwrap();
@@ -160,6 +163,9 @@ fn a_borrowed_certificate_must_be_signed_by_the_ca() {
 
 #[test]
 fn a_ca_from_openssl_is_accepted() {
+    if !etcd_lab::needs::program("openssl") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let now = OffsetDateTime::now_utc();
     for algorithm in ["rsa:2048", "ec"] {
@@ -212,6 +218,9 @@ fn generate_ca_with_openssl(dir: &std::path::Path, key: &str, subject: &str, ext
 
 #[test]
 fn a_ca_may_have_any_name() {
+    if !etcd_lab::needs::program("openssl") {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     for (key, subject) in [
         ("rsa:2048", "/DC=com/DC=example/CN=Issuing CA"),
@@ -231,6 +240,9 @@ fn a_ca_may_have_any_name() {
 
 #[test]
 fn a_ca_whose_certificates_would_be_rejected_is_unsuitable() {
+    if !etcd_lab::needs::program("openssl") {
+        return;
+    }
     use ca_suitability::UnsuitableCaError;
     let dir = tempfile::tempdir().unwrap();
     let unfit = |extension: &str, days_ago: i64| {

@@ -236,6 +236,9 @@ const ALL_BINARIES: &[&str] = &["etcd", "etcdctl", "etcdutl"];
 
 #[test]
 fn an_etcd_that_fails_its_trial_replaces_nothing() {
+    if !etcd_lab::needs::program("curl") {
+        return;
+    }
     let files = FakeFileServer::start();
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("3.6.14");
@@ -251,6 +254,9 @@ fn an_etcd_that_fails_its_trial_replaces_nothing() {
 
 #[test]
 fn a_server_downloads_verifies_and_unpacks_an_archive() {
+    if !etcd_lab::needs::program("curl") {
+        return;
+    }
     let files = FakeFileServer::start_with_tls();
     let trust = files.create_dir_with_ca_and_wgetrc();
     let fetch = |path, dir: &Path, url: &str, sum: &str, programs: &[&str]| {
@@ -466,6 +472,9 @@ fn link_tools_except_downloaders(bin: &Path) {
 
 #[test]
 fn an_archive_is_unpacked_without_its_owners_and_an_error_has_its_cause() {
+    if !etcd_lab::needs::program("curl") {
+        return;
+    }
     if !etcd_lab::needs::root_privileges() {
         return;
     }

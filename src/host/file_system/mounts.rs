@@ -43,6 +43,9 @@ mod tests {
     /// The kernel escapes special characters in mount points, and the functions must decode them.
     #[test]
     fn odd_names_of_mount_points_are_read() {
+        if !etcd_lab::needs::program("mount") {
+            return;
+        }
         let text = "
             mkdir -p 'tree/a 1' 'tree/a\\040' tree/plain other 'tree 2/x'
             odd=$(printf 'tree/line\\nend\\t0401.'); odd=${odd%.}; mkdir \"$odd\"
@@ -62,6 +65,9 @@ mod tests {
     /// A bind mount of the same file system is no other device: `--one-file-system` alone would go through it.
     #[test]
     fn nothing_is_deleted_through_a_mount() {
+        if !etcd_lab::needs::program("mount") {
+            return;
+        }
         let text = "
             mkdir -p volume tree/deep/point gone/x disk/lost+found; echo kept >volume/file; touch tree/file
             mount --bind volume tree/deep/point

@@ -326,6 +326,9 @@ fn run_with_fake_getent(shell: &[&str], answers: &str, call: &str, arguments: &[
 
 #[test]
 fn a_dns_name_is_replaced_by_its_current_address() {
+    if !etcd_lab::needs::program("busybox") {
+        return;
+    }
     let main = cluster("main");
     let block = |address: &str| {
         let changing = format!("{address} b1.main.etcd.internal # home.example.net");

@@ -19,6 +19,9 @@ fn both_init_systems_have_every_documented_function() {
 /// OpenRC's calendar is due at each time that systemd computes, and at no minute in between.
 #[test]
 fn the_calendar_of_openrc_agrees_with_systemd() {
+    if !etcd_lab::needs::program("systemd-analyze") {
+        return;
+    }
     let ask = r#"systemd-analyze calendar --iterations=9 --base-time=@1800000000 "$@" | sed -n 's/^ *\(Next elapse\|Iter.*[0-9]\): //p' | date -f - +%s"#;
     let compare = r#"while [ $# -gt 0 ]; do
           before=1800000000

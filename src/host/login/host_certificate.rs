@@ -113,6 +113,9 @@ mod tests {
 
     #[test]
     fn any_changed_byte_invalidates_a_certificate() {
+        if !etcd_lab::needs::program("ssh-keygen") {
+            return;
+        }
         for kind in ["ed25519", "ecdsa -b 256", "ecdsa -b 384", "ecdsa -b 521", "rsa -b 2048"] {
             let folder = tempfile::tempdir().unwrap();
             let make = format!(

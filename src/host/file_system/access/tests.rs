@@ -58,6 +58,9 @@ fn the_advice_opens_only_a_directory_that_a_service_passes() {
 
 #[test]
 fn a_repair_keeps_the_readers_of_an_acl_and_adds_none() {
+    if !etcd_lab::needs::program("setfacl") {
+        return;
+    }
     let after = |mode| {
         format!(
             "setfacl -m u:7:rw,u:9:- $key; chmod {mode} $key; repair_access $key 0:8 640
@@ -70,6 +73,9 @@ fn a_repair_keeps_the_readers_of_an_acl_and_adds_none() {
 
 #[test]
 fn an_acl_counts_only_if_it_admits_a_further_user() {
+    if !etcd_lab::needs::program("setfacl") {
+        return;
+    }
     for (entry, count) in [("u:7:r", "1"), ("g:7:w", "1"), ("u:7:-", "0"), ("u:daemon:r", "0")] {
         let text = format!("user=daemon; setfacl -m {entry} $key; tell_permissions $key | sed -n /^acl/p | wc -l");
         assert_prints(&format!("{REPORT_FUNCTION}{text}"), count);

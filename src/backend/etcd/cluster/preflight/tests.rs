@@ -169,6 +169,9 @@ fn a_slow_listener_is_no_stranger() {
 
 #[test]
 fn a_probe_reads_only_its_own_socket() {
+    if !etcd_lab::needs::program("ss") {
+        return;
+    }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let older = std::net::TcpStream::connect(listener.local_addr().expect("an address"));
     let _older = (older.expect("a connection"), listener.accept().expect("its other end"));
