@@ -95,3 +95,33 @@ jobs:
           persist-credentials: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/setup most
       - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/examples
+
+  programs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/setup packages
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .release/build --targets darwin_arm64,windows_amd64 "$PWD/target/dist"
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: dist
+          path: target/dist
+          if-no-files-found: error
+          retention-days: 7
+
+  other-systems:
+    needs: programs
+    uses: ./.github/workflows/other-systems.yml
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: ./install
+      - run: cargo test --locked --no-fail-fast
