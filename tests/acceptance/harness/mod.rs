@@ -12,6 +12,7 @@ pub(crate) mod extent;
 pub(crate) mod fingerprint;
 pub(crate) mod fixture;
 pub(crate) mod hanging_mount;
+pub(crate) mod https_server;
 pub(crate) mod observe;
 pub(crate) mod printed_output;
 pub(crate) mod reinstall;

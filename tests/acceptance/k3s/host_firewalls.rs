@@ -47,12 +47,12 @@ fn start_firewalld(lab: &Lab, host: &str, admitted: &[(String, u16)]) -> Result<
     eventually("firewalld has its rules", || Ok(run_on(lab, host, "nft list ruleset")?.contains("dport 22 ")))
 }
 
-fn start_ufw(lab: &Lab, host: &str, admitted: &[(String, u16)]) -> Result<()> {
+pub(crate) fn start_ufw(lab: &Lab, host: &str, admitted: &[(String, u16)]) -> Result<()> {
     install_with_files(lab, host, &["etc/protocols", "etc/services", "etc/default/ufw"])?;
     // This is what the packages' scripts do. The kernel may lack the modules for logging and for IPv6.
     let mut script =
         "set -e; mkdir -p /etc/ufw/applications.d; cp -L /usr/share/ufw/*.rules /usr/share/ufw/ufw.conf /etc/ufw/
-        for name in iptables iptables-restore ip6tables ip6tables-restore; do ln -s xtables-nft-multi /usr/sbin/$name; done
+        for name in iptables iptables-restore ip6tables ip6tables-restore; do ln -sf xtables-nft-multi /usr/sbin/$name; done
         sed -i -e s/^IPV6=.*/IPV6=no/ -e /^IPT_SYSCTL/d /etc/default/ufw; ufw logging off; ufw allow 22/tcp\n"
             .to_owned();
     for rules in admitted.chunk_by(|one, next| one.0 == next.0) {

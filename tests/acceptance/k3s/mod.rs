@@ -28,7 +28,7 @@ mod etcd_blocks;
 mod firewalls;
 mod flannel;
 mod guide;
-mod host_firewalls;
+pub(crate) mod host_firewalls;
 mod interfaces;
 mod kept;
 mod layout_edits;

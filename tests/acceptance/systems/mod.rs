@@ -1,6 +1,7 @@
 //! Servers of other kinds than the usual host of the lab.
 
 pub(crate) mod clocks;
+mod common_servers;
 mod distributions;
 mod file_access;
 mod machines;

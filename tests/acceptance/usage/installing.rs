@@ -3,7 +3,6 @@
 //! The registry is a directory that is served over TLS on loopback. `.release/build` makes the release from the program
 //! that the tests were built with. `RELEASE=FOLDER` tries a real one, such as the release workflow makes.
 
-mod https_server;
 mod release;
 
 use std::fs;
@@ -14,11 +13,11 @@ use etcd_lab::{Lab, LabSpec, private_key_file};
 use tempfile::TempDir;
 
 use crate::harness::configuration::hcl_string;
+use crate::harness::https_server::{HttpsServer, serve};
 use crate::harness::observe::{assert_one_cluster, leftovers};
 use crate::harness::terraform::tested_cli_versions;
 use crate::harness::user::{FreshUser, stdout_of};
 use crate::lab_prefix;
-use https_server::{HttpsServer, serve};
 use release::{Signer, VERSION, archive_checksums, build_release, local_platform, publish};
 
 const CONFIGURATION: &str = r#"

@@ -33,6 +33,12 @@ impl System {
         let with_systemd = |packages| format!("systemd,systemd-sysv,dbus,libpam-systemd,{packages}");
         match self {
             Self::Debian12 => ("bookworm", with_systemd("sudo")),
+            Self::Debian11 => ("bullseye", with_systemd("sudo")),
+            Self::Firewalls => ("bookworm", with_systemd("sudo,firewalld,iptables-persistent")),
+            Self::LikeUbuntu => (
+                "trixie",
+                with_systemd("sudo,ufw,systemd-resolved,libnss-resolve,libnss-myhostname,fail2ban,python3-systemd"),
+            ),
             Self::Debian13 => ("trixie", with_systemd("sudo")),
             Self::Debian13Uutils => ("trixie", with_systemd("sudo,rust-coreutils")),
             Self::DebianNext => ("sid", with_systemd("sudo-rs,rust-coreutils")),

@@ -57,6 +57,12 @@ pub enum System {
     /// Debian 12.
     #[default]
     Debian12,
+    /// Debian 11, with systemd 247 and OpenSSH 8.4.
+    Debian11,
+    /// Debian 12 with firewalld and iptables-persistent.
+    Firewalls,
+    /// Debian 13 with what Ubuntu's servers have: ufw, systemd-resolved and fail2ban.
+    LikeUbuntu,
     /// Debian 13.
     Debian13,
     /// Debian 13 with its core utilities in Rust, version 0.0.30.
