@@ -81,11 +81,16 @@ impl PresentedHostKeys {
     }
 }
 
+fn advice_if_out_of_files(error: &std::io::Error) -> String {
+    use crate::host::platform::{OUT_OF_FILES_ADVICE, is_out_of_files};
+    if is_out_of_files(error) { format!(". {OUT_OF_FILES_ADVICE}") } else { String::new() }
+}
+
 /// Why the SSH configuration can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SshConfigError {
     /// The private key file can't be read.
-    #[error("the private key file {path} can't be read: {source}")]
+    #[error("the private key file {path} can't be read: {source}{}", advice_if_out_of_files(.source))]
     KeyFileUnreadable {
         /// The path, with `~` expanded.
         path: String,

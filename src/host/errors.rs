@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::login::algorithms::AlgorithmMismatch;
 use super::login::known_hosts::HostKey;
+use super::platform::{OUT_OF_FILES_ADVICE, is_out_of_files};
 
 /// `ssh-keygen -lf` takes one file, and a server usually has three host keys.
 pub(crate) const PRINT_FINGERPRINTS_COMMAND: &str =
@@ -32,8 +33,7 @@ fn advice_after_timeout(step: &str) -> &'static str {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(
-        "{server}: no connection was opened, because the machine that runs Terraform has too many open files. Raise the limit that `ulimit -Hn` \
-         shows, or close other programs, and run Terraform again"
+        "{server}: no connection was opened, because the machine that runs Terraform has too many open files. {OUT_OF_FILES_ADVICE}"
     )]
     OutOfFiles {
         /// The server's SSH destination, as `user@host:port`.
@@ -229,7 +229,7 @@ pub enum ConnectError {
 impl ConnectError {
     /// The error for a socket or process that could not be opened. `otherwise` describes any cause but a lack of files.
     pub(crate) fn from_io(server: &str, error: &std::io::Error, otherwise: impl FnOnce(String) -> Self) -> Self {
-        if super::platform::is_out_of_files(error) {
+        if is_out_of_files(error) {
             return Self::OutOfFiles { server: server.to_owned() };
         }
         otherwise(server.to_owned())

@@ -191,3 +191,13 @@ fn an_agent_offers_only_the_configured_key() {
     };
     assert_eq!(agent(&ssh_config_from(&[]).complete_from_env_and_validate(environment).unwrap()).unwrap(), Some(None));
 }
+
+#[cfg(unix)]
+#[test]
+fn only_a_lack_of_files_is_blamed_on_the_limit() {
+    let message = |errno: rustix::io::Errno| {
+        SshConfigError::KeyFileUnreadable { path: "key".into(), source: errno.into() }.to_string()
+    };
+    assert!(message(rustix::io::Errno::MFILE).contains("ulimit"));
+    assert!(!message(rustix::io::Errno::ACCESS).contains("ulimit"));
+}

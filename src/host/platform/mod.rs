@@ -21,6 +21,10 @@ pub use without_proc::*;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// What to do about an error for which [`is_out_of_files`] holds.
+pub const OUT_OF_FILES_ADVICE: &str =
+    "Raise the limit that `ulimit -Hn` shows, or close other programs, and run Terraform again";
+
 /// Expands a leading `~/` in one of SSH's paths to the user's home directory. Other paths use [`local_path`].
 #[must_use]
 pub fn with_home(path: &str) -> PathBuf {
