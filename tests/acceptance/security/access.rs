@@ -391,7 +391,7 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
     std::fs::write(&file, state.to_string())?;
     fixture.terraform.write_file("main.tf", &text)?;
     let refused = fixture.terraform.apply_expecting_failure()?;
-    ensure!(refused.contains("run `terraform state rm`"), "{refused}");
+    ensure!(refused.contains("Run `terraform state rm`"), "{refused}");
     fixture.terraform.run(&["state", "rm", "etcd_auth.main"])?.ok()?;
     fixture.terraform.apply()?;
     fixture.terraform.assert_empty_plan()?;
