@@ -10,6 +10,7 @@ use crate::harness::etcd_version::TESTED_ETCD_VERSION;
 use crate::harness::observe::{eventually, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
+use crate::messages::advice::advised_cleanup;
 
 fn single_member_config(lab: &Lab) -> Result<Configuration> {
     Configuration::new(lab, &["a1"], TESTED_ETCD_VERSION)
@@ -93,7 +94,7 @@ fn the_clean_up_command_finds_a_members_own_data_dir() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.converge(&with(&["b1"])?)?;
     terraform.write_file("main.tf", &with(&hosts)?)?;
-    run_advised_command(&lab, &terraform.run_with_codes("apply", &[])?, "mv -T")?;
+    run_on(&lab, "a1", &advised_cleanup(&terraform.run_with_codes("apply", &[])?.output.stderr)?)?;
     run_on(&lab, "a1", "test -L /etc/hosts && ! grep etcd /srv/hosts")?;
     ensure!(run_on(&lab, "a1", "ls /srv/etcd")?.starts_with("member.removed-"));
     terraform.apply().map(drop)
