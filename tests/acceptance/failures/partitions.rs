@@ -15,6 +15,7 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 use crate::security::certificates::{age_peer_certificates, pki_file_checksums};
 use crate::security::user_cas::make_user_cas;
+use crate::systems::slow_machines::delay_program_once;
 use crate::takeover::plain::{self, PlainSetup};
 
 use change::PartitionedChange;
@@ -146,6 +147,8 @@ fn a_cut_while_addresses_move_converges() -> Result<()> {
     moved.set_public_address("b1", [203, 0, 113, 29].into())?;
     moved.set_public_address("c1", [203, 0, 113, 39].into())?;
     delay_site_b(&moved)?;
+    // The line's delay alone keeps b2 behind a1 for less time than a busy machine needs to look at both.
+    delay_program_once(&moved, "b2", "mv", "hosts.etcd-new", 5)?;
     let fixture = ClusterFixture { lab: &moved, ..fixture };
     let desired = Configuration::new(&moved, &FIVE_HOSTS, ETCD_VERSION)?;
     let mut change = PartitionedChange::new(fixture, "two public addresses", desired, &FIVE_HOSTS);

@@ -9,7 +9,7 @@ mod odd_servers;
 mod openrc;
 mod other_tools;
 mod own_machines;
-mod slow_machines;
+pub(crate) mod slow_machines;
 mod slow_starts;
 mod vms;
 mod windows;

@@ -82,7 +82,7 @@ impl<'a> PartitionedChange<'a> {
             self.fixture.terraform.start_in_background(&["apply", "-auto-approve", "-input=false", "-no-color"])?;
         let start = Instant::now();
         while !begun(lab)? {
-            ensure!(!running.has_ended()?, "{what}: it ended before it was seen to begin");
+            ensure!(!running.has_ended()?, "{what}: it ended before it was seen to begin: {:?}", running.wait()?);
             ensure!(start.elapsed() < MAX_APPLY_TIME, "{what}: it does not begin");
         }
         cut_site_b(lab)?;
