@@ -53,6 +53,12 @@ fn request_roll(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
     terraform.write_file("main.tf", &rolled.render())
 }
 
+/// When each host renewed its lease, and when its member stopped and started.
+fn renewal_logs(lab: &Lab) -> Result<String> {
+    let script = "journalctl -o short-precise _SYSTEMD_UNIT=renew.service + UNIT=etcd-main.service | cut -c -160";
+    Ok(HOSTS.iter().map(|host| run_on(lab, host, script)).collect::<Result<Vec<_>>>()?.join("\n"))
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
@@ -61,7 +67,7 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
     for host in HOSTS {
         let script = format!(
             r#"set -e; lease=$(etcdctl-main lease grant 10 | cut -d ' ' -f 2); etcdctl-main put --lease=$lease /leased/{host} 1
-            systemd-run --quiet sh -c "while sleep 1; do timeout 2 etcdctl-main lease keep-alive --once $lease; done""#
+            systemd-run --quiet --unit=renew sh -c "while sleep 1; do timeout 2 etcdctl-main lease keep-alive --once $lease; done""#
         );
         run_on(&lab, host, &script)?;
     }
@@ -71,7 +77,11 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
         let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
         ensure!(!applied.warning_codes.contains(NOT_COMPARED), "{applied}");
         let leased = run_etcdctl(&lab, "a1", "get --prefix --keys-only /leased/")?;
-        ensure!(leased.split_whitespace().count() == HOSTS.len(), "only these leases are left: {leased}");
+        ensure!(
+            leased.split_whitespace().count() == HOSTS.len(),
+            "only these leases are left: {leased}\n{}",
+            renewal_logs(&lab)?
+        );
         Ok(())
     };
     terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
