@@ -162,7 +162,8 @@ fn only_the_transport_uses_the_ssh_library() {
 
 /// The code of a file without its tests and without white space.
 fn compact_product_code(file: &Path) -> String {
-    if file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs") {
+    let relative = file.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap();
+    if relative.iter().any(|part| part == "tests") || file.ends_with("tests.rs") {
         return String::new();
     }
     let text = std::fs::read_to_string(file).unwrap();
