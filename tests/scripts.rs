@@ -374,6 +374,7 @@ fn loops_that_climb_a_path(lines: &[String]) -> Vec<(String, String)> {
 
 /// `${path%/*}` leaves a name without a slash as it is, and `dirname` never gets beyond `.`.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it needs Linux")]
 fn every_loop_that_climbs_a_path_ends() {
     // The loops run without programs, in an empty directory. These functions give the answers that keep them going.
     let stubs = r#"PATH=/nowhere top=no

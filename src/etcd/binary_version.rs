@@ -8,6 +8,7 @@ use crate::host::{PRIVILEGE_FUNCTIONS, ShellFragment};
 pub const BINARY_VERSION_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("program.sh"), &[PRIVILEGE_FUNCTIONS]);
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -358,7 +358,7 @@ impl Layout {
     }
 
     /// A copy of this layout with all its paths below `root`.
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     pub(super) fn with_paths_under_root(&self, root: &Path) -> Self {
         let below = |path: &ServerPath| ServerPath(format!("{}{path}", root.display()));
         Self {

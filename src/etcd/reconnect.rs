@@ -236,5 +236,6 @@ impl DesiredReconnectService {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

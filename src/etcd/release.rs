@@ -133,6 +133,7 @@ pub fn fetch_etcd_shell_arguments(archive: &Archive, version: &Version, dir: &Se
     arguments.into_iter().chain(programs).collect()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 #[path = "release/tests.rs"]
 mod tests;

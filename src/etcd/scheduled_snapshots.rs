@@ -212,6 +212,7 @@ reader={}
     )
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 #[path = "scheduled_snapshots/tests.rs"]
 mod tests;

@@ -111,8 +111,10 @@ rest=5
     )
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 #[path = "service_unit/tests.rs"]
 mod tests;
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 pub(crate) use tests::assert_exposure_at_most;

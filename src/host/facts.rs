@@ -184,6 +184,7 @@ fn etcd_architecture_name(machine: &str) -> String {
     .to_owned()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

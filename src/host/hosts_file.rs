@@ -206,5 +206,6 @@ impl<'a> BlockEntry<'a> {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

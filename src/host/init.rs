@@ -215,5 +215,6 @@ impl ScriptInitSystem {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

@@ -56,6 +56,7 @@ pub use script::Script;
 pub use script::atomic_file_writes::{FileContents, FileToWrite};
 pub use script::fragment::ShellFragment;
 pub use secret::Secret;
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 pub use shell_quoting::installed_shells_for_tests;
 

@@ -164,6 +164,7 @@ fn excerpt_for_error(line: &str) -> String {
     escape_control_characters(&line.chars().take(MAX_CHARS).collect::<String>())
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -183,6 +183,7 @@ impl fmt::Debug for Script {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

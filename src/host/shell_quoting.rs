@@ -23,6 +23,7 @@ pub(super) fn without_comments(text: &str) -> String {
 }
 
 /// The installed shells that tests run scripts with, each as a command line.
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 pub fn installed_shells_for_tests() -> impl Iterator<Item = &'static [&'static str]> {
     let shells: [&[&str]; 3] = [&["sh"], &["bash", "--posix"], &["busybox", "sh"]];

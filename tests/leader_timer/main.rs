@@ -1,5 +1,5 @@
 //! The protocol of the leader's timer, with the real script and stand-ins for what it calls.
-#![cfg(unix)]
+#![cfg(target_os = "linux")]
 
 mod cluster;
 mod etcd;

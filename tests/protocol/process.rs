@@ -273,6 +273,7 @@ async fn a_failed_start_is_explained_in_place_of_the_handshake() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it needs Linux")]
 async fn the_limit_of_open_files_is_raised_and_never_lowered() {
     let hard = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap();
     for (limits, expected) in [

@@ -133,6 +133,7 @@ pub fn render_k3s_unit(cluster: &str, translated: bool) -> String {
         .to_string()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,6 +39,7 @@ pub fn error_if_etcd_refused_config(output: &ScriptOutput) -> Option<String> {
     output.multiline_value("refused-configuration").map(str::to_owned)
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

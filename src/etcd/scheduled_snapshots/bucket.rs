@@ -195,6 +195,7 @@ s3_authority={}
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

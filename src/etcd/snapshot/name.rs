@@ -63,6 +63,7 @@ impl fmt::Display for SnapshotName {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

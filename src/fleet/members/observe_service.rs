@@ -140,6 +140,7 @@ pub(crate) async fn exclude_servers_of_other_clusters(
     outsiders
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

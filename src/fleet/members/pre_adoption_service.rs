@@ -251,6 +251,7 @@ fn listen_url_mismatches(foreign_member: &AdoptableMember, server: &ServerModel)
     blockers
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -133,6 +133,7 @@ pub fn parse_dial_results(output: &ScriptOutput, seconds: u64) -> BTreeMap<Strin
     outcomes.collect()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,6 +14,7 @@ pub fn parse_ports_in_use(output: &ScriptOutput) -> Vec<(u16, String)> {
     lines.collect()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

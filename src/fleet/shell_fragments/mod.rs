@@ -48,6 +48,7 @@ pub const KEY_FILE_IS_COMPLETE_FUNCTION: ShellFragment = ShellFragment::function
 pub const START_MEMBER_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("start.sh"), &[HAS_WAL_FUNCTION]);
 pub const REPORT_STOPPED_UNITS_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("stopped.sh"), &[]);
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

@@ -170,6 +170,7 @@ pub(super) fn render_relay_authorized_keys(links: &SshLinksOfServer, key: impl F
     })
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -88,5 +88,6 @@ pub(crate) fn repair_script(verdicts: &[Verdict]) -> Script {
     script
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

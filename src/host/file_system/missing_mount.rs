@@ -12,6 +12,7 @@ pub fn reported_missing_mount_point(output: &ScriptOutput) -> Option<String> {
     output.value("unmounted").map(server_text_sanitizing::to_single_line)
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

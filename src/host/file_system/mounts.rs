@@ -6,6 +6,7 @@ use crate::host::ShellFragment;
 /// `delete_trees`, `close_folders`. They need [`crate::host::VALUE_REPORTING_SHELL_FUNCTIONS`], which every script has.
 pub const MOUNT_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("../mounts.sh"), &[]);
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ use crate::host::ShellFragment;
 /// `as_owner`, `others_write`, `alone_on`.
 pub const PRIVILEGE_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("../privilege.sh"), &[]);
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -51,6 +51,7 @@ impl fmt::Display for DirLockoutRule {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::fs;

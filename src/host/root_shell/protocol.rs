@@ -228,6 +228,7 @@ pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
     BecomeRootError::Other { message }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

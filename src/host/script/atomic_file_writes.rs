@@ -109,6 +109,7 @@ fn shell_text_to_write_from_base64(temporary_path: &str, contents: &[u8]) -> Str
     text
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::{Command, Output};

@@ -9,18 +9,12 @@ use clap::ValueEnum as _;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::PASSWORD;
+use crate::cache::cache_dir;
 use crate::command::run_checked;
 use crate::offline::is_confined;
 use crate::spec::System;
 
 const BUILD_ROOT_SCRIPT: &str = include_str!("image.sh");
-
-/// Where the downloads of `tests/setup` and the lab's root are: `${XDG_CACHE_HOME:-~/.cache}/terraform-provider-etcd`.
-pub fn cache_dir() -> PathBuf {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let cache = set("XDG_CACHE_HOME").unwrap_or_else(|| set("HOME").unwrap_or_else(|| "/root".into()).join(".cache"));
-    cache.join("terraform-provider-etcd")
-}
 
 /// The private key that opens every user's account on every host.
 pub fn private_key_file() -> PathBuf {

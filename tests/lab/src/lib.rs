@@ -15,32 +15,59 @@
 //! * [`Lab`]: starts all of it, operates it, takes it down.
 //! * [`offline`]: the namespace without a way out in which tests run. `required_roots`: the roots that have to be built
 //!   before that.
+//! * [`needs`] and `cache`: what a test finds on this machine. Only these two compile on systems other than Linux.
 
+mod cache;
+#[cfg(target_os = "linux")]
 mod cgroup;
+#[cfg(target_os = "linux")]
 mod command;
+#[cfg(target_os = "linux")]
 mod disk;
+#[cfg(target_os = "linux")]
 mod host_quirks;
+#[cfg(target_os = "linux")]
 mod image;
+#[cfg(target_os = "linux")]
 mod lab;
+#[cfg(target_os = "linux")]
 mod machine;
 pub mod needs;
+#[cfg(target_os = "linux")]
 mod network;
+#[cfg(target_os = "linux")]
 pub mod offline;
+#[cfg(target_os = "linux")]
 mod operate;
+#[cfg(target_os = "linux")]
 mod packet_delay;
+#[cfg(target_os = "linux")]
 mod required_roots;
+#[cfg(target_os = "linux")]
 mod root_disk;
+#[cfg(target_os = "linux")]
 pub mod spec;
+#[cfg(target_os = "linux")]
 mod vm;
+#[cfg(target_os = "linux")]
 mod wan;
 
+pub use cache::cache_dir;
+#[cfg(target_os = "linux")]
 pub use command::Output;
+#[cfg(target_os = "linux")]
 pub use host_quirks::HostQuirk;
-pub use image::{build_root, cache_dir, private_key_file};
+#[cfg(target_os = "linux")]
+pub use image::{build_root, private_key_file};
+#[cfg(target_os = "linux")]
 pub use lab::Lab;
+#[cfg(target_os = "linux")]
 pub use packet_delay::delay_packets;
+#[cfg(target_os = "linux")]
 pub use required_roots::systems_of_tests;
+#[cfg(target_os = "linux")]
 pub use spec::{FileSystem, Hairpin, HostSpec, Init, Ipv6Addresses, LabSpec, PublicAccess, Site, System};
+#[cfg(target_os = "linux")]
 pub use wan::{CONTROLLER, Delay};
 
 /// The password of the users `admin`, `ops` and `guest` on every host, for SSH and (for `ops`) for sudo.

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use crate::cache::cache_dir;
 use crate::cgroup::{Cgroup, mount_point};
 use crate::command::{run, run_checked};
-use crate::image::{self, cache_dir};
+use crate::image;
 use crate::network::namespace;
 use crate::root_disk::RootDisk;
 use crate::spec::{HostSpec, Init, Site};

@@ -3,8 +3,6 @@
 use std::io::Write as _;
 use std::process::Command;
 
-use rustix::thread::{CapabilitySet, capabilities};
-
 /// Returns `there`, which is whether this machine has the prerequisite `part`. The test returns early if it is false.
 ///
 /// # Panics
@@ -21,8 +19,20 @@ pub fn prerequisite(part: &str, there: bool) -> bool {
 
 /// Whether this process is root and may mount. Skips or panics like [`prerequisite`] otherwise.
 pub fn root_privileges() -> bool {
-    let may_mount = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN));
-    prerequisite("root's privileges", rustix::process::geteuid().is_root() && may_mount)
+    prerequisite("root's privileges", rustix::process::geteuid().is_root() && may_mount())
+}
+
+#[cfg(target_os = "linux")]
+fn may_mount() -> bool {
+    use rustix::thread::{CapabilitySet, capabilities};
+
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN))
+}
+
+/// The tests mount in namespaces, which only Linux has.
+#[cfg(not(target_os = "linux"))]
+fn may_mount() -> bool {
+    false
 }
 
 /// Whether the program `name` is on the PATH. Skips or panics like [`prerequisite`] if it is not.

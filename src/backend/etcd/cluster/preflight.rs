@@ -361,5 +361,6 @@ fn stop_listener_command(cluster: &ClusterName) -> String {
     format!("end_preflight {}", listener_unit_name(cluster))
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

@@ -343,6 +343,7 @@ pub(crate) async fn list_clusters_on_server(host: &Host, timeout: Duration) -> R
     Ok(names.map(str::to_owned).collect())
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

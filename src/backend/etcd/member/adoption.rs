@@ -259,6 +259,7 @@ fn own_listed_peer_url_hosts(survey: &Survey) -> Vec<String> {
     urls.filter_map(|url| Some(ListenUrl::parse(url)?.host)).collect()
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::process::Command;

@@ -196,5 +196,6 @@ impl MemberApplyContext<'_> {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;

@@ -193,6 +193,7 @@ mod tests {
 
     /// Runs the test `without_descriptors` in a separate process, since that test uses up all file descriptors.
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "it needs Linux")]
     fn without_descriptors_it_waits_and_does_not_spin() {
         let this = std::env::current_exe().expect("this test");
         let name = concat!(module_path!(), "::without_descriptors");

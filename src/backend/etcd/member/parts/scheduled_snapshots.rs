@@ -282,5 +282,6 @@ fn add_create_dir_steps(script: Script, directory: &str) -> Script {
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests;
