@@ -44,7 +44,7 @@ use crate::fleet::repeated_plans::FirstPlanWarnings;
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
 use crate::fleet::{run_notes, terraform_command};
 use crate::plugin::block::{
-    Action, Context, DataSource, Deferral, EphemeralResource, Function, ListResource, Provider, Resource,
+    Context, Deferral, DynAction, DynDataSource, DynEphemeralResource, DynListResource, DynResource, Function, Provider,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::schema::Schema;
@@ -55,23 +55,23 @@ pub fn provider() -> impl Provider {
     let connections = Arc::new(Connections::default());
     EtcdProvider {
         resources: vec![
-            Box::new(ServerResource::new(Arc::clone(&connections))),
-            Box::new(ClusterResource::new(Arc::clone(&connections))),
-            Box::new(MemberResource::new(Arc::clone(&connections))),
-            Box::new(SnapshotResource::new(Arc::clone(&connections))),
-            Box::new(KeyResource::new(Arc::clone(&connections))),
-            Box::new(KeyPrefixResource::new(Arc::clone(&connections))),
-            Box::new(RoleResource::new(Arc::clone(&connections))),
-            Box::new(UserResource::new(Arc::clone(&connections))),
-            Box::new(AuthResource::new(Arc::clone(&connections))),
-            Box::new(ClientCertificateResource::new(Arc::clone(&connections))),
-            Box::new(K3sClusterResource::new(Arc::clone(&connections))),
-            Box::new(K3sServerResource::new(Arc::clone(&connections))),
+            DynResource::new_box(ServerResource::new(Arc::clone(&connections))),
+            DynResource::new_box(ClusterResource::new(Arc::clone(&connections))),
+            DynResource::new_box(MemberResource::new(Arc::clone(&connections))),
+            DynResource::new_box(SnapshotResource::new(Arc::clone(&connections))),
+            DynResource::new_box(KeyResource::new(Arc::clone(&connections))),
+            DynResource::new_box(KeyPrefixResource::new(Arc::clone(&connections))),
+            DynResource::new_box(RoleResource::new(Arc::clone(&connections))),
+            DynResource::new_box(UserResource::new(Arc::clone(&connections))),
+            DynResource::new_box(AuthResource::new(Arc::clone(&connections))),
+            DynResource::new_box(ClientCertificateResource::new(Arc::clone(&connections))),
+            DynResource::new_box(K3sClusterResource::new(Arc::clone(&connections))),
+            DynResource::new_box(K3sServerResource::new(Arc::clone(&connections))),
         ],
         data_sources: vec![
-            Box::new(ClusterStatusDataSource::new(Arc::clone(&connections))),
-            Box::new(KeysDataSource::new(Arc::clone(&connections))),
-            Box::new(SnapshotsDataSource::new(Arc::clone(&connections))),
+            DynDataSource::new_box(ClusterStatusDataSource::new(Arc::clone(&connections))),
+            DynDataSource::new_box(KeysDataSource::new(Arc::clone(&connections))),
+            DynDataSource::new_box(SnapshotsDataSource::new(Arc::clone(&connections))),
         ],
         functions: vec![
             Box::new(AccessFlowsFunction),
@@ -82,21 +82,21 @@ pub fn provider() -> impl Provider {
             Box::new(TopologyDiagramFunction),
         ],
         actions: vec![
-            Box::new(CompactAction::new(Arc::clone(&connections))),
-            Box::new(DefragmentAction::new(Arc::clone(&connections))),
-            Box::new(DisarmAlarmsAction::new(Arc::clone(&connections))),
-            Box::new(MoveLeaderAction::new(Arc::clone(&connections))),
-            Box::new(RestartAction::new(Arc::clone(&connections))),
-            Box::new(SnapshotAction::new(Arc::clone(&connections))),
+            DynAction::new_box(CompactAction::new(Arc::clone(&connections))),
+            DynAction::new_box(DefragmentAction::new(Arc::clone(&connections))),
+            DynAction::new_box(DisarmAlarmsAction::new(Arc::clone(&connections))),
+            DynAction::new_box(MoveLeaderAction::new(Arc::clone(&connections))),
+            DynAction::new_box(RestartAction::new(Arc::clone(&connections))),
+            DynAction::new_box(SnapshotAction::new(Arc::clone(&connections))),
         ],
         ephemeral_resources: vec![
-            Box::new(EphemeralClientCertificate::new(Arc::clone(&connections))),
-            Box::new(EphemeralTunnel::new(Arc::clone(&connections))),
-            Box::new(EphemeralK3sKubeconfig::new(Arc::clone(&connections))),
+            DynEphemeralResource::new_box(EphemeralClientCertificate::new(Arc::clone(&connections))),
+            DynEphemeralResource::new_box(EphemeralTunnel::new(Arc::clone(&connections))),
+            DynEphemeralResource::new_box(EphemeralK3sKubeconfig::new(Arc::clone(&connections))),
         ],
-        list_resources: vec![Box::new(ClusterList::new(
+        list_resources: vec![DynListResource::new_box(ClusterList::new(
             Arc::clone(&connections),
-            Box::new(ClusterResource::new(Arc::clone(&connections))),
+            DynResource::new_box(ClusterResource::new(Arc::clone(&connections))),
         ))],
         connections,
         accepted_warnings: Mutex::default(),
@@ -108,12 +108,12 @@ struct EtcdProvider {
     connections: Arc<Connections>,
     accepted_warnings: Mutex<AcceptedWarnings>,
     first_plan_warnings: FirstPlanWarnings,
-    resources: Vec<Box<dyn Resource>>,
-    data_sources: Vec<Box<dyn DataSource>>,
+    resources: Vec<Box<DynResource<'static>>>,
+    data_sources: Vec<Box<DynDataSource<'static>>>,
     functions: Vec<Box<dyn Function>>,
-    actions: Vec<Box<dyn Action>>,
-    ephemeral_resources: Vec<Box<dyn EphemeralResource>>,
-    list_resources: Vec<Box<dyn ListResource>>,
+    actions: Vec<Box<DynAction<'static>>>,
+    ephemeral_resources: Vec<Box<DynEphemeralResource<'static>>>,
+    list_resources: Vec<Box<DynListResource<'static>>>,
 }
 
 #[async_trait]
@@ -216,15 +216,15 @@ impl Provider for EtcdProvider {
             .collect()
     }
 
-    fn resources(&self) -> &[Box<dyn Resource>] {
+    fn resources(&self) -> &[Box<DynResource<'static>>] {
         &self.resources
     }
 
-    fn data_sources(&self) -> &[Box<dyn DataSource>] {
+    fn data_sources(&self) -> &[Box<DynDataSource<'static>>] {
         &self.data_sources
     }
 
-    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
+    fn ephemeral_resources(&self) -> &[Box<DynEphemeralResource<'static>>] {
         &self.ephemeral_resources
     }
 
@@ -232,11 +232,11 @@ impl Provider for EtcdProvider {
         &self.functions
     }
 
-    fn actions(&self) -> &[Box<dyn Action>] {
+    fn actions(&self) -> &[Box<DynAction<'static>>] {
         &self.actions
     }
 
-    fn list_resources(&self) -> &[Box<dyn ListResource>] {
+    fn list_resources(&self) -> &[Box<DynListResource<'static>>] {
         &self.list_resources
     }
 }

@@ -305,10 +305,11 @@ fn the_wall_clock_and_randomness_have_one_place_each() {
 
 #[test]
 fn the_loops_share_one_survey_and_one_lock() {
-    let declares = |line: &str| {
-        line.ends_with(';') && (line.contains("fn survey_members(") || line.contains("fn acquire_cluster_lock("))
+    let has_no_body = |signature: &str| signature.chars().find(|c| ";{".contains(*c)) == Some(';');
+    let declares = |code: &str| {
+        ["fn survey_members(", "fn acquire_cluster_lock("].iter().any(|name| code.split(name).skip(1).any(has_no_body))
     };
-    let declared = files_with(|code| code.lines().any(declares));
+    let declared = files_with(declares);
     assert_eq!(declared, ["core/reconcile/backend_traits/etcd_admin.rs"]);
     let taken = files_with(|code| code.contains(".acquire_cluster_lock_unless_held("));
     assert_eq!(taken, ["core/reconcile/backend_traits/etcd_admin.rs"]);

@@ -9,7 +9,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use schema::type_label;
-use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::block::{
+    Action as _, DataSource as _, EphemeralResource as _, ListResource as _, Provider, Resource as _,
+};
 use terraform_provider_etcd::provider;
 
 fn repository_root() -> PathBuf {

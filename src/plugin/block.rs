@@ -1,10 +1,16 @@
 //! The traits that a provider and its blocks implement.
+//!
+//! A trait whose methods return `impl Future` can't be used as `dyn`. So `dynosaur` derives a type from each, such as
+//! [`DynResource`], which holds any block of that kind and boxes its futures.
+
+#![expect(unreachable_pub, reason = "dynosaur declares a public trait in a private module")]
 
 mod action;
 mod ephemeral;
 mod list;
 
 use async_trait::async_trait;
+use dynosaur::dynosaur;
 use tokio_util::sync::CancellationToken;
 
 use super::diagnostics::{Diagnostic, Diagnostics};
@@ -12,9 +18,9 @@ use super::path::Path;
 use super::schema::{Attribute, Schema, Type};
 use super::value::Value;
 
-pub use action::{Action, ProgressReporter};
-pub use ephemeral::{EphemeralResource, OpenResponse, RenewResponse};
-pub use list::{ListRequest, ListResource, ListResult, ListResultSender};
+pub use action::{Action, DynAction, ProgressReporter};
+pub use ephemeral::{DynEphemeralResource, EphemeralResource, OpenResponse, RenewResponse};
+pub use list::{DynListResource, ListRequest, ListResource, ListResult, ListResultSender};
 
 #[derive(Clone, Debug, Default)]
 pub struct Context {
@@ -124,7 +130,7 @@ impl From<Result<(Value, Diagnostics), Diagnostics>> for ImportResponse {
     }
 }
 
-#[async_trait]
+#[dynosaur(pub DynResource = dyn(box) Resource)]
 pub trait Resource: Send + Sync {
     /// The full type name, such as `etcd_server`.
     fn name(&self) -> &'static str;
@@ -148,12 +154,14 @@ pub trait Resource: Send + Sync {
     }
 
     /// Checks a configuration as far as it is known, without I/O.
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        let _ = config;
-        Diagnostics::new()
+    fn validate(&self, config: &Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = config;
+            Diagnostics::new()
+        }
     }
 
-    async fn read(&self, context: &Context, request: ReadRequest) -> ReadResponse;
+    fn read(&self, context: &Context, request: ReadRequest) -> impl Future<Output = ReadResponse> + Send;
 
     /// Returns the reason to defer this resource's plan to a later run, if any. It has an effect only if Terraform
     /// allows deferrals. Otherwise `plan` is called at once.
@@ -163,31 +171,41 @@ pub trait Resource: Send + Sync {
     }
 
     /// Refines a plan of a create or an update.
-    async fn plan(&self, context: &Context, request: PlanRequest) -> PlanResponse {
-        let _ = context;
-        PlanResponse {
-            planned: request.planned,
-            requires_replace: Vec::new(),
-            private: request.private,
-            diagnostics: Diagnostics::new(),
+    fn plan(&self, context: &Context, request: PlanRequest) -> impl Future<Output = PlanResponse> + Send {
+        async move {
+            let _ = context;
+            PlanResponse {
+                planned: request.planned,
+                requires_replace: Vec::new(),
+                private: request.private,
+                diagnostics: Diagnostics::new(),
+            }
         }
     }
 
     /// Plans a delete. Returns the private state to pass to the delete, and diagnostics about its consequences.
-    async fn plan_destroy(&self, context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
-        let _ = (context, prior);
-        (private, Diagnostics::new())
+    fn plan_destroy(
+        &self,
+        context: &Context,
+        prior: &Value,
+        private: Vec<u8>,
+    ) -> impl Future<Output = (Vec<u8>, Diagnostics)> + Send {
+        async move {
+            let _ = (context, prior);
+            (private, Diagnostics::new())
+        }
     }
 
-    async fn create(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
+    fn create(&self, context: &Context, request: ApplyRequest) -> impl Future<Output = ApplyResponse> + Send;
 
-    async fn update(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
+    fn update(&self, context: &Context, request: ApplyRequest) -> impl Future<Output = ApplyResponse> + Send;
 
-    async fn delete(&self, context: &Context, request: ApplyRequest) -> ApplyResponse;
+    fn delete(&self, context: &Context, request: ApplyRequest) -> impl Future<Output = ApplyResponse> + Send;
 
-    async fn import(&self, context: &Context, request: ImportRequest) -> ImportResponse {
-        let _ = (context, request);
-        ImportResponse {
+    fn import(&self, context: &Context, request: ImportRequest) -> impl Future<Output = ImportResponse> + Send {
+        async move {
+            let _ = (context, request);
+            ImportResponse {
             state: Value::Null,
             private: Vec::new(),
             diagnostics: Diagnostic::error(
@@ -195,6 +213,7 @@ pub trait Resource: Send + Sync {
                 "This version of the provider has no import for this resource type. Create the resource with `terraform apply` instead.",
             )
             .into(),
+        }
         }
     }
 
@@ -217,7 +236,7 @@ pub struct DataSourceResponse {
 }
 
 /// A Terraform data source, which reads information and changes nothing.
-#[async_trait]
+#[dynosaur(pub DynDataSource = dyn(box) DataSource)]
 pub trait DataSource: Send + Sync {
     /// The full type name, such as `etcd_cluster_status`.
     fn name(&self) -> &'static str;
@@ -225,13 +244,15 @@ pub trait DataSource: Send + Sync {
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        let _ = config;
-        Diagnostics::new()
+    fn validate(&self, config: &Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = config;
+            Diagnostics::new()
+        }
     }
 
     /// Reads the data source. The configuration is wholly known, with defaults in place of nulls.
-    async fn read(&self, context: &Context, config: Value) -> DataSourceResponse;
+    fn read(&self, context: &Context, config: Value) -> impl Future<Output = DataSourceResponse> + Send;
 }
 
 pub struct Parameter {
@@ -325,21 +346,21 @@ pub trait Provider: Send + Sync {
         diagnostics
     }
 
-    fn resources(&self) -> &[Box<dyn Resource>];
+    fn resources(&self) -> &[Box<DynResource<'static>>];
 
-    fn data_sources(&self) -> &[Box<dyn DataSource>];
+    fn data_sources(&self) -> &[Box<DynDataSource<'static>>];
 
     fn functions(&self) -> &[Box<dyn Function>];
 
-    fn actions(&self) -> &[Box<dyn Action>] {
+    fn actions(&self) -> &[Box<DynAction<'static>>] {
         &[]
     }
 
-    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
+    fn ephemeral_resources(&self) -> &[Box<DynEphemeralResource<'static>>] {
         &[]
     }
 
-    fn list_resources(&self) -> &[Box<dyn ListResource>] {
+    fn list_resources(&self) -> &[Box<DynListResource<'static>>] {
         &[]
     }
 }

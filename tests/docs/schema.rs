@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use terraform_provider_etcd::config::field::MAX_FIELD_NESTING_DEPTH;
-use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::block::{
+    Action as _, DataSource as _, EphemeralResource as _, ListResource as _, Provider, Resource as _,
+};
 use terraform_provider_etcd::plugin::schema::{Attribute, AttributeKind, Presence, Type};
 use terraform_provider_etcd::provider;
 

@@ -12,7 +12,7 @@ use terraform_provider_etcd::etcd::{snapshot, yaml};
 use terraform_provider_etcd::host::LoginIdentity;
 use terraform_provider_etcd::host::login::known_hosts::{Entry, HostKey, known_hosts_name};
 use terraform_provider_etcd::host::root_shell::protocol::ScriptFrame;
-use terraform_provider_etcd::plugin::block::Provider as _;
+use terraform_provider_etcd::plugin::block::{Provider as _, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::DynamicValue;
 use terraform_provider_etcd::plugin::schema::Type;

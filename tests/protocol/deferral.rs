@@ -1,6 +1,6 @@
 //! Requests while the provider's configuration is unknown, from a Terraform with and without support for deferrals.
 
-use terraform_provider_etcd::plugin::block::Provider as _;
+use terraform_provider_etcd::plugin::block::{DataSource as _, EphemeralResource as _, Provider as _, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, configure_provider, deferred::Reason, import_resource_state, open_ephemeral_resource,

@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-use terraform_provider_etcd::plugin::block::Provider as _;
+use terraform_provider_etcd::plugin::block::{
+    Action as _, DataSource as _, EphemeralResource as _, ListResource as _, Provider as _, Resource as _,
+};
 use terraform_provider_etcd::plugin::codec::{encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, configure_provider, plan_resource_change, validate_action_config, validate_data_resource_config,

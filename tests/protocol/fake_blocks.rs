@@ -2,7 +2,6 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
     Action, Context, Deferral, EphemeralResource, ListRequest, ListResource, ListResult, ListResultSender,
     OpenResponse, ProgressReporter, RenewResponse,
@@ -28,7 +27,6 @@ pub(crate) fn action_schema() -> Schema {
     }
 }
 
-#[async_trait]
 impl Action for FakeAction {
     fn name(&self) -> &'static str {
         "things_shake"
@@ -91,7 +89,6 @@ pub(crate) fn ephemeral_schema() -> Schema {
     }
 }
 
-#[async_trait]
 impl EphemeralResource for FakeEphemeralResource {
     fn name(&self) -> &'static str {
         "things_pass"
@@ -146,7 +143,6 @@ pub(crate) fn list_schema() -> Schema {
     }
 }
 
-#[async_trait]
 impl ListResource for FakeListResource {
     fn name(&self) -> &'static str {
         "things_thing"

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
-    Action, ApplyRequest, ApplyResponse, Context, DataSource, DataSourceResponse, Deferral, EphemeralResource,
-    Function, FunctionError, ImportRequest, ImportResponse, ListResource, Parameter, PlanRequest, PlanResponse,
-    Provider, ReadRequest, ReadResponse, Resource,
+    ApplyRequest, ApplyResponse, Context, DataSource, DataSourceResponse, Deferral, DynAction, DynDataSource,
+    DynEphemeralResource, DynListResource, DynResource, Function, FunctionError, ImportRequest, ImportResponse,
+    Parameter, PlanRequest, PlanResponse, Provider, ReadRequest, ReadResponse, Resource,
 };
 use terraform_provider_etcd::plugin::diagnostics::{Diagnostic, Diagnostics};
 use terraform_provider_etcd::plugin::path::Path;
@@ -15,23 +15,23 @@ use crate::fake_blocks::{FakeAction, FakeEphemeralResource, FakeListResource};
 
 /// A fake provider with one block of each kind, for the protocol tests.
 pub(crate) struct FakeProvider {
-    resources: Vec<Box<dyn Resource>>,
-    data_sources: Vec<Box<dyn DataSource>>,
+    resources: Vec<Box<DynResource<'static>>>,
+    data_sources: Vec<Box<DynDataSource<'static>>>,
     functions: Vec<Box<dyn Function>>,
-    actions: Vec<Box<dyn Action>>,
-    ephemerals: Vec<Box<dyn EphemeralResource>>,
-    lists: Vec<Box<dyn ListResource>>,
+    actions: Vec<Box<DynAction<'static>>>,
+    ephemerals: Vec<Box<DynEphemeralResource<'static>>>,
+    lists: Vec<Box<DynListResource<'static>>>,
 }
 
 impl FakeProvider {
     pub(crate) fn new() -> Self {
         Self {
-            resources: vec![Box::new(FakeResource)],
-            data_sources: vec![Box::new(CountDataSource)],
+            resources: vec![DynResource::new_box(FakeResource)],
+            data_sources: vec![DynDataSource::new_box(CountDataSource)],
             functions: vec![Box::new(HalfFunction)],
-            actions: vec![Box::new(FakeAction)],
-            ephemerals: vec![Box::new(FakeEphemeralResource)],
-            lists: vec![Box::new(FakeListResource)],
+            actions: vec![DynAction::new_box(FakeAction)],
+            ephemerals: vec![DynEphemeralResource::new_box(FakeEphemeralResource)],
+            lists: vec![DynListResource::new_box(FakeListResource)],
         }
     }
 }
@@ -57,11 +57,11 @@ impl Provider for FakeProvider {
         }
     }
 
-    fn resources(&self) -> &[Box<dyn Resource>] {
+    fn resources(&self) -> &[Box<DynResource<'static>>] {
         &self.resources
     }
 
-    fn data_sources(&self) -> &[Box<dyn DataSource>] {
+    fn data_sources(&self) -> &[Box<DynDataSource<'static>>] {
         &self.data_sources
     }
 
@@ -69,15 +69,15 @@ impl Provider for FakeProvider {
         &self.functions
     }
 
-    fn actions(&self) -> &[Box<dyn Action>] {
+    fn actions(&self) -> &[Box<DynAction<'static>>] {
         &self.actions
     }
 
-    fn ephemeral_resources(&self) -> &[Box<dyn EphemeralResource>] {
+    fn ephemeral_resources(&self) -> &[Box<DynEphemeralResource<'static>>] {
         &self.ephemerals
     }
 
-    fn list_resources(&self) -> &[Box<dyn ListResource>] {
+    fn list_resources(&self) -> &[Box<DynListResource<'static>>] {
         &self.lists
     }
 }
@@ -133,7 +133,6 @@ pub(crate) fn schema() -> Schema {
     }
 }
 
-#[async_trait]
 impl Resource for FakeResource {
     fn name(&self) -> &'static str {
         "things_thing"
@@ -305,7 +304,6 @@ pub(crate) fn count_schema() -> Schema {
     }
 }
 
-#[async_trait]
 impl DataSource for CountDataSource {
     fn name(&self) -> &'static str {
         "things_count"

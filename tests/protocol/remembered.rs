@@ -1,6 +1,7 @@
 //! An attribute whose value Terraform does not store, as seen by a Terraform with and without support for write-only
 //! attributes.
 
+use terraform_provider_etcd::plugin::block::DynResource;
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, apply_resource_change, configure_provider, generate_resource_config, get_provider_schema,
@@ -39,7 +40,7 @@ fn config(place: &str, rooms: &[&str], note: &str) -> Value {
 impl SimulatedTerraform {
     async fn new(supports_write_only: bool) -> Self {
         let mut all = Self {
-            client: client_for(WriteOnlyProvider(vec![Box::new(TenantResource)])).await,
+            client: client_for(WriteOnlyProvider(vec![DynResource::new_box(TenantResource)])).await,
             supports_write_only,
             state: Value::Null,
             private_state: bytes::Bytes::new(),

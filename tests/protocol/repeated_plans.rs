@@ -1,7 +1,7 @@
 //! With `-minimal-refresh`, Terraform plans a changed resource twice in one process.
 
 use serde_json::{Value as Json, json};
-use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::block::{Provider, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, plan_resource_change, upgrade_resource_state};
 use terraform_provider_etcd::plugin::value::Value;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value as Json, json};
-use terraform_provider_etcd::plugin::block::Provider;
+use terraform_provider_etcd::plugin::block::{Provider, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
 use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, apply_resource_change, upgrade_resource_state};
 use terraform_provider_etcd::plugin::rpc_handlers::Service;

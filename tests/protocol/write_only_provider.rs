@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use terraform_provider_etcd::plugin::block::{
-    ApplyRequest, ApplyResponse, Context, DataSource, Function, ImportRequest, ImportResponse, PlanRequest,
-    PlanResponse, Provider, ReadRequest, ReadResponse, Resource,
+    ApplyRequest, ApplyResponse, Context, DynDataSource, DynResource, Function, ImportRequest, ImportResponse,
+    PlanRequest, PlanResponse, Provider, ReadRequest, ReadResponse, Resource,
 };
 use terraform_provider_etcd::plugin::diagnostics::Diagnostics;
 use terraform_provider_etcd::plugin::path::Path;
@@ -39,7 +39,7 @@ pub(crate) fn schema() -> Schema {
 
 /// A fake provider for tests of write-only values that are remembered in private state.
 #[derive(Default)]
-pub(crate) struct WriteOnlyProvider(pub Vec<Box<dyn Resource>>);
+pub(crate) struct WriteOnlyProvider(pub Vec<Box<DynResource<'static>>>);
 
 #[async_trait]
 impl Provider for WriteOnlyProvider {
@@ -52,10 +52,10 @@ impl Provider for WriteOnlyProvider {
     async fn configure(&self, _: &Context, _: &Value) -> Diagnostics {
         Diagnostics::new()
     }
-    fn resources(&self) -> &[Box<dyn Resource>] {
+    fn resources(&self) -> &[Box<DynResource<'static>>] {
         &self.0
     }
-    fn data_sources(&self) -> &[Box<dyn DataSource>] {
+    fn data_sources(&self) -> &[Box<DynDataSource<'static>>] {
         &[]
     }
     fn functions(&self) -> &[Box<dyn Function>] {
@@ -79,7 +79,6 @@ fn applied_response(mut state: Value, private: &[u8], what: u8) -> ApplyResponse
     ApplyResponse { state, private: own, diagnostics: Diagnostics::new() }
 }
 
-#[async_trait]
 impl Resource for TenantResource {
     fn name(&self) -> &'static str {
         TENANT_TYPE_NAME

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use super::invocation::{self, ActionInvocation, MaintenanceBackend};
 use crate::config::declare::attributes;
 use crate::config::field::Field;
@@ -107,7 +105,6 @@ fn parse_history_to_keep(config: &Value) -> Result<HistoryToKeep, Diagnostic> {
     }
 }
 
-#[async_trait]
 impl Action for CompactAction {
     fn name(&self) -> &'static str {
         "etcd_compact"

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::invocation::{
     self, ActionInvocation, COMMON, MaintenanceBackend, format_bytes, maintenance_members_from_survey,
     server_name_or_id,
@@ -50,7 +48,6 @@ impl DefragmentAction {
     }
 }
 
-#[async_trait]
 impl Backend for MaintenanceBackend<'_> {
     fn members_and_leader_id(&self, survey: &Survey) -> (Vec<SurveyedMember>, u64) {
         (maintenance_members_from_survey(survey), survey.leader_id)
@@ -151,7 +148,6 @@ async fn wait_until_serving_again(
     }
 }
 
-#[async_trait]
 impl Action for DefragmentAction {
     fn name(&self) -> &'static str {
         "etcd_defragment"

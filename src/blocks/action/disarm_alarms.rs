@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend, server_name_or_id};
 use crate::config::declare::attributes;
 use crate::config::refusals::RefusalCode;
@@ -159,7 +157,6 @@ async fn check_member_is_below_quota(etcd_client: &EtcdClient<'_>, name: &str) -
     }
 }
 
-#[async_trait]
 impl Action for DisarmAlarmsAction {
     fn name(&self) -> &'static str {
         "etcd_disarm_alarms"

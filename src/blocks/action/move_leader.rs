@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use super::invocation::{
     self, ActionInvocation, COMMON, MaintenanceBackend, maintenance_members_from_survey, server_name_or_id,
 };
@@ -98,7 +96,6 @@ async fn choose_and_move_leader(
     Ok(())
 }
 
-#[async_trait]
 impl Action for MoveLeaderAction {
     fn name(&self) -> &'static str {
         "etcd_move_leader"

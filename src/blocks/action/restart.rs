@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use async_trait::async_trait;
 
 use self::reboot::MachineRebooter;
 use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend};
@@ -119,7 +118,6 @@ impl RestartBackend<'_> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for RestartBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
@@ -162,7 +160,6 @@ impl EtcdAdmin for RestartBackend<'_> {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for RestartBackend<'_> {
     async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
         let start = start_progress::observe(&self.maintenance_backend.etcd_client, server).await;
@@ -181,7 +178,6 @@ impl ClusterServerScripts for RestartBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for RestartBackend<'_> {
     type NotReadyReason = anyhow::Error;
 
@@ -293,7 +289,6 @@ impl Backend for RestartBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Action for RestartAction {
     fn name(&self) -> &'static str {
         "etcd_restart"

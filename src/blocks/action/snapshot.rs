@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
 use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
@@ -76,7 +74,6 @@ impl SnapshotAction {
     }
 }
 
-#[async_trait]
 impl Action for SnapshotAction {
     fn name(&self) -> &'static str {
         "etcd_snapshot"

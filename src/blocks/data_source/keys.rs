@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
@@ -100,7 +99,6 @@ fn configured_key_range(config: &Value) -> Result<KeyRange, Diagnostic> {
         .map_err(|_| Diagnostic::error("Invalid `key` or `prefix`", detail).at(KEYS.key()))
 }
 
-#[async_trait]
 impl DataSource for KeysDataSource {
     fn name(&self) -> &'static str {
         "etcd_keys"

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::ambient::clock;
 use crate::config::declare::{attributes, object};
 use crate::config::schema::snapshot::check_directory;
@@ -97,7 +95,6 @@ fn revision_decreased_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnos
     Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
 }
 
-#[async_trait]
 impl DataSource for SnapshotsDataSource {
     fn name(&self) -> &'static str {
         "etcd_snapshots"

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::client_certificate::{issue, settings};
 use crate::config::schema::certificate::ephemeral_attributes;
 use crate::fleet::servers::connections::Connections;
@@ -22,7 +20,6 @@ impl EphemeralClientCertificate {
     }
 }
 
-#[async_trait]
 impl EphemeralResource for EphemeralClientCertificate {
     fn name(&self) -> &'static str {
         "etcd_client_certificate"

@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::backend::k3s::server::install::read_kubeconfig;
 use crate::config::declare::attributes;
 use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
@@ -79,7 +77,6 @@ impl EphemeralK3sKubeconfig {
     }
 }
 
-#[async_trait]
 impl EphemeralResource for EphemeralK3sKubeconfig {
     fn name(&self) -> &'static str {
         "etcd_k3s_kubeconfig"

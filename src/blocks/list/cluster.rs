@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::join_all;
 
 use crate::backend::etcd::cluster::server_scripts::list_clusters_on_server;
@@ -14,7 +13,9 @@ use crate::config::declare::{attributes, object};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::identity::IDENTITY;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{Context, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource};
+use crate::plugin::block::{
+    Context, DynResource, ImportRequest, ListRequest, ListResource, ListResult, ListResultSender, Resource,
+};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Number, Value, from_value};
@@ -33,12 +34,12 @@ attributes! {
 
 pub struct ClusterList {
     connections: Arc<Connections>,
-    cluster_resource: Box<dyn Resource>,
+    cluster_resource: Box<DynResource<'static>>,
 }
 
 impl ClusterList {
     /// Creates the list resource. The given `etcd_cluster` resource imports the clusters that the list finds.
-    pub fn new(connections: Arc<Connections>, cluster_resource: Box<dyn Resource>) -> Self {
+    pub fn new(connections: Arc<Connections>, cluster_resource: Box<DynResource<'static>>) -> Self {
         Self { connections, cluster_resource }
     }
 
@@ -68,7 +69,6 @@ fn to_json_without_nulls(value: &Value) -> serde_json::Value {
     }
 }
 
-#[async_trait]
 impl ListResource for ClusterList {
     fn name(&self) -> &'static str {
         "etcd_cluster"

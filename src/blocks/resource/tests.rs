@@ -12,7 +12,7 @@ use crate::blocks::resource::member::MemberResource;
 use crate::blocks::resource::server::ServerResource;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::block::{ApplyRequest, ApplyResponse, Context, Resource};
+use crate::plugin::block::{ApplyRequest, ApplyResponse, Context, DynResource, Resource};
 use crate::plugin::value::Value;
 
 const SERVER_NAMES: [&str; 5] = ["a1", "b1", "c1", "d1", "e1"];
@@ -49,7 +49,12 @@ fn bootstrapped_cluster(servers: &BTreeSet<String>, apply: usize) -> Value {
 }
 
 /// Runs an update of `block` and asserts that it fails. It reaches no server, since the provider is not configured.
-fn run_failing_update(block: &dyn Resource, prior: &Value, planned: &Value, private: &[u8]) -> ApplyResponse {
+fn run_failing_update(
+    block: &(impl Resource + ?Sized),
+    prior: &Value,
+    planned: &Value,
+    private: &[u8],
+) -> ApplyResponse {
     let request = ApplyRequest {
         prior: prior.clone(),
         planned: planned.clone(),
@@ -75,9 +80,9 @@ proptest! {
     #[test]
     fn a_failed_update_keeps_the_state_of_a_cluster(before in any_server_names(), after in any_server_names(), k3s in any::<bool>()) {
         let connections = Arc::new(Connections::default());
-        let (block, by_server): (Box<dyn Resource>, _) = match k3s {
-            true => (Box::new(K3sClusterResource::new(connections)), "rules"),
-            false => (Box::new(ClusterResource::new(connections)), "members"),
+        let (block, by_server): (Box<DynResource<'static>>, _) = match k3s {
+            true => (DynResource::new_box(K3sClusterResource::new(connections)), "rules"),
+            false => (DynResource::new_box(ClusterResource::new(connections)), "members"),
         };
         let (prior, planned) = (bootstrapped_cluster(&before, 1), bootstrapped_cluster(&after, 2));
         let state = run_failing_update(&*block, &prior, &planned, b"").state;

@@ -2,22 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::cluster_change_turn::TimedOutWaitingForTurn;
 
 /// Observes the servers that Terraform's state lists for a cluster, and removes the cluster's files from them.
-#[async_trait]
 pub trait CleanupBackend: Sync {
     /// Whether the cluster was bootstrapped. Returns `None` if the reachable servers don't show it either way.
-    async fn is_bootstrapped(&self) -> Option<bool>;
+    fn is_bootstrapped(&self) -> impl Future<Output = Option<bool>> + Send;
     /// Removes the cluster's files from these servers, and returns the result for each, by server name. `policy` says
     /// how to treat a member that is still on a server.
-    async fn remove_cluster_files(
+    fn remove_cluster_files(
         &self,
         servers: &BTreeSet<String>,
         policy: LeftoverMemberPolicy,
-    ) -> BTreeMap<String, Result<CleanupReport, ServerFailure>>;
+    ) -> impl Future<Output = BTreeMap<String, Result<CleanupReport, ServerFailure>>> + Send;
 }
 
 /// Why a step failed on one server.

@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::backend_traits::{Cause, EtcdAdmin};
 use super::cleanup::{CleanupBackend, CleanupOutcome, ServerFailure};
 use super::cluster_session::ClusterSession;
@@ -25,7 +23,6 @@ use crate::membership::servers::removal::{self, ServerRemovalDecision};
 
 /// Performs the steps of creating or updating a cluster, on all servers at once. Its [`EtcdAdmin`] queries the cluster
 /// as it was before the change, and may need a certificate from [`Backend::observe_and_start_test_listeners`].
-#[async_trait]
 pub trait Backend: CleanupBackend + EtcdAdmin<Error = Cause> {
     /// The raw results of observing all servers.
     type RawServerObservations: Send + Sync;
@@ -34,57 +31,63 @@ pub trait Backend: CleanupBackend + EtcdAdmin<Error = Cause> {
 
     /// Reads the snapshot to bootstrap the cluster from. Returns `None` if the cluster is to start empty. An error says
     /// why the snapshot can't be used.
-    async fn read_snapshot(&self) -> Result<Option<Self::Snapshot>, Cause>;
+    fn read_snapshot(&self) -> impl Future<Output = Result<Option<Self::Snapshot>, Cause>> + Send;
     /// Observes all servers, including the `removed_servers`. Also starts the preflight's test
     /// listeners on the servers of [`ClusterChange::new_or_moved_servers`] and
     /// [`ClusterChange::servers_with_new_peer_port`].
-    async fn observe_and_start_test_listeners(&self, removed_servers: &BTreeSet<String>)
-    -> Self::RawServerObservations;
+    fn observe_and_start_test_listeners(
+        &self,
+        removed_servers: &BTreeSet<String>,
+    ) -> impl Future<Output = Self::RawServerObservations> + Send;
     /// Extracts the facts that the decisions need from the raw observations of the servers.
     fn parse_server_observations(&self, observations: &Self::RawServerObservations) -> ObservedClusterServers;
     /// Returns the moved servers at whose new public address the member of a different server responds.
-    async fn find_addresses_of_wrong_members(
+    fn find_addresses_of_wrong_members(
         &self,
         observations: &Self::RawServerObservations,
         desired_servers: &ObservationsByServer,
-    ) -> BTreeMap<String, Vec<WrongMachineError>>;
+    ) -> impl Future<Output = BTreeMap<String, Vec<WrongMachineError>>> + Send;
     /// Observes these servers at their previous addresses, which are in Terraform's state. The result omits a server
     /// whose new machine turns out to have the data too.
-    async fn observe_old_machines(&self, servers: &BTreeSet<String>) -> ObservationsByServer;
+    fn observe_old_machines(&self, servers: &BTreeSet<String>) -> impl Future<Output = ObservationsByServer> + Send;
     /// Dials each pair of servers whose address changes, and returns the results for the pairs whose old path works.
     /// Pairs with a server in `empty_servers` are left to the preflight.
-    async fn test_new_peer_addresses(
+    fn test_new_peer_addresses(
         &self,
         observations: &Self::RawServerObservations,
         empty_servers: &BTreeSet<String>,
-    ) -> Vec<NewPeerAddressTest>;
+    ) -> impl Future<Output = Vec<NewPeerAddressTest>> + Send;
     /// Tests the network between the servers, and the disks of the servers in `empty_servers`.
-    async fn collect_preflight_measurements(
+    fn collect_preflight_measurements(
         &self,
         observations: &Self::RawServerObservations,
         empty_servers: &BTreeSet<String>,
-    ) -> PreflightMeasurements;
+    ) -> impl Future<Output = PreflightMeasurements> + Send;
     /// Removes the previous member of a server in [`ClusterChange::k3s_servers_with_new_member_address`] from the
     /// member list. The default fails, and is for backends that never have such servers.
-    async fn remove_replaced_machines_member(&self, _survey: &Self::MemberSurvey, id: u64) -> Result<(), Cause> {
-        Err(format!("the member {id:x} has a name, and needs no other address").into())
+    fn remove_replaced_machines_member(
+        &self,
+        _survey: &Self::MemberSurvey,
+        id: u64,
+    ) -> impl Future<Output = Result<(), Cause>> + Send {
+        async move { Err(format!("the member {id:x} has a name, and needs no other address").into()) }
     }
     /// Runs the backend's own checks, immediately before the first write. Returns whether they pass. The backend keeps
     /// the reasons for a failure.
-    async fn run_backend_checks_before_writes(&self) -> bool {
-        true
+    fn run_backend_checks_before_writes(&self) -> impl Future<Output = bool> + Send {
+        async move { true }
     }
     /// Stops the test listeners that were started on the servers for the preflight.
-    async fn stop_preflight_listeners(&self, observations: &Self::RawServerObservations);
+    fn stop_preflight_listeners(&self, observations: &Self::RawServerObservations) -> impl Future<Output = ()> + Send;
     /// Uploads the snapshot to all servers. Returns the servers on which the upload failed, each with the reason.
-    async fn upload_snapshot(&self, snapshot: &Self::Snapshot) -> BTreeMap<String, String>;
+    fn upload_snapshot(&self, snapshot: &Self::Snapshot) -> impl Future<Output = BTreeMap<String, String>> + Send;
     /// Writes each server's view of its peers, and the bootstrap permit if `permit` is given. Also stops the
     /// preflight's listeners, if the servers were observed.
-    async fn write_peer_addresses_and_permits(
+    fn write_peer_addresses_and_permits(
         &self,
         observations: Option<&Self::RawServerObservations>,
         permit: Option<BootstrapPermit<'_, Self::Snapshot>>,
-    ) -> BTreeMap<String, Result<(), ServerFailure>>;
+    ) -> impl Future<Output = BTreeMap<String, Result<(), ServerFailure>>> + Send;
 }
 
 /// The one-time permission for servers to bootstrap the cluster.

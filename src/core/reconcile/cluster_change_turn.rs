@@ -1,6 +1,5 @@
 //! A member's turn, which serializes the changes of one cluster, both within this process and across processes.
 
-use async_trait::async_trait;
 use tokio::sync::OwnedMutexGuard;
 
 use super::cluster_session::ClusterSession;
@@ -8,11 +7,10 @@ use super::deadline::Deadline;
 use super::pauses::{PauseCounter, PauseWatch};
 
 /// The cluster's lock, which keeps other provider processes from changing the cluster.
-#[async_trait]
 pub trait ClusterLock: Send + Sync {
     /// Whether the lock may have expired, so that another process may hold it.
     fn may_have_expired(&self) -> bool;
-    async fn release(self);
+    fn release(self) -> impl Future<Output = ()> + Send;
 }
 
 /// The error for a deadline that passed while a member waited for its turn to change the cluster.

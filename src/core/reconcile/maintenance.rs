@@ -103,7 +103,6 @@ pub async fn lock_cluster_and_survey_members<B: EtcdAdmin>(
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
     use tokio::time::Instant;
     use tokio_util::sync::CancellationToken;
 
@@ -114,7 +113,6 @@ mod tests {
     /// A fake cluster whose members never respond.
     struct UnresponsiveCluster;
 
-    #[async_trait]
     impl ClusterLock for UnresponsiveCluster {
         fn may_have_expired(&self) -> bool {
             false
@@ -123,7 +121,6 @@ mod tests {
         async fn release(self) {}
     }
 
-    #[async_trait]
     impl EtcdAdmin for UnresponsiveCluster {
         type MemberSurvey = MemberList;
         type Lock = Self;

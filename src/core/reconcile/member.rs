@@ -12,7 +12,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 pub use backend::{Backend, PeerConnectivity};
@@ -109,7 +108,6 @@ enum RestartOrJoin {
 }
 
 /// The decisions and operations in which etcd and k3s differ.
-#[async_trait]
 trait EtcdOrK3sMemberLogic<B: Backend>: Send {
     type Operation: Debug + Send;
     /// Whether a connection between two members may stay down until another member has been restarted.
@@ -132,15 +130,15 @@ trait EtcdOrK3sMemberLogic<B: Backend>: Send {
 
     /// Gathers the observations that are still missing, and returns the next step as [`crate::membership`]
     /// decides it.
-    async fn observe_and_decide_next_step(
+    fn observe_and_decide_next_step(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
-    ) -> Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>;
-    async fn perform_operation(
+    ) -> impl Future<Output = Result<Step<Self::Operation>, ReconcileMemberError<B::Error>>> + Send;
+    fn perform_operation(
         &mut self,
         run: &mut MemberReconciler<'_, B>,
         operation: Self::Operation,
-    ) -> Result<(), ReconcileMemberError<B::Error>>;
+    ) -> impl Future<Output = Result<(), ReconcileMemberError<B::Error>>> + Send;
 }
 
 fn stops_or_removes_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(step: &Step<K::Operation>) -> bool {

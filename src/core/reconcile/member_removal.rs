@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::backend_traits::{
     ClusterServerScripts, RemoveMember, ServersWithoutNeededMember, VoterDataComparison,
     compare_voter_data_once_per_run, survey_members_under_cluster_lock,
@@ -37,28 +35,30 @@ const QUORUM_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Performs the steps of removing one member from its cluster and from its server.
-#[async_trait]
 pub trait Backend: RemoveMember + ClusterServerScripts {
     type ServerRemovalOutcome: Send;
 
     /// Connects to the member's server. An unreachable server is not an error, since its member is removed from the
     /// cluster anyway.
-    async fn connect_to_server_if_reachable(&self) -> Result<(), Self::Error>;
+    fn connect_to_server_if_reachable(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Reports that the removal is waiting for a temporary refusal to clear.
     fn report_waiting_on_refusal(&self, refusal: &LeavingRefusal);
     /// Whether another Terraform object has taken over the member: either this process has created one, or the cluster
     /// has a record of one. The caller has already checked the member's own server, if it was reachable.
-    async fn is_owned_by_newer_terraform_object(
+    fn is_owned_by_newer_terraform_object(
         &self,
         survey: Option<&Self::MemberSurvey>,
-    ) -> Result<bool, Self::Error>;
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
     /// Fails if the member could not be removed from its server after it has left the cluster. If `must_rename` is
     /// true, its data may not stay in place.
-    async fn check_removable_from_server(&self, must_rename: bool) -> Result<(), Self::Error>;
+    fn check_removable_from_server(&self, must_rename: bool) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Removes the member from its server. For [`LeaveDecision::StopAndKeepData`] it only stops the member, and for
     /// [`LeaveDecision::LeaveRunningForClusterDelete`] it only records on the server that no Terraform object owns the
     /// member.
-    async fn remove_from_server(&self, decision: &LeaveDecision) -> Result<Self::ServerRemovalOutcome, Self::Error>;
+    fn remove_from_server(
+        &self,
+        decision: &LeaveDecision,
+    ) -> impl Future<Output = Result<Self::ServerRemovalOutcome, Self::Error>> + Send;
     /// Turns the error of a failed disk into the outcome that the member's files stay. Returns any other error.
     fn leave_files_on_failed_disk(&self, error: Self::Error) -> Result<Self::ServerRemovalOutcome, Self::Error> {
         Err(error)

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::backend_traits::Cause;
 use super::cleanup::ServerFailure;
 use super::pauses::PauseCounter;
@@ -11,30 +9,35 @@ use crate::membership::recovery::{self, ObservedServer, RecoveryDecision, Recove
 
 /// Performs the steps of a recovery from quorum loss, and makes no decisions. An error says why a step failed on the
 /// survivor.
-#[async_trait]
 pub trait Backend: Sync {
     /// The process that has replayed the survivor's write-ahead log.
     type WalReplayProcess: Send;
 
     /// Observes all servers that the cluster had.
-    async fn observe(&self, request: &RecoveryRequest) -> BTreeMap<String, ObservedServer>;
+    fn observe(&self, request: &RecoveryRequest) -> impl Future<Output = BTreeMap<String, ObservedServer>> + Send;
     /// Permanently stops the members on these servers, and renames their data. Returns the servers on which that
     /// failed.
-    async fn stop_members_and_rename_data(
+    fn stop_members_and_rename_data(
         &self,
         request: &RecoveryRequest,
         servers: &BTreeSet<String>,
-    ) -> BTreeMap<String, ServerFailure>;
+    ) -> impl Future<Output = BTreeMap<String, ServerFailure>> + Send;
     /// Makes the survivor apply its write-ahead log to its database. After a crash, acknowledged writes may exist only
     /// in the log.
-    async fn replay_survivor_wal(&self, request: &RecoveryRequest) -> Result<Self::WalReplayProcess, StepError>;
+    fn replay_survivor_wal(
+        &self,
+        request: &RecoveryRequest,
+    ) -> impl Future<Output = Result<Self::WalReplayProcess, StepError>> + Send;
     /// Creates a single-member cluster from the survivor's database, and starts it.
-    async fn rebuild_from_survivor(
+    fn rebuild_from_survivor(
         &self,
         request: &RecoveryRequest,
         replay: Self::WalReplayProcess,
-    ) -> Result<(), StepError>;
-    async fn wait_until_survivor_leads(&self, request: &RecoveryRequest) -> Result<(), StepError>;
+    ) -> impl Future<Output = Result<(), StepError>> + Send;
+    fn wait_until_survivor_leads(
+        &self,
+        request: &RecoveryRequest,
+    ) -> impl Future<Output = Result<(), StepError>> + Send;
 }
 
 /// Why a step of a recovery or a rollback failed on the first server of the new cluster.

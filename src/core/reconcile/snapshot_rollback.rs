@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-
 use super::cleanup::ServerFailure;
 use super::pauses::{PauseCounter, PauseWatch};
 use super::quorum_loss_recovery::{RecoveryError, StepError};
@@ -14,20 +12,28 @@ use crate::membership::recovery::snapshot_rollback::{
 
 /// Performs the steps of a rollback to a snapshot, and makes no decisions. An error says why a step failed on the first
 /// server of the new cluster.
-#[async_trait]
 pub trait Backend: Sync {
-    async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers;
+    fn observe(&self, rollback: &RollbackRequest) -> impl Future<Output = ObservedServers> + Send;
     /// Uploads the snapshot to the first server of the new cluster.
-    async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
+    fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> impl Future<Output = Result<(), StepError>> + Send;
     /// Restores the snapshot next to the data of the first member, which keeps running.
-    async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
+    fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> impl Future<Output = Result<(), StepError>> + Send;
     /// Writes the rollback's record on the servers, permanently stops their members, and renames their data. Returns
     /// the servers on which that failed.
-    async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure>;
+    fn stop_members_and_rename_data(
+        &self,
+        plan: &RollbackPlan,
+    ) -> impl Future<Output = BTreeMap<String, ServerFailure>> + Send;
     /// Starts the first member with the restored data, and waits until it has a leader.
-    async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
+    fn start_restored_member(
+        &self,
+        record: &RollbackRecordOnServer,
+    ) -> impl Future<Output = Result<(), StepError>> + Send;
     /// Writes the permit that lets the first server bootstrap a single-member cluster from the snapshot.
-    async fn issue_bootstrap_permit(&self, record: &RollbackRecordOnServer) -> Result<(), StepError>;
+    fn issue_bootstrap_permit(
+        &self,
+        record: &RollbackRecordOnServer,
+    ) -> impl Future<Output = Result<(), StepError>> + Send;
 }
 
 #[derive(Debug)]

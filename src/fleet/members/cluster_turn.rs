@@ -2,7 +2,6 @@
 
 use std::sync::LazyLock;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::survey::{QUERY_TIMEOUT, Survey};
@@ -80,7 +79,6 @@ static LOCK_HOLDER_NAME: LazyLock<String> = LazyLock::new(|| {
     format!("terraform-provider-etcd on {} (process {})", host.to_string_lossy(), std::process::id())
 });
 
-#[async_trait]
 impl cluster_change_turn::ClusterLock for Lock {
     fn may_have_expired(&self) -> bool {
         Lock::may_have_expired(self)

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -70,22 +69,40 @@ pub(crate) struct MemberPresenceOnOtherServer {
 }
 
 /// The steps of a member's removal that differ between etcd and k3s. The default methods do nothing.
-#[async_trait]
 pub(crate) trait DistributionRemovalSteps: Sync {
     fn leaving_member(&self) -> LeavingMember<'_>;
     /// Creates a client for the members, with a borrowed certificate. `host` is the leaving member's own server, if it
     /// was reached.
-    async fn etcd_client<'s>(&'s self, host: Option<&Host>) -> Option<EtcdClient<'s>>;
-    async fn observe_other_server(&self, host: &Host) -> Result<MemberPresenceOnOtherServer, RunError>;
+    fn etcd_client<'s>(&'s self, host: Option<&Host>) -> impl Future<Output = Option<EtcdClient<'s>>> + Send;
+    fn observe_other_server(
+        &self,
+        host: &Host,
+    ) -> impl Future<Output = Result<MemberPresenceOnOtherServer, RunError>> + Send;
     /// Checks, before any change, that the member's files can be removed from its server.
-    async fn check_removable_from_server(&self, host: &Host, must_rename: bool) -> Result<(), RemovalStepError>;
-    async fn disconnect_peers_from_silent_member(&self, survey: &Survey);
-    async fn before_member_list_removal(&self, _host: &Host) {}
+    fn check_removable_from_server(
+        &self,
+        host: &Host,
+        must_rename: bool,
+    ) -> impl Future<Output = Result<(), RemovalStepError>> + Send;
+    fn disconnect_peers_from_silent_member(&self, survey: &Survey) -> impl Future<Output = ()> + Send;
+    fn before_member_list_removal(&self, _host: &Host) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
     /// Closes silent connections between members. Runs while the member list does not yet show the removal.
-    async fn close_stale_connections(&self, survey: Option<&Survey>, etcd_client: Option<&EtcdClient<'_>>);
-    async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError>;
+    fn close_stale_connections(
+        &self,
+        survey: Option<&Survey>,
+        etcd_client: Option<&EtcdClient<'_>>,
+    ) -> impl Future<Output = ()> + Send;
+    fn remove_from_server(
+        &self,
+        host: &Host,
+        decision: &LeaveDecision,
+    ) -> impl Future<Output = Result<RemovalOutcome, RunError>> + Send;
     /// The last step of a removal. It also runs if the server was not reached, or if its script failed.
-    async fn after_member_has_left(&self, _how: &LeaveDecision) {}
+    fn after_member_has_left(&self, _how: &LeaveDecision) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
 }
 
 /// Terraform's request to delete a member.
@@ -102,7 +119,7 @@ impl DeleteRequest {
     /// renders the outcomes whose messages differ between etcd and k3s.
     pub(crate) async fn run(
         self,
-        distribution_steps: &dyn DistributionRemovalSteps,
+        distribution_steps: &impl DistributionRemovalSteps,
         render_outcome: impl FnOnce(RemovalOutcome) -> Option<Diagnostic>,
     ) -> Diagnostics {
         let member = distribution_steps.leaving_member();
@@ -170,8 +187,8 @@ impl DeleteRequest {
     }
 }
 
-struct RemovalBackend<'a> {
-    distribution_steps: &'a dyn DistributionRemovalSteps,
+struct RemovalBackend<'a, S> {
+    distribution_steps: &'a S,
     member: LeavingMember<'a>,
     terraform_object_id: Option<TerraformObjectId>,
     deadline_and_cancellation: DeadlineAndCancellation,
@@ -179,8 +196,7 @@ struct RemovalBackend<'a> {
     etcd_client: Mutex<Option<Arc<EtcdClient<'a>>>>,
 }
 
-#[async_trait]
-impl EtcdAdmin for RemovalBackend<'_> {
+impl<S: DistributionRemovalSteps> EtcdAdmin for RemovalBackend<'_, S> {
     type MemberSurvey = Survey;
     type Lock = Lock;
     type Error = RemovalStepError;
@@ -228,8 +244,7 @@ impl EtcdAdmin for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
-impl RemoveMember for RemovalBackend<'_> {
+impl<S: DistributionRemovalSteps> RemoveMember for RemovalBackend<'_, S> {
     async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), RemovalStepError> {
         if let Some(host) = self.host() {
             self.distribution_steps.before_member_list_removal(host).await;
@@ -253,8 +268,7 @@ impl RemoveMember for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
-impl ClusterServerScripts for RemovalBackend<'_> {
+impl<S: DistributionRemovalSteps> ClusterServerScripts for RemovalBackend<'_, S> {
     async fn close_stale_connections(&self, survey: Option<&Survey>) {
         let etcd_client = self.etcd_client().await;
         self.distribution_steps.close_stale_connections(survey, etcd_client.as_deref()).await;
@@ -277,8 +291,7 @@ impl ClusterServerScripts for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
-impl Backend for RemovalBackend<'_> {
+impl<S: DistributionRemovalSteps> Backend for RemovalBackend<'_, S> {
     type ServerRemovalOutcome = RemovalOutcome;
 
     async fn connect_to_server_if_reachable(&self) -> Result<(), RemovalStepError> {
@@ -344,7 +357,7 @@ impl Backend for RemovalBackend<'_> {
     }
 }
 
-impl<'a> RemovalBackend<'a> {
+impl<'a, S: DistributionRemovalSteps> RemovalBackend<'a, S> {
     fn host(&self) -> Option<&Host> {
         self.host_connection.get()?.as_ref().ok()
     }

@@ -1,6 +1,6 @@
 //! The trait for actions. They run at the user's request, and leave no state.
 
-use async_trait::async_trait;
+use dynosaur::dynosaur;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{Context, Deferral};
@@ -25,7 +25,7 @@ impl ProgressReporter {
 }
 
 /// An action (Terraform 1.14 and later).
-#[async_trait]
+#[dynosaur(pub DynAction = dyn(box) Action)]
 pub trait Action: Send + Sync {
     /// The full type name, such as `etcd_defragment`.
     fn name(&self) -> &'static str;
@@ -34,9 +34,11 @@ pub trait Action: Send + Sync {
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        let _ = config;
-        Diagnostics::new()
+    fn validate(&self, config: &Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = config;
+            Diagnostics::new()
+        }
     }
 
     /// Returns the reason to defer this action to a later run, if any. It has an effect only if Terraform allows
@@ -48,11 +50,18 @@ pub trait Action: Send + Sync {
 
     /// Returns the errors and warnings about the action at plan time. The configuration has defaults in place of nulls,
     /// and may have unknown values.
-    async fn plan(&self, context: &Context, config: Value) -> Diagnostics {
-        let _ = (context, config);
-        Diagnostics::new()
+    fn plan(&self, context: &Context, config: Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = (context, config);
+            Diagnostics::new()
+        }
     }
 
     /// Performs the action. The configuration is wholly known, with defaults in place of nulls.
-    async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics;
+    fn invoke(
+        &self,
+        context: &Context,
+        config: Value,
+        progress: &ProgressReporter,
+    ) -> impl Future<Output = Diagnostics> + Send;
 }

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use async_trait::async_trait;
+use dynosaur::dynosaur;
 
 use super::{Context, Deferral};
 use crate::diagnostics::Diagnostics;
@@ -39,7 +39,7 @@ pub struct RenewResponse {
 }
 
 /// An ephemeral resource (Terraform 1.10, OpenTofu 1.11, and later).
-#[async_trait]
+#[dynosaur(pub DynEphemeralResource = dyn(box) EphemeralResource)]
 pub trait EphemeralResource: Send + Sync {
     /// The full type name, such as `etcd_tunnel`.
     fn name(&self) -> &'static str;
@@ -47,9 +47,11 @@ pub trait EphemeralResource: Send + Sync {
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        let _ = config;
-        Diagnostics::new()
+    fn validate(&self, config: &Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = config;
+            Diagnostics::new()
+        }
     }
 
     /// Returns the reason to defer opening the resource to a later run, if any. It has an effect only if Terraform
@@ -60,16 +62,20 @@ pub trait EphemeralResource: Send + Sync {
     }
 
     /// Opens the ephemeral resource. The configuration is wholly known, with defaults in place of nulls.
-    async fn open(&self, context: &Context, config: Value) -> OpenResponse;
+    fn open(&self, context: &Context, config: Value) -> impl Future<Output = OpenResponse> + Send;
 
     /// Keeps the ephemeral resource open beyond its `renew_at` time.
-    async fn renew(&self, context: &Context, private: Vec<u8>) -> RenewResponse {
-        let _ = context;
-        RenewResponse { private, ..RenewResponse::default() }
+    fn renew(&self, context: &Context, private: Vec<u8>) -> impl Future<Output = RenewResponse> + Send {
+        async move {
+            let _ = context;
+            RenewResponse { private, ..RenewResponse::default() }
+        }
     }
 
-    async fn close(&self, context: &Context, private: Vec<u8>) -> Diagnostics {
-        let _ = (context, private);
-        Diagnostics::new()
+    fn close(&self, context: &Context, private: Vec<u8>) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = (context, private);
+            Diagnostics::new()
+        }
     }
 }

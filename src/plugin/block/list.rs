@@ -1,6 +1,6 @@
 //! The trait for list resources. They find things to import as managed resources of the same name.
 
-use async_trait::async_trait;
+use dynosaur::dynosaur;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::Context;
@@ -44,7 +44,7 @@ impl ListResultSender {
 }
 
 /// A list resource (Terraform 1.14 and later).
-#[async_trait]
+#[dynosaur(pub DynListResource = dyn(box) ListResource)]
 pub trait ListResource: Send + Sync {
     /// The type name of the managed resource, which must have an identity.
     fn name(&self) -> &'static str;
@@ -53,11 +53,18 @@ pub trait ListResource: Send + Sync {
     fn schema(&self) -> Schema;
 
     /// Checks a configuration as far as it is known, without I/O.
-    async fn validate(&self, config: &Value) -> Diagnostics {
-        let _ = config;
-        Diagnostics::new()
+    fn validate(&self, config: &Value) -> impl Future<Output = Diagnostics> + Send {
+        async move {
+            let _ = config;
+            Diagnostics::new()
+        }
     }
 
     /// Reports each result as soon as it is found. Returns the diagnostics about the whole list.
-    async fn list(&self, context: &Context, request: ListRequest, results: &ListResultSender) -> Diagnostics;
+    fn list(
+        &self,
+        context: &Context,
+        request: ListRequest,
+        results: &ListResultSender,
+    ) -> impl Future<Output = Diagnostics> + Send;
 }

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::streaming::EventStream;
 use super::{Service, encode_deferral};
-use crate::block::{ProgressReporter, Provider};
+use crate::block::{Action as _, ProgressReporter, Provider};
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;
 use crate::proto::tfplugin6::invoke_action::event::{self, Completed};

@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::block::{Action, DataSource, EphemeralResource, Function, ListResource, Provider, Resource};
+use crate::block::{
+    Action, DataSource, DynAction, DynDataSource, DynEphemeralResource, DynListResource, DynResource,
+    EphemeralResource, Function, ListResource, Provider, Resource,
+};
 use crate::codec::{decode_optional, object_type_of_attributes};
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::proto::tfplugin6 as pb;
@@ -19,10 +22,10 @@ pub(super) struct Catalog {
     pub(super) provider_schema: Schema,
     pub(super) provider_config_type: Type,
     pub(super) resources: HashMap<&'static str, Arc<ResourceEntry>>,
-    pub(super) data_sources: EntriesByName<dyn DataSource>,
-    pub(super) actions: EntriesByName<dyn Action>,
-    pub(super) ephemeral_resources: EntriesByName<dyn EphemeralResource>,
-    pub(super) list_resources: EntriesByName<dyn ListResource>,
+    pub(super) data_sources: EntriesByName<DynDataSource<'static>>,
+    pub(super) actions: EntriesByName<DynAction<'static>>,
+    pub(super) ephemeral_resources: EntriesByName<DynEphemeralResource<'static>>,
+    pub(super) list_resources: EntriesByName<DynListResource<'static>>,
     pub(super) functions: HashMap<&'static str, FunctionEntry>,
 }
 
@@ -92,19 +95,19 @@ impl Catalog {
         self.resources.get(name).cloned().ok_or_else(|| unknown_block_type_error("resource", name))
     }
 
-    pub(super) fn data_source(&self, name: &str) -> Result<Arc<BlockEntry<dyn DataSource>>, Diagnostics> {
+    pub(super) fn data_source(&self, name: &str) -> Result<Arc<BlockEntry<DynDataSource<'static>>>, Diagnostics> {
         find_entry(&self.data_sources, "data source", name)
     }
 
-    pub(super) fn action(&self, name: &str) -> Result<Arc<BlockEntry<dyn Action>>, Diagnostics> {
+    pub(super) fn action(&self, name: &str) -> Result<Arc<BlockEntry<DynAction<'static>>>, Diagnostics> {
         find_entry(&self.actions, "action", name)
     }
 
-    pub(super) fn ephemeral(&self, name: &str) -> Result<Arc<BlockEntry<dyn EphemeralResource>>, Diagnostics> {
+    pub(super) fn ephemeral(&self, name: &str) -> Result<Arc<BlockEntry<DynEphemeralResource<'static>>>, Diagnostics> {
         find_entry(&self.ephemeral_resources, "ephemeral resource", name)
     }
 
-    pub(super) fn list(&self, name: &str) -> Result<Arc<BlockEntry<dyn ListResource>>, Diagnostics> {
+    pub(super) fn list(&self, name: &str) -> Result<Arc<BlockEntry<DynListResource<'static>>>, Diagnostics> {
         find_entry(&self.list_resources, "list resource", name)
     }
 }
@@ -159,7 +162,7 @@ fn with_computed_made_optional(schema: Schema) -> Schema {
 }
 
 impl ResourceEntry {
-    fn new(index_in_provider: usize, resource: &dyn Resource) -> Self {
+    fn new(index_in_provider: usize, resource: &DynResource<'static>) -> Self {
         let schema = resource.schema();
         let identity_attributes = resource.identity_attributes();
         Self {
@@ -172,7 +175,7 @@ impl ResourceEntry {
         }
     }
 
-    pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a dyn Resource {
+    pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a DynResource<'static> {
         &*provider.resources()[self.index_in_provider]
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::block::{DataSourceResponse, Provider};
+use crate::block::{DataSource as _, DataSourceResponse, Provider};
 use crate::codec::encode;
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures::FutureExt as _;
 
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::block::{OpenResponse, Provider};
+use crate::block::{EphemeralResource as _, OpenResponse, Provider};
 use crate::codec::encode;
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;

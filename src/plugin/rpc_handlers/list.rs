@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::Service;
 use super::catalog::ResourceEntry;
 use super::streaming::{self, EventStream};
-use crate::block::{ListRequest, ListResult, ListResultSender, Provider};
+use crate::block::{ListRequest, ListResource as _, ListResult, ListResultSender, Provider};
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::plan;
 use crate::proto::tfplugin6::{list_resource, validate_list_resource_config};

@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 
 use super::catalog::ResourceEntry;
 use super::{Service, encode_deferral, schema_mismatch_error};
-use crate::block::{ImportRequest, Provider, ReadRequest};
+use crate::block::{ImportRequest, Provider, ReadRequest, Resource as _};
 use crate::codec::{decode_optional, decode_stored_state_leniently, encode};
 use crate::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
 use crate::path::Path;

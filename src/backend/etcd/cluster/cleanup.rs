@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
 use super::server_scripts::{bootstrap_decision_input, clean_up_server, observe};
@@ -65,7 +63,6 @@ pub(crate) struct ClusterCleanup<'a> {
     pub connect_timeout: Duration,
 }
 
-#[async_trait]
 impl CleanupBackend for ClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.prior_cluster.query_is_bootstrapped(self.connections).await

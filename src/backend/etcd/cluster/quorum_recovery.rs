@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
 use futures::future::join_all;
 
 use super::server_scripts::{CREATE_CLUSTER_DIR_SCRIPT, observe};
@@ -230,7 +229,6 @@ fn with_member_responses(
     ObservedServer::Reachable(state)
 }
 
-#[async_trait]
 impl Backend for QuorumRecoveryBackend<'_> {
     type WalReplayProcess = survivor_rebuild::WalReplayProcess;
 

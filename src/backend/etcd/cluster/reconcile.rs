@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::cleanup::{ClusterCleanup, PriorCluster};
@@ -296,7 +295,6 @@ impl<'a> ClusterBackend<'a> {
     }
 }
 
-#[async_trait]
 impl CleanupBackend for ClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match &self.prior_cluster_cleanup {
@@ -317,7 +315,6 @@ impl CleanupBackend for ClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for ClusterBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
@@ -347,7 +344,6 @@ impl EtcdAdmin for ClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for ClusterBackend<'_> {
     type RawServerObservations = ServerObservations;
     type Snapshot = BootstrapSnapshot;

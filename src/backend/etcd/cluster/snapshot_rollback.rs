@@ -3,8 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::restore::{self, remote_snapshot_path};
 use super::server_scripts::{add_bootstrap_permit_steps, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
@@ -117,7 +115,6 @@ impl SnapshotRollbackBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for SnapshotRollbackBackend<'_> {
     async fn observe(&self, rollback: &RollbackRequest) -> ObservedServers {
         let QuorumRecoveryBackend { connections, prior_cluster, connect_timeout, .. } = self.recovery_backend;

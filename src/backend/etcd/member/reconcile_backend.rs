@@ -7,7 +7,6 @@ mod run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -88,7 +87,6 @@ impl<'a, 'b> MemberBackend<'a, 'b> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for MemberBackend<'_, '_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
@@ -149,14 +147,12 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl RemoveMember for MemberBackend<'_, '_> {
     async fn remove_from_member_list(&self, survey: &Survey, id: u64) -> Result<(), MemberApplyError> {
         self.context.member_list_editor()?.remove(survey, id).await
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for MemberBackend<'_, '_> {
     async fn close_stale_connections(&self, _: Option<&Survey>) {
         let DecodedMember { member, topology, .. } = self.context.decoded;
@@ -194,7 +190,6 @@ impl ClusterServerScripts for MemberBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl Backend for MemberBackend<'_, '_> {
     type ServerObservation = ObservationWithInstallPlan;
     type MemberStatus = Status;

@@ -1,7 +1,6 @@
 //! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
-use async_trait::async_trait;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::derived_settings::MemberModel;
@@ -36,7 +35,6 @@ pub(crate) struct MemberRemoval<'a> {
     pub layout: &'a Layout,
 }
 
-#[async_trait]
 impl DistributionRemovalSteps for MemberRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
         let cluster = &self.member.cluster;

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
 use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, warn_of_undeleted_data};
@@ -157,7 +155,6 @@ pub(crate) struct K3sClusterCleanup<'a> {
     pub connect_timeout: Duration,
 }
 
-#[async_trait]
 impl CleanupBackend for K3sClusterCleanup<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         match self.is_bootstrapped_if_known {

@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::OnceLock;
 
-use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -237,7 +236,6 @@ impl K3sClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl CleanupBackend for K3sClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.prior_cluster_cleanup.is_bootstrapped().await
@@ -252,7 +250,6 @@ impl CleanupBackend for K3sClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for K3sClusterBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
@@ -285,7 +282,6 @@ impl EtcdAdmin for K3sClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for K3sClusterBackend<'_> {
     type RawServerObservations = K3sServerObservations;
     type Snapshot = Infallible;

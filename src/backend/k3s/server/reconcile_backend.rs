@@ -7,7 +7,6 @@ mod run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
@@ -137,7 +136,6 @@ impl<'b> K3sServerBackend<'_, 'b> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for K3sServerBackend<'_, '_> {
     type MemberSurvey = Survey;
     type Lock = Lock;
@@ -200,7 +198,6 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl RemoveMember for K3sServerBackend<'_, '_> {
     /// Removes the server's own previous member from the member list, and moves its leftover files aside. No other
     /// member is ever removed here.
@@ -214,7 +211,6 @@ impl RemoveMember for K3sServerBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for K3sServerBackend<'_, '_> {
     async fn observe_and_report_start(&self, _: &str) -> Option<ObservedStart> {
         self.context.observe_and_report_start(self.host).await
@@ -239,7 +235,6 @@ impl ClusterServerScripts for K3sServerBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl Backend for K3sServerBackend<'_, '_> {
     type ServerObservation = ObservedK3sInstallation;
     type MemberStatus = ReportedRole;

@@ -1,8 +1,6 @@
 //! The steps of a member removal that are specific to a k3s server. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
-use async_trait::async_trait;
-
 use super::config_files::K3sServerModel;
 use super::install::script_to_remove_join_permit;
 use super::k3s_server_key_in_process;
@@ -33,7 +31,6 @@ pub(crate) struct K3sServerRemoval<'a> {
     pub embedded_etcd_as_cluster_model: &'a ClusterModel,
 }
 
-#[async_trait]
 impl DistributionRemovalSteps for K3sServerRemoval<'_> {
     fn leaving_member(&self) -> LeavingMember<'_> {
         let cluster = &self.server.cluster;

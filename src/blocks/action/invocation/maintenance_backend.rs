@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::core::membership::maintenance::{SurveyedMember, VersionAndProgress};
@@ -43,7 +42,6 @@ pub(in crate::blocks::action) struct MaintenanceBackend<'a> {
     pub progress: &'a ProgressReporter,
 }
 
-#[async_trait]
 impl EtcdAdmin for MaintenanceBackend<'_> {
     type MemberSurvey = Survey;
     type Lock = Lock;

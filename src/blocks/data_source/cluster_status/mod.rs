@@ -11,7 +11,6 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::join_all;
 
 use crate::backend::status;
@@ -61,7 +60,6 @@ impl ClusterStatusDataSource {
     }
 }
 
-#[async_trait]
 impl DataSource for ClusterStatusDataSource {
     fn name(&self) -> &'static str {
         "etcd_cluster_status"

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -133,7 +132,6 @@ fn set_computed_attributes(config: &mut Value, listener: &Listener, ca_pem: Opti
     Ok(())
 }
 
-#[async_trait]
 impl EphemeralResource for EphemeralTunnel {
     fn name(&self) -> &'static str {
         "etcd_tunnel"

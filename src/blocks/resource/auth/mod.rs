@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
@@ -117,7 +115,6 @@ fn check_tls_is_enabled(block: &Value) -> Diagnostics {
     Diagnostic::error("Access control needs TLS", detail).at(AUTH.cluster()).into()
 }
 
-#[async_trait]
 impl Resource for AuthResource {
     fn name(&self) -> &'static str {
         "etcd_auth"

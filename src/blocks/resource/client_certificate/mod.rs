@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -96,7 +95,6 @@ fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool 
     expiry <= now || (expiry - renew_before <= now && !expires_with_ca)
 }
 
-#[async_trait]
 impl Resource for ClientCertificateResource {
     fn name(&self) -> &'static str {
         "etcd_client_certificate"

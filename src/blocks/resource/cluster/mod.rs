@@ -32,8 +32,6 @@ pub(crate) mod warnings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::backend::etcd::cluster::OBSERVE_CONNECT_TIMEOUT;
 use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
 use crate::blocks::ownership::{cluster_destroy_notes, rebootstrap_protection};
@@ -77,7 +75,6 @@ fn decode_without_cas(block: &Value) -> Result<ClusterModel, ConversionError> {
     from_value(&block)
 }
 
-#[async_trait]
 impl Resource for ClusterResource {
     fn name(&self) -> &'static str {
         "etcd_cluster"

@@ -20,8 +20,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::backend::k3s::cluster::cleanup::{K3sClusterCleanup, find_service_using_translation};
 use crate::backend::k3s::cluster::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
 use crate::blocks::ownership::bootstrap_status::bootstrapped_per_state;
@@ -116,7 +114,6 @@ fn set_computed_attributes(block: &mut Value, decoded: &DecodedK3sCluster) {
     block.set(K3S_CLUSTER.urls(), Value::Map(urls.collect()));
 }
 
-#[async_trait]
 impl Resource for K3sClusterResource {
     fn name(&self) -> &'static str {
         "etcd_k3s_cluster"

@@ -23,8 +23,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::backend::k3s::server::config_files;
 use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::blocks::import::import_id;
@@ -128,7 +126,6 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
     })
 }
 
-#[async_trait]
 impl Resource for K3sServerResource {
     fn name(&self) -> &'static str {
         "etcd_k3s_server"

@@ -5,8 +5,6 @@ mod write;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity, private_state_for_record};
 use crate::blocks::keys_and_auth::{
@@ -138,7 +136,6 @@ fn key_name(block: &Value) -> &str {
     block.known(KEY.key()).unwrap_or_default()
 }
 
-#[async_trait]
 impl Resource for KeyResource {
     fn name(&self) -> &'static str {
         "etcd_key"

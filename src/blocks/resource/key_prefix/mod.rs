@@ -8,8 +8,6 @@ mod write;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::keys_and_auth::create_or_update::create_or_update;
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::prefix_records::{KIND, MAX_READ_BYTES, TURN};
@@ -96,7 +94,6 @@ async fn read_keys(
     Ok(api.get_many(keys, revision, MAX_READ_BYTES, REFRESH_TIMEOUT).await?.ok_or_else(too_large)?)
 }
 
-#[async_trait]
 impl Resource for KeyPrefixResource {
     fn name(&self) -> &'static str {
         "etcd_key_prefix"

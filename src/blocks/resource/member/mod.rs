@@ -37,8 +37,6 @@ pub(crate) mod warnings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use crate::backend::etcd::member::DecodedMember;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::ca_keys::CaKeys;
@@ -133,7 +131,6 @@ fn decode_member(block: &Value) -> Result<DecodedMember, Diagnostics> {
     Ok(DecodedMember { member, topology, layout, version })
 }
 
-#[async_trait]
 impl Resource for MemberResource {
     fn name(&self) -> &'static str {
         "etcd_member"

@@ -4,8 +4,6 @@ mod permissions;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
@@ -131,7 +129,6 @@ fn role_name(block: &Value) -> String {
     block.known(ROLE.name()).unwrap_or_default().to_owned()
 }
 
-#[async_trait]
 impl Resource for RoleResource {
     fn name(&self) -> &'static str {
         "etcd_role"

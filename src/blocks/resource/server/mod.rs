@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use crate::config::declare::attributes;
@@ -207,7 +206,6 @@ fn decode_plan(prior: &Value, planned: &Value) -> Result<ServerModel, Diagnostic
     Ok(server)
 }
 
-#[async_trait]
 impl Resource for ServerResource {
     fn name(&self) -> &'static str {
         "etcd_server"

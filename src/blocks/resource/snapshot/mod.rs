@@ -5,7 +5,6 @@ pub(crate) mod warnings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use time::format_description::well_known::Rfc3339;
 
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
@@ -181,7 +180,6 @@ fn state_with_snapshot(mut state: Value, snapshot: &TakenSnapshot) -> Value {
     state
 }
 
-#[async_trait]
 impl Resource for SnapshotResource {
     fn name(&self) -> &'static str {
         "etcd_snapshot"

@@ -6,8 +6,6 @@ mod write;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
@@ -103,7 +101,6 @@ fn role_names(block: &Value) -> BTreeSet<String> {
     roles.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-#[async_trait]
 impl Resource for UserResource {
     fn name(&self) -> &'static str {
         "etcd_user"

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::etcd_admin::EtcdAdmin;
 use crate::membership::member::MemberRefusal;
 use crate::membership::member::start::ObservedStart;
@@ -11,49 +9,53 @@ use crate::membership::member::start::ObservedStart;
 /// Runs scripts on the other servers of a cluster. No method fails: an unreachable server is left out. The queries have
 /// defaults for callers whose loop never uses them. Each default is the cautious result, with which a loop waits or
 /// refuses.
-#[async_trait]
 pub trait ClusterServerScripts: EtcdAdmin {
     /// Observes how far the member on `server` has come with its start, and reports that to the user. The default
     /// observes nothing, and is for callers that start no member.
-    async fn observe_and_report_start(&self, _server: &str) -> Option<ObservedStart> {
-        None
+    fn observe_and_report_start(&self, _server: &str) -> impl Future<Output = Option<ObservedStart>> + Send {
+        async move { None }
     }
 
     /// Observes the starts of the members on all servers but `server`, if the cluster has no leader.
-    async fn observe_starts_of_peers(&self, _server: &str) -> BTreeMap<String, ObservedStart> {
-        BTreeMap::new()
+    fn observe_starts_of_peers(&self, _server: &str) -> impl Future<Output = BTreeMap<String, ObservedStart>> + Send {
+        async move { BTreeMap::new() }
     }
 
     /// Closes stale peer connections on all servers, since such connections could keep members unhealthy for minutes.
     /// `survey` names the members, if the caller has one.
-    async fn close_stale_connections(&self, survey: Option<&Self::MemberSurvey>);
+    fn close_stale_connections(&self, survey: Option<&Self::MemberSurvey>) -> impl Future<Output = ()> + Send;
 
     /// Makes the other members close their connections to the member that the survey was made for, if that member does
     /// not respond.
-    async fn disconnect_peers_from_silent_member(&self, survey: &Self::MemberSurvey) {
-        self.close_stale_connections(Some(survey)).await;
+    fn disconnect_peers_from_silent_member(&self, survey: &Self::MemberSurvey) -> impl Future<Output = ()> + Send {
+        async move {
+            self.close_stale_connections(Some(survey)).await;
+        }
     }
 
     /// Returns whether the unhealthy members will stay down: their servers are unreachable, or their services are
     /// stopped and they are not among the given servers, whose members this run starts. Also logs that this member
     /// begins to wait.
-    async fn unhealthy_members_will_stay_down(
+    fn unhealthy_members_will_stay_down(
         &self,
         _refusal: &MemberRefusal,
         _starting_servers: &BTreeSet<String>,
-    ) -> bool {
-        false
+    ) -> impl Future<Output = bool> + Send {
+        async move { false }
     }
 
     /// Returns how many of the cluster's initial members have started, including this member.
-    async fn count_started_initial_members(&self) -> usize {
-        1
+    fn count_started_initial_members(&self) -> impl Future<Output = usize> + Send {
+        async move { 1 }
     }
 
     /// Returns those of the given servers that have no member, a member that was stopped with its data in place, or a
     /// member that no Terraform object owns.
-    async fn find_servers_without_needed_member(&self, _servers: &BTreeSet<String>) -> ServersWithoutNeededMember {
-        ServersWithoutNeededMember::default()
+    fn find_servers_without_needed_member(
+        &self,
+        _servers: &BTreeSet<String>,
+    ) -> impl Future<Output = ServersWithoutNeededMember> + Send {
+        async move { ServersWithoutNeededMember::default() }
     }
 }
 

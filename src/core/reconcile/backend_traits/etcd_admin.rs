@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use crate::membership::data::consistency::DataDivergence;
@@ -12,7 +11,6 @@ use crate::reconcile::cluster_change_turn::{ClusterChangeTurn, ClusterLock, Time
 use crate::reconcile::cluster_session::ClusterSession;
 use crate::reconcile::deadline::Deadline;
 
-#[async_trait]
 pub trait EtcdAdmin: Sync {
     /// The members' responses to a survey, with a client for further requests.
     type MemberSurvey: Send + Sync;
@@ -22,46 +20,64 @@ pub trait EtcdAdmin: Sync {
 
     /// Queries all members at once, on behalf of the member on the server `own_server`. Returns `None` if no member
     /// that is part of a quorum responds.
-    async fn survey_members(&self, own_server: Option<&str>) -> Result<Option<Self::MemberSurvey>, Self::Error>;
+    fn survey_members(
+        &self,
+        own_server: Option<&str>,
+    ) -> impl Future<Output = Result<Option<Self::MemberSurvey>, Self::Error>> + Send;
     /// Adds the pairs that don't reach each other to a survey. The default observes none, and is for callers that never
     /// interrupt a healthy member.
-    async fn observe_cuts(&self, _survey: &mut Self::MemberSurvey) {}
+    fn observe_cuts(&self, _survey: &mut Self::MemberSurvey) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
     /// Returns the member list from a survey, which a quorum has confirmed.
     fn member_list(&self, survey: &Self::MemberSurvey) -> MemberList;
-    async fn acquire_cluster_lock(
+    fn acquire_cluster_lock(
         &self,
         survey: &Self::MemberSurvey,
         limits: &DeadlineAndCancellation,
-    ) -> Result<Self::Lock, Self::Error>;
+    ) -> impl Future<Output = Result<Self::Lock, Self::Error>> + Send;
     /// Transfers the leadership away from the member that the survey was made for, if that member is the leader. A
     /// failure only costs an election. The default does nothing, and is for callers that survey on behalf of no member.
-    async fn move_leader_away_from_own_member(&self, _survey: &Self::MemberSurvey) {}
+    fn move_leader_away_from_own_member(&self, _survey: &Self::MemberSurvey) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
     /// Moves the leadership to one of [`MemberList::rescuers`]. The leader timer can't do that while a call holds the
     /// lock. The default does nothing, and is for k3s, which has no timer, and for callers that wait for no member.
-    async fn rescue_stranded_member(&self) {}
+    fn rescue_stranded_member(&self) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
 
     /// Compares the data of the responding voters, and returns how it diverges. Returns `None` if the voters agree, or
     /// can't be compared. The default compares nothing, and is for callers that never restart or add a member, or
     /// remove a running one.
-    async fn find_voter_data_divergence(
+    fn find_voter_data_divergence(
         &self,
         _survey: &Self::MemberSurvey,
         _deadline: &Deadline,
-    ) -> Option<DataDivergence> {
-        None
+    ) -> impl Future<Output = Option<DataDivergence>> + Send {
+        async move { None }
     }
 
     /// Brings the large databases of the other voters into their servers' memory. They all hash them when the member
     /// that the survey was made for starts. The default does nothing, and is for callers that start no member.
-    async fn read_peer_databases(&self, _survey: &Self::MemberSurvey, _deadline: &Deadline) {}
+    fn read_peer_databases(
+        &self,
+        _survey: &Self::MemberSurvey,
+        _deadline: &Deadline,
+    ) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
 }
 
 /// Removes members from the member list. This trait is separate from [`EtcdAdmin`], so that no Terraform action can
 /// remove a member.
-#[async_trait]
 pub trait RemoveMember: EtcdAdmin {
     /// Requests the removal of a member, and retries until the member list no longer has it.
-    async fn remove_from_member_list(&self, survey: &Self::MemberSurvey, id: u64) -> Result<(), Self::Error>;
+    fn remove_from_member_list(
+        &self,
+        survey: &Self::MemberSurvey,
+        id: u64,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
 /// Surveys the members, and adds the cluster's lock to the turn. Returns `None` without a quorum: there is no lock

@@ -29,7 +29,6 @@ struct FakeBackend {
 /// A lock that is never lost.
 struct FakeLock;
 
-#[async_trait]
 impl ClusterLock for FakeLock {
     fn may_have_expired(&self) -> bool {
         false
@@ -57,7 +56,6 @@ impl FakeBackend {
     }
 }
 
-#[async_trait]
 impl CleanupBackend for FakeBackend {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.is_bootstrapped
@@ -73,7 +71,6 @@ impl CleanupBackend for FakeBackend {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for FakeBackend {
     type MemberSurvey = ();
     type Lock = FakeLock;
@@ -108,7 +105,6 @@ impl EtcdAdmin for FakeBackend {
     }
 }
 
-#[async_trait]
 impl Backend for FakeBackend {
     type RawServerObservations = ();
     type Snapshot = ();

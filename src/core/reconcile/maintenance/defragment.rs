@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use async_trait::async_trait;
-
 use super::{MaintenanceError, lock_cluster_and_survey_members};
 use crate::membership::leadership::LeaderPreference;
 use crate::membership::maintenance::{self, DefragmentStep, SurveyedMember};
@@ -13,7 +11,6 @@ use crate::reconcile::cluster_session::ClusterSession;
 use crate::reconcile::pauses::PauseWatch;
 
 /// Performs the steps of a defragmentation, and makes no decisions.
-#[async_trait]
 pub trait Backend: EtcdAdmin {
     /// Returns the members in the survey's member list, and the leader's ID.
     fn members_and_leader_id(&self, survey: &Self::MemberSurvey) -> (Vec<SurveyedMember>, u64);
@@ -22,18 +19,19 @@ pub trait Backend: EtcdAdmin {
     }
     /// Transfers the leadership to the member `id`. A failure is ignored: clients then wait while the leader is
     /// defragmented.
-    async fn move_leader_to(&self, survey: &Self::MemberSurvey, id: u64);
+    fn move_leader_to(&self, survey: &Self::MemberSurvey, id: u64) -> impl Future<Output = ()> + Send;
     /// Returns the name of the member's server, the bytes in use in its database, and the free bytes on its disk, or
     /// `None` if they are unknown.
-    async fn server_name_db_usage_and_free_bytes(
+    fn server_name_db_usage_and_free_bytes(
         &self,
         _survey: &Self::MemberSurvey,
         _id: u64,
-    ) -> Option<(String, u64, u64)> {
-        None
+    ) -> impl Future<Output = Option<(String, u64, u64)>> + Send {
+        async move { None }
     }
     /// Defragments a member, and waits until it serves again. Returns the bytes that were freed.
-    async fn defragment(&self, survey: &Self::MemberSurvey, id: u64) -> Result<u64, Self::Error>;
+    fn defragment(&self, survey: &Self::MemberSurvey, id: u64)
+    -> impl Future<Output = Result<u64, Self::Error>> + Send;
 }
 
 /// Defragments the members of these servers one at a time, the leader last. Returns the number of bytes that each

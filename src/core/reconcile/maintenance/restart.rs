@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{MaintenanceError, lock_cluster_and_survey_members};
@@ -36,7 +35,6 @@ const PEER_PORT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const SETTLING_TIME_AFTER_REBOOT: Duration = Duration::from_secs(10);
 
 /// Performs the steps of a rolling restart, and makes no decisions.
-#[async_trait]
 pub trait Backend: ClusterServerScripts {
     /// Why a restarted member does not count as healthy yet.
     type NotReadyReason: Send;
@@ -46,18 +44,26 @@ pub trait Backend: ClusterServerScripts {
     /// Whether a restart is a reboot of the member's machine.
     fn reboots(&self) -> bool;
     /// Restarts the member, unless `watch` shows a pause when all is prepared. Returns whether it did.
-    async fn restart(&self, server: &str, survey: &Self::MemberSurvey, watch: &PauseWatch)
-    -> Result<bool, Self::Error>;
+    fn restart(
+        &self,
+        server: &str,
+        survey: &Self::MemberSurvey,
+        watch: &PauseWatch,
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
     /// Returns `Ok` if the restarted member has caught up, and is connected in both directions with all members that
     /// responded in the survey `before`.
-    async fn check_ready_after_restart(
+    fn check_ready_after_restart(
         &self,
         server: &str,
         before: &Self::MemberSurvey,
-    ) -> Result<(), Self::NotReadyReason>;
+    ) -> impl Future<Output = Result<(), Self::NotReadyReason>> + Send;
     /// Fails if a peer port is closed between the restarted member and a member that responded before the restart.
-    async fn check_peer_ports(&self, _server: &str, _before: &Self::MemberSurvey) -> Result<(), Self::Error> {
-        Ok(())
+    fn check_peer_ports(
+        &self,
+        _server: &str,
+        _before: &Self::MemberSurvey,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async move { Ok(()) }
     }
     /// Reports that the member on `server` is healthy again, and how long its restart took.
     fn report_restarted(&self, server: &str, duration: Duration);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::{
@@ -20,77 +19,89 @@ use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TI
 use crate::reconcile::cluster_session::ClusterSession;
 
 /// Performs the operations that are specific to standalone etcd. Implementations do the I/O and make no decisions.
-#[async_trait]
 pub trait Backend: super::Backend {
     /// Puts the etcd binary that a restart needs on the server, if it is missing. Returns the new observation of the
     /// server, or `None` if there was nothing to do.
-    async fn fetch_binary_if_missing(
+    fn fetch_binary_if_missing(
         &self,
         observation: &Self::ServerObservation,
-    ) -> Result<Option<Self::ServerObservation>, Self::Error>;
+    ) -> impl Future<Output = Result<Option<Self::ServerObservation>, Self::Error>> + Send;
     /// Whether the member's log holds entries that the desired etcd version can't read.
-    async fn log_is_unreadable_by_desired_version(
+    fn log_is_unreadable_by_desired_version(
         &self,
         observation: &Self::ServerObservation,
-    ) -> Result<bool, Self::Error>;
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
     /// Returns the minor version of etcd that the member runs, or ran last. Implementations must find it even if the
     /// member does not respond.
-    async fn current_minor_version(&self, observation: &Self::ServerObservation) -> Result<Option<u64>, Self::Error>;
+    fn current_minor_version(
+        &self,
+        observation: &Self::ServerObservation,
+    ) -> impl Future<Output = Result<Option<u64>, Self::Error>> + Send;
     /// Queries the versions of all members. For a downgrade, `downgrade_from` is the minor version that this member is
     /// downgraded from.
-    async fn query_member_versions(&self, downgrade_from: Option<u64>) -> Result<ClusterVersions, Self::Error>;
+    fn query_member_versions(
+        &self,
+        downgrade_from: Option<u64>,
+    ) -> impl Future<Output = Result<ClusterVersions, Self::Error>> + Send;
     /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
     /// in progress.
-    async fn begin_or_cancel_downgrade(&self, begins: bool) -> Result<(), Self::Error>;
+    fn begin_or_cancel_downgrade(&self, begins: bool) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Queries other machines about the member whose data is on this server.
-    async fn query_data_ownership(
+    fn query_data_ownership(
         &self,
         observation: &Self::ServerObservation,
         survey: Option<&Self::MemberSurvey>,
-    ) -> Result<DataOwnershipEvidence, Self::Error>;
+    ) -> impl Future<Output = Result<DataOwnershipEvidence, Self::Error>> + Send;
     /// Makes the member's system user the owner of the data, and writes the cluster's token. `has_quorum` is true if a
     /// quorum has confirmed the IDs in the data.
-    async fn chown_data_and_write_cluster_token(
+    fn chown_data_and_write_cluster_token(
         &self,
         observation: &Self::ServerObservation,
         has_quorum: bool,
-    ) -> Result<(), Self::Error>;
-    async fn renew_certificates(
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    fn renew_certificates(
         &self,
         observation: &Self::ServerObservation,
-    ) -> Result<Self::ServerObservation, Self::Error>;
+    ) -> impl Future<Output = Result<Self::ServerObservation, Self::Error>> + Send;
     /// Stops the member, and leaves its data and files in place.
-    async fn stop(&self) -> Result<(), Self::Error>;
+    fn stop(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Makes the member reconnect to its peers at their current addresses.
-    async fn redial_peers_at_new_addresses(&self) -> Result<(), Self::Error>;
+    fn redial_peers_at_new_addresses(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Stops the service that ran the member before its adoption, and starts the provider's service with the same data.
-    async fn adopt_from_foreign_service(
+    fn adopt_from_foreign_service(
         &self,
         observation: &Self::ServerObservation,
         survey: Option<&Self::MemberSurvey>,
-    ) -> Result<Self::ServerObservation, Self::Error>;
+    ) -> impl Future<Output = Result<Self::ServerObservation, Self::Error>> + Send;
     /// Returns the member to the service that ran it before the adoption. `Ok` holds the error that reports the failed
     /// adoption to the user. Fails if the member's peer URL may have changed already.
-    async fn revert_adoption(&self, observation: &Self::ServerObservation) -> Result<Self::Error, Self::Error>;
+    fn revert_adoption(
+        &self,
+        observation: &Self::ServerObservation,
+    ) -> impl Future<Output = Result<Self::Error, Self::Error>> + Send;
     /// Changes the member's peer URL to the one with its host name, if the other members can connect to it by that
     /// name. Returns whether the URL changed.
-    async fn set_stable_name_peer_url_if_reachable(&self, survey: &Self::MemberSurvey) -> Result<bool, Self::Error>;
+    fn set_stable_name_peer_url_if_reachable(
+        &self,
+        survey: &Self::MemberSurvey,
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
     /// Restores the peer URLs that the member had in `survey`.
-    async fn restore_peer_urls(&self, survey: &Self::MemberSurvey);
+    fn restore_peer_urls(&self, survey: &Self::MemberSurvey) -> impl Future<Output = ()> + Send;
     /// Records on the server that the member's adoption is complete.
-    async fn mark_adoption_complete(&self) -> Result<(), Self::Error>;
+    fn mark_adoption_complete(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// The servers of the healthy members that refuse a connection from this server to their peer port.
-    async fn peers_refusing_connection(&self, survey: &Self::MemberSurvey) -> Vec<String>;
+    fn peers_refusing_connection(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Vec<String>> + Send;
     /// Whether this member refuses connections to its peer port from a server that has no healthy member.
-    async fn peer_port_refuses_joining_servers(&self, survey: &Self::MemberSurvey) -> bool;
+    fn peer_port_refuses_joining_servers(&self, survey: &Self::MemberSurvey) -> impl Future<Output = bool> + Send;
     /// Adds the member as a learner, and waits until the others can resolve its name.
-    async fn add_learner(&self, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
+    fn add_learner(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Whether the member says that it leads. That is only a hint, which no quorum has confirmed.
-    async fn leads_by_own_status(&self) -> bool;
+    fn leads_by_own_status(&self) -> impl Future<Output = bool> + Send;
     /// Adds the desired peer URL to the member's entry in the member list, and keeps the existing URLs.
-    async fn add_peer_url(&self, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
+    fn add_peer_url(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Makes the desired peer URL the only one in the member's entry in the member list.
-    async fn remove_old_peer_urls(&self, survey: &Self::MemberSurvey) -> Result<(), Self::Error>;
+    fn remove_old_peer_urls(&self, survey: &Self::MemberSurvey)
+    -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
 /// Creates or updates an etcd member until it matches its desired state.
@@ -109,7 +120,6 @@ pub async fn reconcile_member<B: Backend>(
 
 struct EtcdMemberLogic;
 
-#[async_trait]
 impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
     type Operation = Operation;
     const PEERS_MAY_NEED_RESTART_TO_RECONNECT: bool = false;

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use async_trait::async_trait;
-
 use super::{
     DesiredMemberOnServer, EtcdOrK3sMemberLogic, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
     ReconciledMember, RestartOrJoin,
@@ -28,25 +26,23 @@ pub struct ObservedK3sServers {
 }
 
 /// The operations on the cluster's other servers that only k3s needs.
-#[async_trait]
 pub trait K3sClusterServers: EtcdAdmin {
-    async fn observe_all_servers(&self) -> ObservedK3sServers;
+    fn observe_all_servers(&self) -> impl Future<Output = ObservedK3sServers> + Send;
     /// Returns the state of each other server that is reachable and has k3s installed.
-    async fn observe_other_servers(&self) -> Vec<OtherServerState>;
+    fn observe_other_servers(&self) -> impl Future<Output = Vec<OtherServerState>> + Send;
     /// Dials the ports that a join needs on these servers, from the joining one.
-    async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial>;
+    fn dial_ports(&self, servers: &BTreeSet<String>) -> impl Future<Output = Vec<PortDial>> + Send;
     /// Warns of ports that are closed although the server can join.
     fn report_closed_ports(&self, _closed: &ClosedPorts) {}
     /// Whether this other server is known to have an expired certificate for its etcd's peers.
-    async fn has_expired_peer_certificate(&self, _server: &str) -> bool {
-        false
+    fn has_expired_peer_certificate(&self, _server: &str) -> impl Future<Output = bool> + Send {
+        async move { false }
     }
     /// Removes the bootstrap permit from the server `holder`. Returns whether the permit was still there.
-    async fn remove_bootstrap_permit_from(&self, holder: &str) -> Result<bool, Self::Error>;
+    fn remove_bootstrap_permit_from(&self, holder: &str) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 }
 
 /// Performs the operations that are specific to k3s. Implementations do the I/O and make no decisions.
-#[async_trait]
 pub trait Backend: super::Backend + K3sClusterServers {
     /// Returns the number of k3s servers that run embedded etcd, which is 0 with an external `datastore`.
     fn etcd_member_count(&self) -> usize;
@@ -58,24 +54,24 @@ pub trait Backend: super::Backend + K3sClusterServers {
     }
     /// Puts the k3s binary and the token on the server, and then observes the server. This is slow, and does not need
     /// the turn.
-    async fn install_binary_and_token_then_observe(
+    fn install_binary_and_token_then_observe(
         &self,
         observation: &Self::ServerObservation,
-    ) -> Result<Self::ServerObservation, Self::Error>;
+    ) -> impl Future<Output = Result<Self::ServerObservation, Self::Error>> + Send;
     /// Fails if the desired k3s version is too far from that of a running server. Also deletes the node password of a
     /// previous machine with this server's name.
-    async fn check_version_and_reset_node_password(
+    fn check_version_and_reset_node_password(
         &self,
         observation: &Self::ServerObservation,
-    ) -> Result<(), Self::Error>;
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// The reason why the member list lacks this server, if it does.
     fn not_in_member_list_reason(&self, survey: &Self::MemberSurvey) -> NotInMemberListReason;
     /// Whether the last survey found a quorum, but no member list that a majority of the members confirms.
     fn is_member_list_unconfirmed(&self) -> bool;
     /// Waits until k3s reports that it is ready, and marks the server as part of a bootstrapped cluster.
-    async fn wait_until_ready_and_mark_bootstrapped(&self) -> Result<(), Self::Error>;
+    fn wait_until_ready_and_mark_bootstrapped(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Records on the server that k3s was started with its current files. Fails if k3s has exited.
-    async fn record_started_with_current_files(&self) -> Result<(), Self::Error>;
+    fn record_started_with_current_files(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
 
 /// Creates or updates a k3s server until it matches its desired state.
@@ -109,7 +105,6 @@ struct K3sMemberLogic {
     has_fetched_binary: bool,
 }
 
-#[async_trait]
 impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
     type Operation = Operation;
     // A server whose address changed keeps its stale connections until its restart.

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::call_outcome::CallError;
@@ -57,7 +56,6 @@ fn has_healthy_member(simulation: &Simulation, server: ServerId) -> bool {
     data.is_some_and(|data| simulation.is_healthy(data.cluster_index, data.member_id))
 }
 
-#[async_trait]
 impl EtcdAdmin for MaintenanceActionBackend<'_> {
     type MemberSurvey = MemberSurvey;
     type Lock = HeldClusterLock;
@@ -94,14 +92,12 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for MaintenanceActionBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {
         self.simulation.close_stale_connections(self.servers).await;
     }
 }
 
-#[async_trait]
 impl restart::Backend for MaintenanceActionBackend<'_> {
     type NotReadyReason = ();
 
@@ -136,7 +132,6 @@ impl restart::Backend for MaintenanceActionBackend<'_> {
     }
 }
 
-#[async_trait]
 impl defragment::Backend for MaintenanceActionBackend<'_> {
     fn members_and_leader_id(&self, survey: &MemberSurvey) -> (Vec<SurveyedMember>, u64) {
         let members = survey.member_list.iter().map(|(id, entry)| SurveyedMember {

@@ -9,7 +9,6 @@ mod server_operations;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::call_outcome::{CallError, CallOutcome};
@@ -154,7 +153,6 @@ impl MemberPlan {
     }
 }
 
-#[async_trait]
 impl Backend for SimulatedMemberBackend<'_> {
     type ServerObservation = Machine;
     type MemberStatus = MemberStatus;

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::call_outcome::{CallError, CallOutcome};
@@ -110,7 +109,6 @@ pub(super) struct HeldClusterLock {
     pause_count_when_taken: u64,
 }
 
-#[async_trait]
 impl ClusterLock for HeldClusterLock {
     fn may_have_expired(&self) -> bool {
         let simulation = self.simulation.lock();
@@ -182,7 +180,6 @@ impl SharedSimulation {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for RemovalBackend<'_> {
     type MemberSurvey = MemberSurvey;
     type Lock = HeldClusterLock;
@@ -226,7 +223,6 @@ impl EtcdAdmin for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
 impl RemoveMember for RemovalBackend<'_> {
     async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
         let id = u32::try_from(id).unwrap_or(u32::MAX);
@@ -255,7 +251,6 @@ impl RemoveMember for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for RemovalBackend<'_> {
     async fn close_stale_connections(&self, _: Option<&MemberSurvey>) {}
 
@@ -279,7 +274,6 @@ impl ClusterServerScripts for RemovalBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for RemovalBackend<'_> {
     type ServerRemovalOutcome = ();
 

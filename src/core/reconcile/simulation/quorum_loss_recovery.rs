@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
-
 use super::cluster_history::{ClusterHistory, MemberEntry, initial_member_id, voters};
 use super::etcd::Simulation;
 use super::machine::{MemberData, ProcessState, ServerId, ServerSet};
@@ -102,7 +100,6 @@ impl RecoveryBackend<'_> {
     }
 }
 
-#[async_trait]
 impl Backend for RecoveryBackend<'_> {
     type WalReplayProcess = ();
 

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-
 use super::etcd::Simulation;
 use super::machine::{ProcessState, ServerId};
 use super::provider_process::{parse_server_names, server_name};
@@ -27,7 +25,6 @@ pub(super) fn restoring_server_id(record: &RollbackRecordOnServer) -> ServerId {
     parse_server_names([&record.restoring_server]).pop_first().expect("a server")
 }
 
-#[async_trait]
 impl Backend for RollbackBackend<'_> {
     async fn observe(&self, _: &RollbackRequest) -> ObservedServers {
         let servers = self.recovery.observe_servers().await;

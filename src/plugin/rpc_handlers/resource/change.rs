@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 
-use crate::block::{ApplyRequest, ApplyResponse, PlanRequest, PlanResponse, Provider};
+use crate::block::{ApplyRequest, ApplyResponse, PlanRequest, PlanResponse, Provider, Resource as _};
 use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::path::Path;
 use crate::plan;

@@ -1,7 +1,5 @@
 //! The steps that k3s does not have. [`crate::core::reconcile::member::etcd`] decides which steps run, and when.
 
-use async_trait::async_trait;
-
 use super::{MemberBackend, ObservationWithInstallPlan};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::service::stop::stop;
@@ -12,7 +10,6 @@ use crate::core::reconcile::member::{self, Backend};
 use crate::fleet::members::free_disk_space::room_for_new_member;
 use crate::fleet::members::survey::Survey;
 
-#[async_trait]
 impl member::etcd::Backend for MemberBackend<'_, '_> {
     async fn fetch_binary_if_missing(
         &self,

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::K3sServerBackend;
 use crate::backend::k3s::observe;
 use crate::backend::k3s::server::apply_context::PlannedRestart;
@@ -24,7 +22,6 @@ use crate::etcd::api::Member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::parallel::run_on_each_server;
 
-#[async_trait]
 impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     async fn observe_all_servers(&self) -> ObservedK3sServers {
         let cluster = &self.context.server.cluster;
@@ -94,7 +91,6 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     }
 }
 
-#[async_trait]
 impl member::k3s::Backend for K3sServerBackend<'_, '_> {
     fn etcd_member_count(&self) -> usize {
         self.context.member_address_translation.map_or(0, |translation| translation.member_addresses().len())

@@ -14,7 +14,6 @@ struct Member {
     disconnected: Range<u64>,
 }
 
-#[async_trait]
 impl ClusterLock for () {
     fn may_have_expired(&self) -> bool {
         false
@@ -23,7 +22,6 @@ impl ClusterLock for () {
     async fn release(self) {}
 }
 
-#[async_trait]
 impl EtcdAdmin for Member {
     type MemberSurvey = ();
     type Lock = ();
@@ -42,12 +40,10 @@ impl EtcdAdmin for Member {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for Member {
     async fn close_stale_connections(&self, _: Option<&()>) {}
 }
 
-#[async_trait]
 impl Backend for Member {
     type NotReadyReason = ();
 

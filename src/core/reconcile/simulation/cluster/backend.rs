@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
-
 use super::{
     AddressMistakes, ClusterResource, cluster_files_on_machine, crash_during_script, private_ip, server_names,
 };
@@ -36,7 +34,6 @@ pub(super) struct SimulatedClusterBackend<'a> {
     pub has_borrowed_client_certificate: AtomicBool,
 }
 
-#[async_trait]
 impl CleanupBackend for SimulatedClusterBackend<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.cluster.is_bootstrapped().await
@@ -51,7 +48,6 @@ impl CleanupBackend for SimulatedClusterBackend<'_> {
     }
 }
 
-#[async_trait]
 impl EtcdAdmin for SimulatedClusterBackend<'_> {
     type MemberSurvey = MemberSurvey;
     type Lock = HeldClusterLock;
@@ -223,7 +219,6 @@ fn identify_k3s_servers_by_etcd_ca(
     }
 }
 
-#[async_trait]
 impl Backend for SimulatedClusterBackend<'_> {
     type RawServerObservations = ObservedClusterServers;
     type Snapshot = ();

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-
 use super::{AddressMistakes, ClusterResource, crash_during_script, observe_bootstrapped};
 use crate::reconcile::cleanup::{CleanupBackend, CleanupOutcome, CleanupReport, LeftoverMemberPolicy, ServerFailure};
 use crate::reconcile::simulation::call_outcome::{CallError, CallOutcome};
@@ -27,7 +25,6 @@ pub(super) fn cleanup_call_outcome(outcomes: &[(String, CleanupOutcome)]) -> Cal
     error.map_or(CallOutcome::Done, CallOutcome::Failed)
 }
 
-#[async_trait]
 impl CleanupBackend for ClusterResource<'_> {
     async fn is_bootstrapped(&self) -> Option<bool> {
         self.simulation.simulate_latency().await;

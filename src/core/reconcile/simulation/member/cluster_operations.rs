@@ -2,7 +2,6 @@
 
 use super::*;
 
-#[async_trait]
 impl EtcdAdmin for SimulatedMemberBackend<'_> {
     type MemberSurvey = MemberSurvey;
     type Lock = HeldClusterLock;
@@ -55,7 +54,6 @@ impl EtcdAdmin for SimulatedMemberBackend<'_> {
     }
 }
 
-#[async_trait]
 impl RemoveMember for SimulatedMemberBackend<'_> {
     async fn remove_from_member_list(&self, survey: &MemberSurvey, id: u64) -> Result<(), CallError> {
         let cluster_index = survey.cluster_index;
@@ -75,7 +73,6 @@ impl RemoveMember for SimulatedMemberBackend<'_> {
     }
 }
 
-#[async_trait]
 impl ClusterServerScripts for SimulatedMemberBackend<'_> {
     async fn observe_and_report_start(&self, _: &str) -> Option<ObservedStart> {
         let machine = &self.simulation.lock().machines[self.plan.server];

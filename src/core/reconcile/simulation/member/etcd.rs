@@ -3,7 +3,6 @@
 use super::*;
 use crate::membership::member::{ClusterVersions, DataOwnershipEvidence};
 
-#[async_trait]
 impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     async fn fetch_binary_if_missing(&self, _: &Machine) -> Result<Option<Machine>, CallError> {
         Ok(None)

@@ -50,7 +50,6 @@ impl SimulatedMemberBackend<'_> {
     }
 }
 
-#[async_trait]
 impl member::k3s::K3sClusterServers for SimulatedMemberBackend<'_> {
     /// Observes all simulated servers, each after its own random delay.
     async fn observe_all_servers(&self) -> ObservedK3sServers {
@@ -98,7 +97,6 @@ impl member::k3s::K3sClusterServers for SimulatedMemberBackend<'_> {
     }
 }
 
-#[async_trait]
 impl member::k3s::Backend for SimulatedMemberBackend<'_> {
     fn etcd_member_count(&self) -> usize {
         self.plan.cluster_servers.len()
