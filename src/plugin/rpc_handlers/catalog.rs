@@ -65,7 +65,7 @@ impl Catalog {
             provider_config_type: object_type_of_attributes(&schema.attributes),
             provider_schema: schema,
             resources: resources
-                .map(|(index, block)| (block.name(), Arc::new(ResourceEntry::new(index, &**block))))
+                .map(|(index, block)| (block.name(), Arc::new(ResourceEntry::new(index, block))))
                 .collect(),
             data_sources: index_by_name(
                 provider,
@@ -176,7 +176,7 @@ impl ResourceEntry {
     }
 
     pub(super) fn implementation<'a>(&self, provider: &'a dyn Provider) -> &'a DynResource<'static> {
-        &*provider.resources()[self.index_in_provider]
+        &provider.resources()[self.index_in_provider]
     }
 }
 
