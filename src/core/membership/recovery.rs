@@ -257,6 +257,16 @@ pub(super) fn check_member_may_be_stopped<'a>(
     Ok(Some(server))
 }
 
+/// The names in `lost` that neither the state nor a member knows. There are none while a remaining server was not
+/// reached, since its member may know them.
+fn unknown_lost_servers<'a>(lost: &'a BTreeSet<String>, servers: &BTreeMap<String, ObservedServer>) -> Vec<&'a String> {
+    let mut remaining = servers.iter().filter(|(name, _)| !lost.contains(*name));
+    if remaining.any(|(_, server)| matches!(server, ObservedServer::Unreachable(_))) {
+        return Vec::new();
+    }
+    lost.iter().filter(|name| !servers.contains_key(*name)).collect()
+}
+
 /// Decides whether the requested recovery may proceed. `servers` has the servers of the state, and the voters that the
 /// state lacks.
 pub(crate) fn decide_recovery(
@@ -269,9 +279,14 @@ pub(crate) fn decide_recovery(
 
     let survivor = match servers.get(&request.survivor) {
         Some(ObservedServer::Reachable(server)) => Some(server),
-        _ => None,
+        // `check_servers` has refused it.
+        Some(_) if !request.servers_declared_lost.contains(&request.survivor) => None,
+        _ => {
+            refuse(&request.survivor, RecoveryRefusal::Unreachable("it is not among the remaining servers".to_owned()));
+            None
+        }
     };
-    if survivor.is_none_or(|server| !server.member.has_data && !server.adoption_is_unfinished) {
+    if survivor.is_some_and(|server| !server.member.has_data && !server.adoption_is_unfinished) {
         refuse(&request.survivor, RecoveryRefusal::SurvivorHasNoData);
     }
     let is_recovered = survivor.is_some_and(|server| server.has_data_of_recovered_cluster);
@@ -282,10 +297,8 @@ pub(crate) fn decide_recovery(
                 refuse(&request.survivor, RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes });
             }
         }
-        for name in &request.servers_declared_lost {
-            if !servers.contains_key(name) {
-                refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
-            }
+        for name in unknown_lost_servers(&request.servers_declared_lost, servers) {
+            refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
         }
         check_quorum_is_lost(request, servers.keys().cloned().collect(), old_members, &mut refuse);
     }

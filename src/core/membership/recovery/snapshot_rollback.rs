@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ObservedServer, RECOVERY_REVISION_BUMP, RecoveryRefusal, ServerStateForRecovery, check_member_may_be_stopped,
+    unknown_lost_servers,
 };
 use crate::membership::member_state::StartFailure;
 
@@ -202,10 +203,8 @@ pub(crate) fn decide_rollback(
     let (restored_servers, old_servers): (Vec<&ReachableServer>, Vec<&ReachableServer>) =
         reachable.iter().partition(|server| server.has_data_for_token(&rollback.new_token));
     let plan = if restored_servers.is_empty() {
-        for name in &rollback.servers_declared_lost {
-            if !observed.servers.contains_key(name) {
-                refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
-            }
+        for name in unknown_lost_servers(&rollback.servers_declared_lost, &observed.servers) {
+            refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
         }
         plan_new_rollback(rollback, &old_servers, &mut refuse)
     } else {

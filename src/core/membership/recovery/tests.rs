@@ -197,3 +197,17 @@ proptest! {
         }
     }
 }
+
+/// The advice for a survivor without data is a restore, which would lose the writes that this one has.
+#[test]
+fn a_survivor_that_was_not_reached_is_not_called_empty() {
+    let observation = [("a", unreachable_server()), ("b", unreachable_server())];
+    let request = recovery_request(&["b", "c"]);
+    assert_eq!(refusals_for_server(&request, &observation, "a"), [RecoveryRefusal::Unreachable("no route".into())]);
+    // Only the survivor could have told whether c is a voter.
+    assert_eq!(refusals_for_server(&request, &observation, "c"), []);
+
+    let observation = [("a", reachable_server(member_with_token("t", false))), ("b", unreachable_server())];
+    assert_eq!(refusals_for_server(&request, &observation, "a"), [RecoveryRefusal::SurvivorHasNoData]);
+    assert_eq!(refusals_for_server(&request, &observation, "c"), [RecoveryRefusal::UnknownServerDeclaredLost]);
+}

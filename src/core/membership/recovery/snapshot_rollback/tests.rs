@@ -166,3 +166,11 @@ fn the_cluster_begins_near_its_leader_unless_an_attempt_has_begun_elsewhere() {
     facts.free_bytes = Some(request.snapshot.size_bytes);
     assert_eq!(first(&request, &observed), "b");
 }
+
+#[test]
+fn a_lost_server_is_not_called_unknown_while_a_server_that_may_know_it_is_not_reached() {
+    let mut observed = healthy_servers();
+    observed.servers.insert("a".into(), ObservedServer::Unreachable("off".into()));
+    let refusals = decide_rollback(&rollback_request(&["x"]), &observed).unwrap_err();
+    assert_eq!(Vec::from_iter(refusals.keys()), ["a"]);
+}
