@@ -94,6 +94,8 @@ pub async fn recover<B: Backend>(
     request: &RecoveryRequest,
     pauses: &PauseCounter,
 ) -> Result<(), RecoveryError> {
+    let mut finished_replay = None;
+    // A pause outdates the decision, but not the replay.
     let (other_servers, replay) = loop {
         let watch = pauses.watch();
         let other_servers = match recovery::decide_recovery(request, &backend.observe(request).await) {
@@ -103,10 +105,14 @@ pub async fn recover<B: Backend>(
         if watch.has_paused() {
             continue;
         }
-        let replay = backend.replay_survivor_wal(request).await.map_err(RecoveryError::SurvivorStepFailed)?;
+        let replay = match finished_replay.take() {
+            Some(replay) => replay,
+            None => backend.replay_survivor_wal(request).await.map_err(RecoveryError::SurvivorStepFailed)?,
+        };
         if !watch.has_paused() {
             break (other_servers, replay);
         }
+        finished_replay = Some(replay);
     };
     let failures = backend.stop_members_and_rename_data(request, &other_servers).await;
     if !failures.is_empty() {

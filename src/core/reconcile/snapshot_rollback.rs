@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::cleanup::ServerFailure;
-use super::pauses::{PauseCounter, PauseWatch};
+use super::pauses::PauseCounter;
 use super::quorum_loss_recovery::{RecoveryError, StepError};
 use crate::membership::recovery::snapshot_rollback::{
     self, ObservedServers, RestoringMemberStatus, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
@@ -53,33 +53,38 @@ pub async fn roll_back_to_snapshot<B: Backend>(
     rollback: &RollbackRequest,
     pauses: &PauseCounter,
 ) -> Result<RollbackRecordOnServer, RollbackFailure> {
+    let mut staged = None;
+    // A pause outdates the decision, but not the staged snapshot.
     loop {
         let watch = pauses.watch();
         let observed = backend.observe(rollback).await;
-        if let Some(outcome) = attempt(backend, rollback, &observed, &watch).await.transpose() {
-            return outcome.map_err(|error| RollbackFailure { error, had_begun: observed.has_begun(rollback) });
+        let failure = |error| RollbackFailure { error, had_begun: observed.has_begun(rollback) };
+        let plan = snapshot_rollback::decide_rollback(rollback, &observed, staged.as_ref())
+            .map_err(|refusals| failure(RecoveryError::Refused(refusals)))?;
+        if plan.needs_staging {
+            stage(backend, &plan).await.map_err(|error| failure(RecoveryError::RestoreFailed(error)))?;
+            staged = Some(plan.clone());
+        }
+        if !watch.has_paused() {
+            return replace_old_cluster(backend, plan).await.map_err(failure);
         }
     }
 }
 
-/// Returns `None` if a pause has outdated `observed` before a member was stopped.
-async fn attempt<B: Backend>(
-    backend: &B,
-    rollback: &RollbackRequest,
-    observed: &ObservedServers,
-    watch: &PauseWatch,
-) -> Result<Option<RollbackRecordOnServer>, RecoveryError> {
-    let plan = snapshot_rollback::decide_rollback(rollback, observed).map_err(RecoveryError::Refused)?;
-    let record = &plan.record;
-    if plan.restoring_member_status != RestoringMemberStatus::SnapshotAlreadyRestored {
-        backend.upload_snapshot(record).await.map_err(RecoveryError::RestoreFailed)?;
-    }
+/// Brings the snapshot to the first server. No member stops yet.
+async fn stage<B: Backend>(backend: &B, plan: &RollbackPlan) -> Result<(), StepError> {
+    backend.upload_snapshot(&plan.record).await?;
     if plan.restoring_member_status == RestoringMemberStatus::AlreadyInstalled {
-        backend.restore_snapshot(record).await.map_err(RecoveryError::RestoreFailed)?;
+        backend.restore_snapshot(&plan.record).await?;
     }
-    if watch.has_paused() {
-        return Ok(None);
-    }
+    Ok(())
+}
+
+async fn replace_old_cluster<B: Backend>(
+    backend: &B,
+    plan: RollbackPlan,
+) -> Result<RollbackRecordOnServer, RecoveryError> {
+    let record = &plan.record;
     let failures = backend.stop_members_and_rename_data(&plan).await;
     if !failures.is_empty() {
         return Err(RecoveryError::StoppingOldMembersFailed(failures));
@@ -95,5 +100,5 @@ async fn attempt<B: Backend>(
         // failure.
         RestoringMemberStatus::SnapshotAlreadyRestored => drop(backend.start_restored_member(record).await),
     }
-    Ok(Some(plan.record))
+    Ok(plan.record)
 }

@@ -62,7 +62,7 @@ impl BootstrapSnapshot {
     ) -> BTreeMap<String, String> {
         let upload_to = |server| async move {
             let host = connections.connect(server, timeout).await?;
-            upload_snapshot(&host, cluster_name, &self.snapshot).await
+            upload_snapshot(&host, make_room_script(), cluster_name, &self.snapshot).await
         };
         let failures = cluster.servers.iter().map(|(name, server)| async move {
             let error = upload_to(server).await.err()?;
@@ -72,15 +72,22 @@ impl BootstrapSnapshot {
     }
 }
 
-/// Uploads a snapshot to [`remote_snapshot_path`] on a server, unless the file is already there.
+/// Begins the script that precedes an upload.
+pub(super) fn make_room_script() -> Script {
+    Script::new("making room for the snapshot")
+}
+
+/// Uploads a snapshot to [`remote_snapshot_path`] on a server, unless the file is already there. The free space is
+/// measured after the steps of `make_room`.
 pub(super) async fn upload_snapshot(
     host: &Host,
+    make_room: Script,
     cluster: &ClusterName,
     snapshot: &VerifiedLocalSnapshot,
 ) -> anyhow::Result<()> {
     // The snapshot and the restored data may be on the same disk.
     let needed_kib = (snapshot.snapshot_info.size / 1024 + 1) * 2;
-    let script = Script::new("making room for the snapshot")
+    let script = make_room
         .set("folder", snapshot_upload_dir(cluster))
         .set("needed", needed_kib.to_string())
         .line(include_str!("make_room.sh"));

@@ -1,4 +1,4 @@
-# What a rollback needs to know of this server. Changes nothing. Given: cluster, name.
+# What a rollback needs to know of this server. Changes nothing. Given: cluster, name, uploads (the directory for the snapshot).
 etc=/etc/etcd/$cluster
 unit=etcd-$cluster.service
 locate_data "$cluster"
@@ -6,6 +6,7 @@ if [ -f "$etc/rollback" ]; then tell_pairs record. <"$etc/rollback"; fi
 place=$data
 while [ ! -d "$place/" ]; do case $place in */*) place=${place%/*} ;; *) place=. ;; esac; done
 tell free "$(df -Pk "$place/" | awk 'NR == 2 { print $4 }')"
+if [ -d "$uploads" ] && [ "$(stat -c %d "$uploads/")" = "$(stat -c %d "$place/")" ]; then tell uploaded "$(du -sk "$uploads" | cut -f 1)"; fi
 if has_unit "$unit" && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
   user=$(unit_user "$unit")
   if [ -d "$data/restoring" ]; then tell staged "$(as_user "$user" 60 du -sk "$data/restoring" | cut -f 1)"; fi

@@ -18,7 +18,9 @@ use crate::core::reconcile::snapshot_rollback::Backend;
 use crate::core::topology::Topology;
 use crate::etcd::binary_version;
 use crate::etcd::config::{READ_CONFIG_FUNCTIONS, effective_quota_bytes};
-use crate::etcd::restore::{DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision};
+use crate::etcd::restore::{
+    DATABASE_STATUS_FUNCTION, RESTORE_DATA_FUNCTION, RestoreInstructions, database_revision, snapshot_upload_dir,
+};
 use crate::etcd::version::Version;
 use crate::fleet::members::cuts;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -38,6 +40,8 @@ const INSPECT_SERVER_SCRIPT: ShellFragment = ShellFragment::commands(
 );
 const RESTORE_BESIDE_DATA_DIR_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("restore_beside.sh"), &[MOUNT_FUNCTIONS, RESTORE_DATA_FUNCTION]);
+const UNSTAGE_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("unstage.sh"), &[PRIVILEGE_FUNCTIONS, READ_CONFIG_FUNCTIONS]);
 /// The upper limit for revisions that servers report. No real cluster comes near it, and a bump of a billion above it
 /// still fits into etcd's revision type.
 const MAX_PLAUSIBLE_REVISION: i64 = 1 << 60;
@@ -80,6 +84,7 @@ fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
         }),
         free_bytes: bytes("free"),
         staged_bytes: bytes("staged").unwrap_or(0),
+        uploaded_bytes: bytes("uploaded").unwrap_or(0),
         stopped_member_revision: database_revision(output).filter(is_plausible_revision),
         record: record(),
         old_machine_has_data: false,
@@ -123,6 +128,7 @@ impl Backend for SnapshotRollbackBackend<'_> {
         let inspect = |name, host: Host| async move {
             let script = Script::new("checking whether the server can take the snapshot")
                 .set("cluster", &prior_cluster.name)
+                .set("uploads", snapshot_upload_dir(self.planned_topology.cluster_name()))
                 .set("name", name);
             Ok(parse_server_facts(&host.run_checked(&script.include(INSPECT_SERVER_SCRIPT)).await?))
         };
@@ -159,7 +165,8 @@ impl Backend for SnapshotRollbackBackend<'_> {
 
     async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let host = self.recovery_backend.connect(&record.restoring_server).await?;
-        restore::upload_snapshot(&host, self.planned_topology.cluster_name(), self.snapshot)
+        let unstage = restore::make_room_script().set("cluster", self.cluster_name()).include(UNSTAGE_SCRIPT);
+        restore::upload_snapshot(&host, unstage, self.planned_topology.cluster_name(), self.snapshot)
             .await
             .map_err(StepError::backend)
     }

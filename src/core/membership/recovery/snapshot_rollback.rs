@@ -97,6 +97,8 @@ pub struct RollbackServerFacts {
     pub free_bytes: Option<u64>,
     /// The size of the data that an earlier attempt has restored here. The next restore replaces it.
     pub staged_bytes: u64,
+    /// The size of what an earlier attempt has uploaded to the disk of the member's data. The next upload replaces it.
+    pub uploaded_bytes: u64,
     /// The revision in the database of a stopped member; `None` if it was not read.
     pub stopped_member_revision: Option<i64>,
     pub record: Option<RollbackRecordOnServer>,
@@ -137,6 +139,8 @@ pub struct RollbackPlan {
     /// The servers whose members are stopped permanently.
     pub servers_to_stop: BTreeSet<String>,
     pub restoring_member_status: RestoringMemberStatus,
+    /// Whether the snapshot still has to be uploaded to the first server, and restored next to an installed member.
+    pub needs_staging: bool,
     pub record: RollbackRecordOnServer,
 }
 
@@ -172,7 +176,7 @@ impl ReachableServer<'_> {
     }
 }
 
-/// Decides the steps of a rollback.
+/// Decides the steps of a rollback. `staged` is the plan for which this run has already staged the snapshot.
 ///
 /// # Errors
 ///
@@ -180,6 +184,7 @@ impl ReachableServer<'_> {
 pub(crate) fn decide_rollback(
     rollback: &RollbackRequest,
     observed: &ObservedServers,
+    staged: Option<&RollbackPlan>,
 ) -> Result<RollbackPlan, RefusalsByServer> {
     let mut refusals = RefusalsByServer::new();
     let mut reachable = Vec::new();
@@ -206,7 +211,7 @@ pub(crate) fn decide_rollback(
         for name in unknown_lost_servers(&rollback.servers_declared_lost, &observed.servers) {
             refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
         }
-        plan_new_rollback(rollback, &old_servers, &mut refuse)
+        plan_new_rollback(rollback, &old_servers, staged, &mut refuse)
     } else {
         plan_resumed_rollback(rollback, &restored_servers, &old_servers, &mut refuse)
     };
@@ -219,11 +224,15 @@ pub(crate) fn decide_rollback(
 fn plan_new_rollback(
     rollback: &RollbackRequest,
     servers: &[&ReachableServer],
+    staged: Option<&RollbackPlan>,
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> Option<RollbackPlan> {
     check_free_space(rollback, servers, refuse);
 
-    let first = choose_first_server(rollback, servers)?;
+    let first = match staged {
+        Some(staged) => servers.iter().copied().find(|server| *server.name == staged.record.restoring_server)?,
+        None => choose_first_server(rollback, servers)?,
+    };
     let misfit = first.installed_member_if_startable().map(|installed| installed.misfit(&rollback.snapshot));
     let restoring_member_status = match misfit {
         Some(None) => RestoringMemberStatus::AlreadyInstalled,
@@ -235,22 +244,34 @@ fn plan_new_rollback(
         _ => RestoringMemberStatus::NotYetInstalled,
     };
 
+    let is_still_staged = |staged: &RollbackPlan| {
+        staged.restoring_member_status == restoring_member_status
+            && (restoring_member_status == RestoringMemberStatus::NotYetInstalled
+                || first.rollback_facts.staged_bytes > 0)
+    };
+    let staged = staged.filter(|staged| is_still_staged(staged));
+    Some(RollbackPlan {
+        servers_to_stop: servers.iter().map(|server| server.name.clone()).collect(),
+        restoring_member_status,
+        needs_staging: staged.is_none(),
+        // The revision is part of the staged data.
+        record: staged.map_or_else(|| new_record(rollback, servers, first.name), |staged| staged.record.clone()),
+    })
+}
+
+fn new_record(rollback: &RollbackRequest, servers: &[&ReachableServer], first: &str) -> RollbackRecordOnServer {
     let revisions = servers.iter().flat_map(|server| {
         let recorded_revision =
             server.rollback_record_for_token(&rollback.new_token).map(|record| record.old_cluster_max_revision);
         [server.contents.revision, server.rollback_facts.stopped_member_revision, recorded_revision]
     });
     let known_revision = rollback.revision_in_terraform_state.max(rollback.snapshot.revision);
-    Some(RollbackPlan {
-        servers_to_stop: servers.iter().map(|server| server.name.clone()).collect(),
-        restoring_member_status,
-        record: RollbackRecordOnServer {
-            new_cluster_token: rollback.new_token.clone(),
-            snapshot_sha256: rollback.snapshot.sha256.clone(),
-            old_cluster_max_revision: revisions.flatten().fold(known_revision, i64::max),
-            restoring_server: first.name.clone(),
-        },
-    })
+    RollbackRecordOnServer {
+        new_cluster_token: rollback.new_token.clone(),
+        snapshot_sha256: rollback.snapshot.sha256.clone(),
+        old_cluster_max_revision: revisions.flatten().fold(known_revision, i64::max),
+        restoring_server: first.to_owned(),
+    }
 }
 
 fn check_free_space(
@@ -263,7 +284,8 @@ fn check_free_space(
             .snapshot
             .size_bytes
             .saturating_add(INITIAL_WAL_BYTES)
-            .saturating_sub(server.rollback_facts.staged_bytes);
+            .saturating_sub(server.rollback_facts.staged_bytes)
+            .saturating_sub(server.rollback_facts.uploaded_bytes);
         if let Some(free_bytes) = server.rollback_facts.free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
             refuse(server.name, RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes });
         }
@@ -308,6 +330,7 @@ fn plan_resumed_rollback(
     Some(RollbackPlan {
         servers_to_stop: others.iter().filter(is_old).map(|server| server.name.clone()).collect(),
         restoring_member_status: RestoringMemberStatus::SnapshotAlreadyRestored,
+        needs_staging: false,
         record: record.clone(),
     })
 }

@@ -40,6 +40,7 @@ pub(super) struct Simulation {
     pub injected_fault_count: usize,
     /// How often the machine that runs Terraform has slept.
     pause_count: Arc<AtomicU64>,
+    pub pauses_in_long_steps: bool,
     /// Whether something has happened that not all members have reacted to yet.
     pub members_have_events_to_process: bool,
     /// Whether the user is destroying the whole cluster, so that removing a member's data is allowed.
@@ -114,6 +115,7 @@ impl Simulation {
             rng: SeededRng(seed),
             injected_fault_count: 0,
             pause_count: Arc::default(),
+            pauses_in_long_steps: false,
             members_have_events_to_process: false,
             is_destroying_cluster: false,
             servers_spared_for_newer_owner: BTreeSet::new(),
@@ -186,6 +188,14 @@ impl Simulation {
         if self.process_holds_cluster_lock(cluster_index, process) {
             self.commit_member_list_change(cluster_index, |_| {});
             self.cluster_histories[cluster_index].process_holding_lock = None;
+        }
+    }
+
+    /// Counts a step that takes as long as its data is large.
+    pub(super) fn run_long_step(&mut self, event: &'static str) {
+        self.count_event(event);
+        if self.pauses_in_long_steps {
+            self.pause_providers();
         }
     }
 

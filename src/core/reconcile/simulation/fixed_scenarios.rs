@@ -328,3 +328,23 @@ fn a_pause_outdates_the_survey_and_the_lock() {
     }
     assert!(restarts_put_off > 0 || skips_coverage_checks());
 }
+
+/// Each scenario runs its recovery or rollback twice: with the step's faults, and again after them.
+#[test]
+fn a_pause_in_every_long_step_repeats_none() {
+    let recovery = (SpecialEvent::RecoveryAfterLosingServers(0b011), [("log replayed for a recovery", 2)].to_vec());
+    let staging = [("snapshot uploaded for a rollback", 1), ("snapshot restored for a rollback", 1)];
+    for (event, counts) in [recovery, (SpecialEvent::RollbackToSnapshot(0), staging.to_vec())] {
+        let bootstrap = ScenarioStep {
+            faults_with_ticks: vec![(0, Fault::PauseInEveryLongStep)],
+            ..ScenarioStep::with_parallelism(5)
+        };
+        let repair = ScenarioStep { special_event: Some(event), ..bootstrap.clone() };
+        let scenario = etcd_scenario(1, 3, vec![bootstrap, repair]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+        for (step, count) in counts {
+            assert_eq!(runner.simulation.lock().event_counts[step], count, "{step}");
+        }
+    }
+}

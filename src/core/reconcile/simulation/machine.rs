@@ -88,6 +88,8 @@ pub(super) struct Machine {
     pub has_rollback_bootstrap_permit: bool,
     /// The record that a rollback has written on the machine, if any.
     pub rollback_record: Option<RollbackRecordOnServer>,
+    /// The record for which a rollback has restored its snapshot next to the member's data.
+    pub staged_rollback: Option<RollbackRecordOnServer>,
     /// The cluster token in `/etc/etcd/<cluster>`; `None` if the machine has none. The fields that follow model the
     /// other files there.
     pub token: Option<u32>,
@@ -171,6 +173,7 @@ impl Machine {
             bootstraps_from_snapshot: false,
             has_rollback_bootstrap_permit: false,
             rollback_record: None,
+            staged_rollback: None,
             token: None,
             token_file_is_damaged: false,
             owning_terraform_object: None,
@@ -330,6 +333,7 @@ impl Machine {
         self.cluster_token_in_bootstrap_permit = None;
         self.has_rollback_bootstrap_permit = false;
         self.rollback_record = None;
+        self.staged_rollback = None;
         self.member_list_in_join_permit = None;
         self.is_service_enabled = false;
         self.restart_pending = false;

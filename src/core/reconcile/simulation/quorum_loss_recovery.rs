@@ -139,6 +139,7 @@ impl Backend for RecoveryBackend<'_> {
 
     async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<(), StepError> {
         let restart = |simulation: &mut Simulation| {
+            simulation.run_long_step("log replayed for a recovery");
             let is_old = simulation.machines[self.survivor]
                 .data
                 .is_some_and(|data| data.cluster_index == self.old_cluster_index);

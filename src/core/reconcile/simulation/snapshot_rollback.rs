@@ -37,6 +37,7 @@ impl Backend for RollbackBackend<'_> {
                     quota_bytes: u64::MAX,
                 }),
                 record: machine.rollback_record.clone(),
+                staged_bytes: machine.staged_rollback.is_some().into(),
                 ..RollbackServerFacts::default()
             };
             (server_name(*server), facts)
@@ -45,11 +46,17 @@ impl Backend for RollbackBackend<'_> {
     }
 
     async fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
-        self.recovery.run_script(restoring_server_id(record), |_| {}).await
+        let upload = |simulation: &mut Simulation| simulation.run_long_step("snapshot uploaded for a rollback");
+        self.recovery.run_script(restoring_server_id(record), upload).await
     }
 
     async fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
-        self.recovery.run_script(restoring_server_id(record), |_| {}).await
+        let server = restoring_server_id(record);
+        let restore = |simulation: &mut Simulation| {
+            simulation.run_long_step("snapshot restored for a rollback");
+            simulation.machines[server].staged_rollback = Some(record.clone());
+        };
+        self.recovery.run_script(server, restore).await
     }
 
     async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
@@ -81,6 +88,10 @@ impl Backend for RollbackBackend<'_> {
         let start = |simulation: &mut Simulation| {
             let result = match (simulation.machines[server].data, simulation.machines[server].installed_settings) {
                 (None, Some(settings)) => {
+                    if simulation.machines[server].staged_rollback.take().is_some_and(|staged| staged != *record) {
+                        simulation
+                            .record_violation(format!("s{server} starts with data that was staged for another record"));
+                    }
                     simulation.restore_snapshot_as_sole_member(server, self.recovery.new_token, settings)
                 }
                 _ => Ok(()),

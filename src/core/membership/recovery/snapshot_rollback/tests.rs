@@ -3,6 +3,11 @@ use crate::membership::member_state::MemberObservation;
 
 const INSTALLED_MEMBER: InstalledVersionAndQuota = InstalledVersionAndQuota { minor_version: 5, quota_bytes: 9000 };
 
+/// The first decision of a run.
+fn decide_rollback(rollback: &RollbackRequest, observed: &ObservedServers) -> Result<RollbackPlan, RefusalsByServer> {
+    super::decide_rollback(rollback, observed, None)
+}
+
 fn rollback_request(lost: &[&str]) -> RollbackRequest {
     RollbackRequest {
         old_token: "old".into(),
@@ -173,4 +178,37 @@ fn a_lost_server_is_not_called_unknown_while_a_server_that_may_know_it_is_not_re
     observed.servers.insert("a".into(), ObservedServer::Unreachable("off".into()));
     let refusals = decide_rollback(&rollback_request(&["x"]), &observed).unwrap_err();
     assert_eq!(Vec::from_iter(refusals.keys()), ["a"]);
+}
+
+#[test]
+fn a_decision_after_a_pause_keeps_the_server_and_the_revision_of_the_staged_data() {
+    let rollback = rollback_request(&[]);
+    let mut observed = healthy_servers();
+    let staged = decide_rollback(&rollback, &observed).unwrap();
+    let decide = |observed: &ObservedServers| super::decide_rollback(&rollback, observed, Some(&staged));
+    assert!(decide(&observed).unwrap().needs_staging, "the staged data is gone");
+
+    rollback_facts_mut(&mut observed, "a").staged_bytes = 1;
+    rollback_facts_mut(&mut observed, "b").staged_bytes = 1;
+    server_state_mut(&mut observed, "a").member.is_running = false;
+    server_state_mut(&mut observed, "c").revision = Some(99);
+    assert_eq!(decide(&observed), Ok(RollbackPlan { needs_staging: false, ..staged.clone() }));
+
+    // Another run has finished the rollback on b.
+    let record = RollbackRecordOnServer { restoring_server: "b".into(), ..staged.record.clone() };
+    for name in ["a", "b", "c"] {
+        server_state_mut(&mut observed, name).member.cluster_token = Some("new".into());
+        rollback_facts_mut(&mut observed, name).record = Some(record.clone());
+    }
+    let plan = decide(&observed).unwrap();
+    assert_eq!((plan.servers_to_stop.len(), plan.needs_staging, plan.record), (0, false, record));
+}
+
+#[test]
+fn an_earlier_upload_does_not_count_against_the_room() {
+    let mut observed = healthy_servers();
+    rollback_facts_mut(&mut observed, "a").free_bytes = Some(INITIAL_WAL_BYTES);
+    assert!(decide_rollback(&rollback_request(&[]), &observed).is_err());
+    rollback_facts_mut(&mut observed, "a").uploaded_bytes = 5000;
+    assert!(decide_rollback(&rollback_request(&[]), &observed).is_ok());
 }

@@ -32,6 +32,8 @@ pub(crate) enum Fault {
     LeaderChange,
     /// The machine that runs Terraform sleeps, and the etcd on this server is stopped meanwhile.
     ProviderPause(ServerId),
+    /// From now on, the machine that runs Terraform pauses during each upload, restore and replay of a log.
+    PauseInEveryLongStep,
 }
 
 impl ScenarioRunner {
@@ -94,6 +96,7 @@ impl ScenarioRunner {
                 simulation.pause_providers();
                 simulation.machines[server].set_process_state(ProcessState::Stopped);
             }
+            Fault::PauseInEveryLongStep => simulation.pauses_in_long_steps = true,
             Fault::EtcdCrash(_) => {}
         }
     }

@@ -23,6 +23,7 @@ fn any_fault() -> impl Strategy<Value = Fault> {
         1 => pair.prop_map(|(from, to)| Fault::CopyDataFromTo(from, to)),
         1 => server.clone().prop_map(Fault::DiskFull),
         2 => server.clone().prop_map(Fault::ProviderPause),
+        1 => Just(Fault::PauseInEveryLongStep),
         1 => server.prop_map(Fault::PeerPortTaken),
         2 => any::<u16>().prop_map(Fault::NetworkPartition),
         2 => Just(Fault::HealPartition),
