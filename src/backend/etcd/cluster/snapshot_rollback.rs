@@ -1,8 +1,9 @@
 //! Performs the steps of a rollback to a snapshot. [`crate::core::reconcile::snapshot_rollback`] decides which steps
 //! run, and when.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::observation::ServerObservation;
 use super::restore::{self, remote_snapshot_path};
 use super::server_scripts::{add_bootstrap_permit_steps, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
@@ -24,6 +25,7 @@ use crate::etcd::restore::{
 use crate::etcd::version::Version;
 use crate::fleet::members::cuts;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::servers::machine_identity::{IDENTIFY_MACHINE_SCRIPT, parse_machine_identity};
 use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
 use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
 use crate::store::store_selection::VerifiedLocalSnapshot;
@@ -88,6 +90,7 @@ fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
         stopped_member_revision: database_revision(output).filter(is_plausible_revision),
         record: record(),
         old_machine_has_data: false,
+        old_and_new_system_ids: None,
         is_cut_from_a_peer: false,
     }
 }
@@ -106,15 +109,17 @@ impl SnapshotRollbackBackend<'_> {
         host.run_checked(script).await.map_err(StepError::backend)
     }
 
-    /// Returns the servers whose old machines still have data of the cluster with this token.
-    async fn old_machines_with_cluster_data(&self, token: &str) -> BTreeSet<String> {
+    /// Returns the servers whose old machines still have data of the cluster with this token, each with the ID of that
+    /// machine's system.
+    async fn old_machines_with_cluster_data(&self, token: &str) -> BTreeMap<String, Option<String>> {
         let QuorumRecoveryBackend { connections, topology, connect_timeout, .. } = self.recovery_backend;
         let observe_server = |name, host: Host| async move { observe(&host, topology, name, None).await };
         let observed =
             run_on_each_server(connections, &self.servers_at_old_addresses, connect_timeout, observe_server).await;
         let with_data = observed.into_iter().filter_map(|(name, observed)| {
-            let files = observed.ok()?.cluster_files;
-            (files.member_data_dir.is_some() && files.cluster_token.as_deref() == Some(token)).then_some(name)
+            let ServerObservation { cluster_files: files, machine_identity, .. } = observed.ok()?;
+            let has_data = files.member_data_dir.is_some() && files.cluster_token.as_deref() == Some(token);
+            has_data.then_some((name, machine_identity.system_id))
         });
         with_data.collect()
     }
@@ -130,7 +135,9 @@ impl Backend for SnapshotRollbackBackend<'_> {
                 .set("cluster", &prior_cluster.name)
                 .set("uploads", snapshot_upload_dir(self.planned_topology.cluster_name()))
                 .set("name", name);
-            Ok(parse_server_facts(&host.run_checked(&script.include(INSPECT_SERVER_SCRIPT)).await?))
+            let script = script.include(INSPECT_SERVER_SCRIPT).set("member_name", "").line(IDENTIFY_MACHINE_SCRIPT);
+            let output = host.run_checked(&script).await?;
+            Ok((parse_server_facts(&output), parse_machine_identity(&output, |_| None).system_id))
         };
         let (mut servers, inspections, old_machines) = tokio::join!(
             self.recovery_backend.observe_servers(&rollback.new_token, None),
@@ -145,8 +152,10 @@ impl Backend for SnapshotRollbackBackend<'_> {
         let mut rollback_facts_by_server = BTreeMap::new();
         for (name, outcome) in inspections {
             match outcome {
-                Ok(mut observed) => {
-                    observed.old_machine_has_data = old_machines.contains(&name);
+                Ok((mut observed, system_id)) => {
+                    observed.old_machine_has_data = old_machines.contains_key(&name);
+                    let old_system_id = old_machines.get(&name).cloned().flatten();
+                    observed.old_and_new_system_ids = old_system_id.zip(system_id).map(Into::into);
                     observed.is_cut_from_a_peer = !cuts.reaches_all(&name);
                     rollback_facts_by_server.insert(name, observed);
                 }

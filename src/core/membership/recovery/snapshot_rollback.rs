@@ -102,10 +102,21 @@ pub struct RollbackServerFacts {
     /// The revision in the database of a stopped member; `None` if it was not read.
     pub stopped_member_revision: Option<i64>,
     pub record: Option<RollbackRecordOnServer>,
-    /// Whether the server has new addresses, and a machine at the old ones still has data of the old cluster.
+    /// Whether the server has a new SSH route, and the machine on the old one still has data of the old cluster.
     pub old_machine_has_data: bool,
+    /// The IDs of the running systems on the old and on the new route, if both were read.
+    pub old_and_new_system_ids: Option<[String; 2]>,
     /// Whether the route to another server is known to be broken, so that its member could not join this one.
     pub is_cut_from_a_peer: bool,
+}
+
+impl RollbackServerFacts {
+    /// Whether a machine that the rollback would not stop may still run the server's member.
+    fn may_leave_old_member(&self) -> bool {
+        let is_same_machine =
+            self.old_and_new_system_ids.as_ref().is_some_and(|[old, new]| !old.is_empty() && old == new);
+        self.old_machine_has_data && !is_same_machine
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -197,7 +208,7 @@ pub(crate) fn decide_rollback(
             rollback.servers_declared_lost.contains(name),
             [&rollback.old_token, &rollback.new_token],
         ) {
-            Ok(_) if rollback_facts.old_machine_has_data => refuse(name, RecoveryRefusal::OldMachineStillHasMember),
+            Ok(_) if rollback_facts.may_leave_old_member() => refuse(name, RecoveryRefusal::OldMachineStillHasMember),
             Ok(contents) => {
                 reachable.extend(contents.map(|contents| ReachableServer { name, contents, rollback_facts }))
             }

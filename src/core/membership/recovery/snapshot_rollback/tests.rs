@@ -212,3 +212,15 @@ fn an_earlier_upload_does_not_count_against_the_room() {
     rollback_facts_mut(&mut observed, "a").uploaded_bytes = 5000;
     assert!(decide_rollback(&rollback_request(&[]), &observed).is_ok());
 }
+
+#[test]
+fn two_routes_to_one_machine_leave_no_old_member() {
+    for (ids, is_accepted) in
+        [(Some(["1", "1"]), true), (Some(["1", "2"]), false), (Some(["", ""]), false), (None, false)]
+    {
+        let mut observed = healthy_servers();
+        rollback_facts_mut(&mut observed, "b").old_machine_has_data = true;
+        rollback_facts_mut(&mut observed, "b").old_and_new_system_ids = ids.map(|ids| ids.map(str::to_owned));
+        assert_eq!(decide_rollback(&rollback_request(&[]), &observed).is_ok(), is_accepted, "{ids:?}");
+    }
+}
