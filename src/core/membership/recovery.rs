@@ -3,6 +3,7 @@
 //!
 #![doc = include_str!("recovery.md")]
 
+pub mod configured_route;
 pub mod snapshot_rollback;
 pub mod voters_without_leader;
 
@@ -148,7 +149,7 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::Unreachable(reason) => write!(
                 f,
                 "could not be inspected, and is not named in `lost`. Its member may still be running and form a quorum with other members. Bring the \
-                 server back, or name it in `lost` if it is permanently lost. Then apply again. The error was: {reason}"
+                 server back, correct its address or `ssh`, or name it in `lost` if it is permanently lost. Then apply again. The error was: {reason}"
             ),
             RecoveryRefusal::UnknownServerDeclaredLost => f.write_str("was not a server of the cluster. Correct the name in `lost`"),
             RecoveryRefusal::VoterNotInStateResponds => f.write_str(

@@ -1,6 +1,7 @@
 //! Turns the survivor of a cluster that lost its quorum into a single-member cluster: it replays its raft log, its data
 //! is rebuilt, and it starts and becomes the leader.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -52,7 +53,7 @@ const SET_SURVIVOR_VARIABLES_SCRIPT: ShellFragment =
 
 pub(crate) struct QuorumRecoveryBackend<'a> {
     pub connections: &'a Connections,
-    /// The cluster that has lost its quorum, as the prior state has it.
+    /// The cluster that has lost its quorum, as the prior state has it, but with the routes that lead to its servers.
     pub prior_cluster: &'a ClusterModel,
     pub topology: &'a Topology,
     /// What earlier runs recorded about the cluster in Terraform's private state.
@@ -77,9 +78,8 @@ pub(super) async fn replay_raft_log(
 ) -> Result<WalReplayProcess, StepError> {
     let name = &request.survivor;
     let host = backend.connect(name).await?;
-    let script = backend
-        .new_data_rebuild_script("replaying the survivor's raft log", &request.new_token)
-        .include(REPLAY_RAFT_LOG_SCRIPT);
+    let script = backend.new_data_rebuild_script("replaying the survivor's raft log", &request.new_token);
+    let script = backend.add_steps_for_new_address(script, name).include(REPLAY_RAFT_LOG_SCRIPT);
     let output = host.run_checked(&script).await.map_err(StepError::backend)?;
     wait_until_raft_log_is_applied(backend, &host, name, &output).await?;
     let pid = output.value("process").unwrap_or_default().to_owned();
@@ -112,6 +112,21 @@ impl QuorumRecoveryBackend<'_> {
         let model = self.prior_cluster.server(server).map_err(StepError::backend)?;
         let host = self.connections.connect(model, self.connect_timeout).await;
         host.map_err(StepError::backend)
+    }
+
+    /// Extends a script so that the member listens at the private address that its server has now.
+    fn add_steps_for_new_address(&self, script: Script, server: &str) -> Script {
+        let old = self.topology.find_server(server).ok().map(|(_, server)| server.private_address);
+        let new =
+            self.prior_cluster.server(server).ok().and_then(|server| server.private_address.parse::<IpAddr>().ok());
+        let Some((old, new)) = old.zip(new).filter(|(old, new)| old != new) else {
+            return script;
+        };
+        let host = |address: IpAddr| if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
+        script
+            .set("old_host", host(old).replace('.', r"\.").replace('[', r"\["))
+            .set("new_host", host(new))
+            .line(include_str!("move_listeners.sh"))
     }
 
     fn start_deadline(&self) -> Deadline {

@@ -221,7 +221,8 @@ impl<'a> ClusterApply<'a> {
 
         match &recovery.source {
             RecoverySource::SurvivorServer(survivor) => {
-                let diagnostics = recovery::recover_from_survivor(&backend, recovery, survivor).await;
+                let diagnostics =
+                    recovery::recover_from_survivor(&backend, recovery, survivor, &self.cluster.servers).await;
                 (min_revision, diagnostics)
             }
             RecoverySource::SnapshotFile(file) => {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::sync::OnceLock;
 
 use sha2::{Digest as _, Sha256};
 
@@ -10,6 +11,7 @@ use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
+use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::data::loss_acknowledgement::{
     is_recovery_acknowledged, required_recovery_acknowledgement, token_in_rollback_acknowledgement,
@@ -240,6 +242,7 @@ pub(super) async fn recover_from_survivor(
     backend: &QuorumRecoveryBackend<'_>,
     planned: &PlannedRecovery,
     survivor: &str,
+    configured_servers: &BTreeMap<String, ServerModel>,
 ) -> Diagnostics {
     let request = RecoveryRequest {
         old_token: planned.old_token.clone(),
@@ -248,11 +251,15 @@ pub(super) async fn recover_from_survivor(
         servers_declared_lost: planned.servers_declared_lost.clone(),
         previously_removed_servers: backend.private_state.servers_removed_by_updates.clone(),
     };
+    let failure = |error| errors(&backend.prior_cluster.name, planned, &error, Attempt::First);
+    let cluster = match backend.cluster_with_working_routes(&request, configured_servers).await {
+        Ok(cluster) => cluster,
+        Err(refusals) => return failure(RecoveryError::Refused(refusals)),
+    };
+    let backend =
+        QuorumRecoveryBackend { prior_cluster: &cluster, revision_was_not_bumped: OnceLock::new(), ..*backend };
     let session = backend.connections.cluster_session(&request.old_token);
-    match recover(backend, &request, &session.pauses).await {
-        Ok(()) => success_warnings(backend),
-        Err(error) => errors(&backend.prior_cluster.name, planned, &error, Attempt::First),
-    }
+    recover(&backend, &request, &session.pauses).await.map_or_else(failure, |()| success_warnings(&backend))
 }
 
 pub(super) fn success_warnings(backend: &QuorumRecoveryBackend<'_>) -> Diagnostics {
