@@ -43,6 +43,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     blocks::resource::k3s_server::refusals::K3sServerRefusal::VARIANTS,
     blocks::resource::k3s_server::warnings::Warning::VARIANTS,
     blocks::resource::member::adoption::warnings::Warning::VARIANTS,
+    blocks::resource::member::snapshots::warnings::BucketWarning::VARIANTS,
     blocks::resource::member::refusals::MemberBlockRefusal::VARIANTS,
     blocks::resource::member::warnings::Warning::VARIANTS,
     blocks::resource::server::refusals::ServerRefusal::VARIANTS,

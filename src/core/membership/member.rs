@@ -3,6 +3,7 @@
 #![doc = include_str!("member.md")]
 
 mod adoption;
+pub mod bucket_test;
 mod data_ownership;
 mod downgrade;
 pub mod file_access;

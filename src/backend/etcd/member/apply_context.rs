@@ -49,6 +49,10 @@ pub(crate) struct MemberApplyContext<'a> {
     /// Whether the plan, which had observed this machine, promised that the member does not restart.
     pub plan_promised_no_restart: bool,
     pub plan_repairs_permissions: bool,
+    /// Whether the plan changes `snapshots.s3` of an existing member, and no recovery or rollback gives it a new cluster.
+    pub plan_changes_bucket: bool,
+    /// Set if the bucket is to be tested once the member runs.
+    pub postponed_bucket_test: OnceLock<()>,
     /// Whether the apply writes to the snapshot directory, and has not waited for its drive yet.
     pub has_to_wake_snapshot_drive: AtomicBool,
     /// Whether the last refresh found that the member's data belongs to the member of another server.

@@ -1,5 +1,6 @@
 //! Installs a member's binaries and files, and starts it.
 
+mod bucket_test;
 mod config_check;
 pub(super) mod plan;
 mod script;
@@ -12,7 +13,6 @@ use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
-use super::parts::scheduled_snapshots;
 use super::{DecodedMember, binary, permissions};
 use crate::core::membership::member::StartMode;
 use crate::core::reconcile::pauses::PauseWatch;
@@ -141,13 +141,7 @@ impl MemberApplyContext<'_> {
     ) -> Result<Option<ObservedMemberServer>, MemberApplyError> {
         let keeps_files = start == StartMode::ResumeWithOldFiles;
         let observed = if !keeps_files {
-            let earlier_snapshot =
-                scheduled_snapshots::test_bucket_and_find_older_snapshot(host, self.decoded, observed).await?;
-            if let Some(url) = earlier_snapshot
-                && start == StartMode::Bootstrap
-            {
-                self.earlier_cluster_snapshot_url.get_or_init(|| url);
-            }
+            Box::pin(self.test_bucket_if_required(host, observed, start)).await?;
             self.ensure_binaries_installed(host, observed).await?
         } else if observed.binary.version.is_none() {
             self.observe(host).await?

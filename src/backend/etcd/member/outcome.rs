@@ -41,6 +41,8 @@ pub(crate) struct MemberApplyOutcome {
     pub lacks_etcdctl: bool,
     pub has_kubeadm: bool,
     pub snapshot_drive_fault: Option<super::observation::timers::SnapshotDriveFault>,
+    /// Why the server could not write to its bucket, if that did not stop the apply.
+    pub bucket_test_failure: Option<String>,
 }
 
 impl MemberApplyContext<'_> {

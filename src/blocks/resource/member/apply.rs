@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 
 use super::diagnostics::{apply_error_diagnostic, moved_peers_not_dialed_warning, other_members_not_verified_warning};
 use super::schema::MemberModel;
+use super::snapshots::warnings::BucketWarning;
 use super::state::state_after_apply;
 use super::warnings::{Warning, degraded_health_warning};
 use super::{
@@ -151,6 +152,8 @@ impl<'a> DecodedApplyRequest<'a> {
             plan_promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private_state),
             has_to_wake_snapshot_drive: self.writes_to_snapshot_directory().into(),
             plan_repairs_permissions: drift::has_wrong_permissions(prior),
+            plan_changes_bucket: self.changes_bucket_in_same_cluster(),
+            postponed_bucket_test: OnceLock::new(),
             may_have_another_members_data: drift::has_copied_data(prior),
             expected_binary: expected_binary::from_state_and_plan(prior, planned),
             address_changes: address_changes::detect_address_changes(
@@ -177,6 +180,12 @@ impl<'a> DecodedApplyRequest<'a> {
             || directory(prior) != directory(&self.request.planned_state)
             || drift::has_entry_for(prior, &snapshots.directory(layout))
             || drift::has_entry_for(prior, scheduled_snapshots::script_file(layout).as_str())
+    }
+
+    fn changes_bucket_in_same_cluster(&self) -> bool {
+        let MemberApplyRequest { prior_state: prior, planned_state: planned, .. } = &self.request;
+        let s3 = MEMBER.snapshots().s3();
+        prior.known(MEMBER.cluster().token()) == Some(self.member().cluster.token()) && prior.get(s3) != planned.get(s3)
     }
 
     fn must_verify_peer_connections(&self) -> bool {
@@ -241,6 +250,10 @@ impl<'a> DecodedApplyRequest<'a> {
         }
         if let Some(fault) = outcome.snapshot_drive_fault.as_ref().filter(|_| self.writes_to_snapshot_directory()) {
             diagnostics.extend(auxiliary_services::snapshot_drive_warning(&self.decoded_member, fault, true));
+        }
+        if let Some(cause) = &outcome.bucket_test_failure {
+            let (server, cluster) = (&member.server, &member.cluster.name);
+            diagnostics.push(BucketWarning::BucketTestFailed { server, cluster, cause }.into());
         }
         if self.request.prior_state.is_null() && outcome.has_kubeadm {
             diagnostics.extend(super::other_tools::kubeadm_warning(&self.request.planned_state));

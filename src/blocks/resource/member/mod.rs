@@ -28,7 +28,7 @@ mod refresh;
 pub(crate) mod refusals;
 mod restarts;
 pub mod schema;
-mod snapshots;
+pub(crate) mod snapshots;
 mod state;
 mod v2_api;
 mod version_change_checks;

@@ -1,5 +1,7 @@
 //! The attribute `snapshots`: validation and plan.
 
+pub(crate) mod warnings;
+
 use crate::blocks::snapshot::encryption_warning;
 use crate::config::field::Field;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};

@@ -9,7 +9,6 @@ use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file_kinds;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
-use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::{DEFAULT_SNAPSHOTS_KEPT, MEMBER};
 use crate::core::membership::member::file_access::ManagedFile;
@@ -19,7 +18,7 @@ use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_k
 use crate::etcd::scheduled_snapshots::{self, ScheduledSnapshotSettings};
 use crate::etcd::version::Version;
 use crate::fleet::shell_fragments::SCHEDULED_SNAPSHOT_FUNCTIONS;
-use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script};
+use crate::host::{PRIVILEGE_FUNCTIONS, Script};
 
 /// The key in the attribute `drift` for a snapshot timer that is stopped or not enabled.
 const TIMER_DRIFT_KEY: &str = "snapshot timer";
@@ -179,38 +178,20 @@ fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &La
     paths
 }
 
-/// Has the server write a test object to the bucket, only if its bucket settings change: an outage of the store must
-/// not block other repairs. Returns the URL of a snapshot there that is older than this cluster, if the cluster was
-/// bootstrapped empty.
+/// Whether the server's files for the bucket differ from the desired ones, so that the bucket has to be tested.
 ///
 /// # Errors
 ///
-/// If the server can't write to the bucket.
-pub(crate) async fn test_bucket_and_find_older_snapshot(
-    host: &Host,
+/// If a problem on the server prevents scheduled snapshots.
+pub(crate) fn bucket_files_change(
     decoded: &DecodedMember,
     observed: &ObservedMemberServer,
-) -> Result<Option<String>, MemberApplyError> {
-    let DecodedMember { member, layout, .. } = decoded;
+) -> Result<bool, MemberApplyError> {
+    let layout = &decoded.layout;
     let desired = desired_snapshot_setup(decoded, observed)?;
-    let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
-    let settings_paths = [upload::copy_script_file(layout), secret_key_file(layout), ca_file(layout)];
+    let paths = [upload::copy_script_file(layout), secret_key_file(layout), ca_file(layout)];
     let mut files = desired.iter().flat_map(|desired| &desired.files);
-    let settings_change = files.any(|file| settings_paths.contains(&file.path) && !file.is_up_to_date(observed));
-    let Some(s3) = s3.filter(|_| settings_change) else {
-        return Ok(None);
-    };
-    let output = s3.write_test_object(host, &member.cluster, layout, &member.server).await?;
-    match output.value("s3").map(str::to_owned) {
-        Some(why) => Err(MemberApplyError::SnapshotScheduleBlocked {
-            server: member.server.clone(),
-            setting: FaultySnapshotSetting::Bucket,
-            why,
-        }),
-        None => Ok(output
-            .value("earlier")
-            .map(|key| format!("s3://{}/{}", s3.bucket, crate::host::server_text_sanitizing::to_single_line(key)))),
-    }
+    Ok(files.any(|file| paths.contains(&file.path) && !file.is_up_to_date(observed)))
 }
 
 /// Returns how the snapshot setup on the server differs from the desired one, by file or part.

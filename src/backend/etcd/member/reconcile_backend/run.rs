@@ -35,7 +35,9 @@ impl MemberApplyContext<'_> {
         self.deadline.exclude(upload_time);
         let host = host.with_deadline(self.deadline.clone());
         self.borrow_certificate_if_no_ca_key(&host).await?;
-        self.reconcile(&host).await
+        let mut outcome = self.reconcile(&host).await?;
+        outcome.bucket_test_failure = Box::pin(self.run_postponed_bucket_test(&host)).await;
+        Ok(outcome)
     }
 
     async fn connect(&self) -> Result<Host, MemberApplyError> {
@@ -189,6 +191,7 @@ impl MemberApplyContext<'_> {
             has_kubeadm: observed.has_kubeadm,
             lacks_etcdctl: observed.binary.lacks_etcdctl,
             snapshot_drive_fault: observed.scheduled_snapshots.drive_fault,
+            bucket_test_failure: None,
         }
     }
 }

@@ -31,6 +31,6 @@ if put_trial || { may_pass && sleep 2 && put_trial; }; then
   exit 0
 fi
 hint=
-if [ "$status" = 000 ]; then hint=" The service etcd-snapshot-copy@$cluster does not get the login's proxy: see the guide \"Backups\"."; fi
-case $(why_not) in *AuthorizationHeaderMalformed | *PermanentRedirect) hint=" Set snapshots.s3.region and snapshots.s3.endpoint to those of the bucket." ;; esac
-tell s3 "it can't write to the bucket $s3_bucket: $(why_not).$hint If the member can't wait for the store, remove s3 for now"
+if [ "$status" = 000 ]; then hint=". The service etcd-snapshot-copy@$cluster does not get the login's proxy: see the guide \"Backups\""; fi
+case $(why_not) in *AuthorizationHeaderMalformed | *PermanentRedirect) hint=". Set snapshots.s3.region and snapshots.s3.endpoint to those of the bucket" ;; esac
+tell s3 "it can't write to the bucket $s3_bucket: $(why_not)$hint"
