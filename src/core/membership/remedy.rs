@@ -222,7 +222,10 @@ impl fmt::Display for Remedy {
                     write!(f, "Replace both <survivor> placeholders with the server that has the newest data among {}. ", survivors.join(", "))?;
                 }
                 if !lost_servers.is_empty() {
-                    f.write_str("Remove the lost servers from `servers`. ")?;
+                    f.write_str(
+                        "The servers in `lost` were only not reached, and may have newer data: bring them back if you can. Otherwise remove them from \
+                         `servers`. ",
+                    )?;
                 }
                 f.write_str(
                     "If that `recovery` is still there from an earlier outage, it counts as done: remove it, run `terraform apply \

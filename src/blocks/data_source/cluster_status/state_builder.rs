@@ -197,6 +197,7 @@ impl<'a> ObservedCluster<'a> {
         let member_label = |id: &u64| match labels_by_id.get(id) {
             Some(member) => member.clone(),
             None if *id == CORRUPT_ALARM_UNKNOWN_MEMBER_ID => "no member in particular".to_owned(),
+            None if self.server_names_by_member_id.is_empty() => format!("the member with the ID {id:x}"),
             None => format!("a member that has left (ID {id:x})"),
         };
         MembersOutsideConfiguration {

@@ -6,9 +6,9 @@ use super::cluster_wide_options::ClusterWideOptions;
 #[strum(prefix = "k3s-")]
 pub enum StartRequirement {
     #[error(
-        "has data, and no server of its cluster has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
-         Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. Turn the encryption on in \
-         four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
+        "has data, and no server that was reached has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
+         Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. If a server that was not \
+         reached may have the file, bring it back, and apply again. Otherwise turn the encryption on in four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
          `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Change \
          `restart_triggers` of the etcd_k3s_servers, and apply.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]

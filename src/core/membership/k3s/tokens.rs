@@ -60,8 +60,8 @@ pub enum TokenMismatch {
     ReplacedByEarlierApply(String),
     /// No reachable server has stored this token.
     #[error(
-        "No server that was reached has this token, and k3s would not start with it. This step changed nothing. Put the cluster's token back into the \
-         configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
+        "No server that was reached has this token, and k3s would not start with it. This step changed nothing. If you rotated the token on a server \
+         that was not reached, bring that server back. Otherwise put the cluster's token back into the configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
          `terraform destroy`, and apply again"
     )]
     #[strum(serialize = "not-rotated")]
