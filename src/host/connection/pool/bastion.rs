@@ -20,7 +20,8 @@ use crate::host::ssh::{ConnectionStatus, SessionSocket};
 /// How long the dial to one server may block the bastion's shared connection before other servers get a new one.
 const MAX_SHARED_BASTION_BLOCKING_TIME: Duration = Duration::from_secs(1);
 const SSH_LINK_DOWN_HINT: &str = ". If this port belongs to the server's `ssh_link`, the bastion currently has no SSH link from the server. A new relay gets its \
-    SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards";
+    SSH links only in an apply: use a relay that already has a link as the bastion, apply, and change the bastion afterwards. A new machine has no link \
+    yet: remove `ssh` from its etcd_server, and apply from its network";
 
 impl SshConnectionPool {
     /// Opens the socket for an SSH session with `target` through its bastion. The future is boxed because a bastion may
