@@ -28,6 +28,7 @@ use crate::etcd::layout::unit_name;
 use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
+use crate::fleet::members::observe_service::IdleService;
 use crate::fleet::members::survey::{CONNECT_TIMEOUT, QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{
     data_comparison, database_preload, leader_transfer, observe_service, stale_connections, start_progress,
@@ -107,6 +108,17 @@ struct RestartBackend<'a> {
 }
 
 impl RestartBackend<'_> {
+    /// What the progress adds about a member without a process. The action keeps waiting, since the user may repair it.
+    async fn describe_idle_service(&self, server: &str) -> Option<String> {
+        let etcd_client = &self.maintenance_backend.etcd_client;
+        let unit = unit_name(etcd_client.topology().cluster_name());
+        let host = etcd_client.connect_to_server(server, QUERY_TIMEOUT).await.ok()?;
+        let IdleService { state, last_log_line } = observe_service::observe_idle_service(&host, &unit).await?;
+        Some(format!(
+            ": {unit} is {state}. If it stays so, correct the cause and start it. Its last log line: {last_log_line}"
+        ))
+    }
+
     /// The closed peer ports between the member `name` and the members that were healthy in `survey_before`.
     async fn closed_peer_ports(&self, name: &str, survey_before: &Survey) -> Vec<ClosedPeerPort> {
         closed_peer_ports::find_closed_ports_of_member(
@@ -163,7 +175,13 @@ impl EtcdAdmin for RestartBackend<'_> {
 impl ClusterServerScripts for RestartBackend<'_> {
     async fn observe_and_report_start(&self, server: &str) -> Option<ObservedStart> {
         let start = start_progress::observe(&self.maintenance_backend.etcd_client, server).await;
-        start.inspect(|start| self.maintenance_backend.progress.report(format!("{server} is {start}")))
+        let start = start?;
+        let idle_service = match start.starting_for {
+            None => self.describe_idle_service(server).await,
+            Some(_) => None,
+        };
+        self.maintenance_backend.progress.report(format!("{server} is {start}{}", idle_service.unwrap_or_default()));
+        Some(start)
     }
 
     async fn close_stale_connections(&self, _: Option<&Survey>) {

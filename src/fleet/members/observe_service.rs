@@ -14,6 +14,7 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::host::file_system::missing_mount;
+use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::{Host, RunError, Script, ScriptOutput, ShellFragment, UnitProperties};
 
 const EXIT_CAUSE_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("cause.sh"), &[]);
@@ -69,6 +70,28 @@ pub(crate) async fn read_last_start_log(host: &Host, unit: &str) -> LastServiceS
         None => (lines, None),
     };
     LastServiceStartLog { excerpt: lines, data_damage: damage }
+}
+
+/// A service without a process.
+pub(crate) struct IdleService {
+    /// The unit's state, such as `failed`.
+    pub state: String,
+    pub last_log_line: String,
+}
+
+/// Returns `None` if the service has a process, or its server does not answer.
+pub(crate) async fn observe_idle_service(host: &Host, unit: &str) -> Option<IdleService> {
+    let script = Script::new("reading the state of the service")
+        .with_fixed_timeout(OBSERVE_TIMEOUT)
+        .set("unit", unit)
+        .line(r#"for key in MainPID ActiveState; do tell "unit.$key" "$(service_value "$key" "$unit")"; done"#)
+        .line(r#"tell log "$(service_log "$unit" 1 | head -c 500)""#);
+    let output = host.run_checked(&script).await.ok()?;
+    let service = UnitProperties::for_main_unit(&output);
+    service.main_pid().is_none().then(|| IdleService {
+        state: to_single_line(service.active_state().unwrap_or("unknown")),
+        last_log_line: to_single_line(output.value("log").unwrap_or_default()),
+    })
 }
 
 fn parse_start_failure(output: &ScriptOutput) -> Option<StartFailure> {
