@@ -12,6 +12,7 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::planned_routes;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -87,8 +88,10 @@ impl MemberResourceType {
             }
             None => PlannedClusterOutcome::MayBeDestroyed,
         };
-        let private = PrivateState::decode(private)
+        let mut private = PrivateState::decode(private)
             .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::DeletePlanAllowedUnreachable);
+        private.planned_routes =
+            self.cluster_token(prior).map(|token| planned_routes::recorded(connections, token)).unwrap_or_default();
         (private.with_cluster_plan_flags(plan), diagnostics)
     }
 

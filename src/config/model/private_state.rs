@@ -3,11 +3,12 @@
 //! It is JSON with a version. Earlier provider versions wrote space-separated tokens. Both forms are read, and the next
 //! change writes JSON.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::config::schema::server::SshOverrides;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 
@@ -128,6 +129,8 @@ pub struct PrivateState {
     pub planned_restart_reasons: Option<BTreeSet<String>>,
     /// The revision at which a refresh listed the `other_keys` of a prefix.
     pub listed_at: Option<i64>,
+    /// The SSH routes that the plan of a member's delete found changed, by server.
+    pub planned_routes: BTreeMap<String, SshOverrides>,
     flags: BTreeSet<PrivateFlag>,
 }
 
@@ -150,6 +153,9 @@ struct PrivateStateJson {
     planned_restart_reasons: Option<BTreeSet<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     listed_at: Option<i64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(rename = "routes")]
+    planned_routes: BTreeMap<String, SshOverrides>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "notes")]
     flags: Vec<String>,
@@ -176,6 +182,7 @@ impl PrivateState {
                 run_id_of_delete_plan: json.run_id_of_delete_plan,
                 planned_restart_reasons: json.planned_restart_reasons,
                 listed_at: json.listed_at,
+                planned_routes: json.planned_routes,
                 flags: json.flags.iter().filter_map(|code| PrivateFlag::parse(code)).collect(),
             };
         }
@@ -200,6 +207,7 @@ impl PrivateState {
             run_id_of_delete_plan: self.run_id_of_delete_plan.clone(),
             planned_restart_reasons: self.planned_restart_reasons.clone(),
             listed_at: self.listed_at,
+            planned_routes: self.planned_routes.clone(),
             flags: self.flags.iter().map(|flag| flag.stored_text().to_owned()).collect(),
         };
         serde_json::to_vec(&json).unwrap_or_default()

@@ -1,6 +1,6 @@
 //! The attributes of a server.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::checks;
 use crate::config::declare::attributes;
@@ -64,7 +64,7 @@ attributes! {
     }
 
     /// A server's own SSH settings, which override the provider's.
-    #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
     pub struct SshOverrides {
         /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server
         /// has none, `private_address`.
@@ -81,7 +81,7 @@ attributes! {
     }
 
     /// A server's own settings for its bastion, which override the provider's. Credentials come from the provider.
-    #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
     pub struct BastionOverrides {
         /// The host name or IP address of the bastion. Default: the provider's `ssh.bastion.host`.
         pub host: Option<String>,

@@ -7,6 +7,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::ambient::pauses;
+use crate::config::schema::server::SshOverrides;
 use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::pauses::PauseCounter;
@@ -17,12 +18,14 @@ pub(super) struct ClusterSharedState {
     /// The shared connections, by the trusted client CAs in PEM, or `None` without TLS. After a CA is replaced, older
     /// certificates no longer work.
     pub etcd_connections_by_trusted_cas: HashMap<Option<String>, Arc<SharedEtcdConnection>>,
+    /// The SSH routes that the cluster's plan changes, by server.
+    pub planned_routes: BTreeMap<String, SshOverrides>,
 }
 
 impl Default for ClusterSharedState {
     fn default() -> Self {
         let session = Arc::new(ClusterSession::new(PauseCounter::new(pauses::count)));
-        Self { session, etcd_connections_by_trusted_cas: HashMap::new() }
+        Self { session, etcd_connections_by_trusted_cas: HashMap::new(), planned_routes: BTreeMap::new() }
     }
 }
 

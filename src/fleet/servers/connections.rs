@@ -201,6 +201,7 @@ impl Connections {
         for cluster in self.shared_state_by_cluster_token.lock().values_mut() {
             cluster.session.reset_for_new_terraform_run();
             cluster.etcd_connections_by_trusted_cas.clear();
+            cluster.planned_routes.clear();
         }
         if let Ok(configured) = self.configured_state() {
             configured.newest_terraform_objects.mark_new_terraform_run();
@@ -329,7 +330,11 @@ impl Connections {
         self.with_cluster_shared_state(token, |cluster| Arc::clone(&cluster.session))
     }
 
-    fn with_cluster_shared_state<T>(&self, token: &str, access: impl FnOnce(&mut ClusterSharedState) -> T) -> T {
+    pub(super) fn with_cluster_shared_state<T>(
+        &self,
+        token: &str,
+        access: impl FnOnce(&mut ClusterSharedState) -> T,
+    ) -> T {
         access(self.shared_state_by_cluster_token.lock().entry(token.to_owned()).or_default())
     }
 

@@ -10,6 +10,7 @@ pub mod machine_identity;
 pub mod mounts;
 pub mod new_paths;
 pub mod parallel;
+pub mod planned_routes;
 pub mod ports_in_use;
 pub mod public_address_check;
 pub mod round_trips;

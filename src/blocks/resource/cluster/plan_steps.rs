@@ -23,6 +23,7 @@ use crate::core::membership::terraform::run_intent::RunIntent::{
 };
 use crate::core::membership::terraform::run_intent::{ClusterExistence, RequestedOperations};
 use crate::core::reconcile::cluster_session;
+use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::fleet::{ssh_links, terraform_command};
 use crate::plugin::block::{PlanRequest, PlanResponse};
@@ -218,6 +219,7 @@ impl ClusterResource {
                 record_servers_in_state_and_plan(&session, prior_state, planned_state);
             }
             if planned_state.known(CLUSTER.token()) == Some(token) {
+                planned_routes::record(&self.connections, token, prior_state, planned_state);
                 session.shared_plan_info.record_plan_keeps_cluster();
                 missing_moved_block::record_cluster_plan(&session, prior_state, planned_state);
             }

@@ -23,6 +23,7 @@ use crate::config::warnings::failure_domain_warning;
 use crate::core::membership::k3s::tokens;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::topology::FailureDomainWarning;
+use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::fleet::ssh_links;
 use crate::plugin::block::{PlanRequest, PlanResponse};
@@ -55,6 +56,7 @@ impl K3sClusterResource {
 
         if let Some(id) = prior.known(K3S_CLUSTER.id()) {
             let session = self.connections.cluster_session(id);
+            planned_routes::record(&self.connections, id, prior, &planned);
             session.shared_plan_info.record_plan_keeps_cluster();
             missing_moved_block::record_cluster_plan(&session, prior, &planned);
             if may_be_bootstrapped && k3s::has_embedded_etcd(prior) == Some(true) {

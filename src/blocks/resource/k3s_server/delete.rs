@@ -11,6 +11,7 @@ use crate::core::membership::leaving::DeleteReason;
 use crate::fleet::members::member_removal::DeleteRequest;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
+use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::Diagnostics;
@@ -19,13 +20,15 @@ impl K3sServerResource {
     pub(super) async fn delete_server(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
         let (planned_cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let mut diagnostics = Diagnostics::new();
-        let cluster = request.prior.get(K3S_SERVER.cluster());
+        let state =
+            planned_routes::with_working_routes(&self.connections, &request.prior, &private.planned_routes).await;
+        let cluster = state.get(K3S_SERVER.cluster());
         let allows_unreachable = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
         if let Some(refusal) =
             unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allows_unreachable).await
         {
             diagnostics.push(refusal);
-        } else if let Some(mut decoded) = decode_server(&request.prior, &mut diagnostics) {
+        } else if let Some(mut decoded) = decode_server(&state, &mut diagnostics) {
             if private.has_flag(PrivateFlag::K3sReplacementKeepsData) {
                 decoded.server.on_destroy = None;
             }

@@ -47,6 +47,7 @@ use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -249,12 +250,13 @@ impl Resource for MemberResource {
             timeouts::valid_timeout_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
         let (cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let replaced = private.has_flag(PrivateFlag::PlanCreatesResource);
-        let cluster = request.prior.get(MEMBER.cluster());
+        let state =
+            planned_routes::with_working_routes(&self.connections, &request.prior, &private.planned_routes).await;
+        let cluster = state.get(MEMBER.cluster());
         let allows_unreachable = private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
         let unreachable =
             unreachable::refuse_delete_if_unreachable(&self.connections, cluster, allows_unreachable).await;
-        let diagnostics = match unreachable.map_or_else(|| decode_member(&request.prior), |refusal| Err(refusal.into()))
-        {
+        let diagnostics = match unreachable.map_or_else(|| decode_member(&state), |refusal| Err(refusal.into())) {
             Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
                 let server = &decoded.member.server;
                 let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
