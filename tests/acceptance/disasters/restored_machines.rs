@@ -60,7 +60,8 @@ fn assert_all_have_newest(lab: &Lab) -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn restored_machines_that_have_not_booted_keep_the_newest_data() -> Result<()> {
     let (lab, three) = start("restored-off")?;
-    let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
+    let three = three.with_member("config", "{ log-level = \"warn\", log-outputs = \"/dev/null\" }");
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &three)?;
     let terraform = &fixture.terraform;
     back_up_in_turn(&lab)?;
     restore_all(&lab)?;

@@ -221,3 +221,21 @@ fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
     }
     is_whole(&terraform, &new, 2 * BILLION)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_data_that_an_earlier_attempt_staged_leaves_room_for_the_next() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("rb-staged")).only_hosts(&["a1"]).start()?;
+    run_on(
+        &lab,
+        "a1",
+        "cp -a /var/lib /srv/lib; mount -t tmpfs -o size=700m,mode=755 lib /var/lib; cp -a /srv/lib/. /var/lib",
+    )?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
+    terraform.converge(&base.render())?;
+    save_snapshot(&lab, &terraform, "good.db")?;
+    let stage = "cd /var/lib/etcd/main; mkdir restoring; cat /dev/zero >restoring/db; chown -R etcd-main restoring";
+    run_on(&lab, "a1", &format!("set +e; {stage}"))?;
+    terraform.converge(&base.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render()).map(drop)
+}

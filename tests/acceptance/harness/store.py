@@ -47,6 +47,8 @@ class Store(Handler):
         now, writes = fault.read_text(), self.command == "PUT"
         with open("requests", "a") as requests:
             print(self.command, self.path, file=requests)
+        if now == "off":
+            return
         signed = self.headers[TOKEN] == token and self.headers["Authorization"] == self.authorization(TOKEN)
         denied = {"denies": True, "wants-token": not signed, "write-only": not writes, "keeps": self.command == "DELETE"}
         denied["create-only"] = not writes or pathlib.Path("data" + self.path).exists()

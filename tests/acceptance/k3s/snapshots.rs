@@ -44,7 +44,10 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
 
     let mut back = PageSection::of_page(GUIDE_PATH, "Go back to a snapshot")?;
     run_block_on_hosts(&lab, &HOSTS, &back.next_block("shell")?)?;
-    run_block_on_hosts(&lab, &["a2"], &back.next_block("shell")?)?;
+    let restore = back.next_block("shell")?;
+    lab.exec("a2", &restore.replace("--etcd-s3=false", "--etcd-s3=true"))?;
+    ensure!(!lab.exec("a2", "systemctl is-active k3s")?.success(), "k3s runs after a failed restore");
+    run_block_on_hosts(&lab, &["a2"], &restore)?;
     back.assert_all_blocks_used()?;
     terraform.checker.forget_history();
     terraform.apply()?;
@@ -66,7 +69,10 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     lab.write_file("b1", "/root/snapshot.base64", snapshot.as_bytes())?;
     run_on(&lab, "b1", "base64 -d /root/snapshot.base64 >/root/snapshot")?;
     run_block_on_hosts(&lab, &HOSTS, &anew.next_block("shell")?)?;
-    run_block_on_hosts(&lab, &["b1"], &anew.next_block("shell")?)?;
+    let restore = anew.next_block("shell")?;
+    lab.exec("b1", &restore.replace("--etcd-s3=false", "--etcd-s3=true"))?;
+    ensure!(!lab.exec("b1", "systemctl is-active k3s")?.success(), "k3s runs after a failed restore");
+    run_block_on_hosts(&lab, &["b1"], &restore)?;
     terraform.checker.forget_history();
     terraform.apply()?;
     anew.assert_all_blocks_used()?;

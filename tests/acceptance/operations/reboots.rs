@@ -1,11 +1,13 @@
 //! `etcd_restart` with `reboot = true`.
 
-use anyhow::{Result, ensure};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
 use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::fixture::ETCD_VERSION;
-use crate::harness::observe::{assert_one_cluster, leader_host, run_on};
+use crate::harness::observe::{assert_one_cluster, leader_host, run_on, wait_until};
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
@@ -53,4 +55,32 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
     ensure!(steps.len() == 6 && steps.iter().skip(1).step_by(2).all(|step| step.contains("is back")), "{output}");
     ensure!(steps[5].contains(&format!("{led} is back")), "{output}");
     assert_one_cluster(&lab, &THREE_HOSTS).map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_progress_shows_why_a_rebooted_member_does_not_start() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("reboot-no-disk")).only_hosts(&THREE_HOSTS).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let cluster = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render();
+    terraform.converge(&(cluster + &restart_action_hcl("one", "servers = [\"b1\"]\nallow_shared_machines = true")))?;
+    run_on(
+        &lab,
+        "b1",
+        "mv /var/lib/etcd/main /srv/data; mkdir /var/lib/etcd/main; mount --bind /srv/data /var/lib/etcd/main",
+    )?;
+    let progress = terraform.work_dir().join("progress");
+    std::thread::scope(|scope| {
+        let invoke = "terraform apply -auto-approve -no-color -invoke=action.etcd_restart.one >progress";
+        let action = scope.spawn(|| terraform.run_shell(invoke)?.ok());
+        let shown = wait_until("the progress shows the unit", Duration::from_secs(120), || {
+            let text = std::fs::read_to_string(&progress)?;
+            Ok(text
+                .lines()
+                .any(|line| line.contains("etcd-main.service is failed") && line.contains("log line: etcd-main")))
+        });
+        run_on(&lab, "b1", "mount --bind /srv/data /var/lib/etcd/main; systemctl start etcd-main")?;
+        action.join().expect("it does not panic")?;
+        shown.with_context(|| std::fs::read_to_string(&progress).unwrap_or_default())
+    })
 }

@@ -109,3 +109,15 @@ fn a_link_that_the_ssh_configuration_uses_is_not_removed() -> Result<()> {
     terraform.write_file("main.tf", &of(&HOSTS[1..])?.with_server("b1", "ssh_link", "true").render())?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("bastion-relay-changed", &[]).map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_new_machine_without_a_link_is_told_to_apply_from_its_network() -> Result<()> {
+    let lab = lab_with_outbound_host("new-home")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let direct = config_with_outbound_hosts(&lab, &HOSTS[..2], &["b1"])?.with_server("b1", "ssh_link", "true");
+    let linked = direct.clone().with_server("b1", "ssh", ssh_through_link_hcl(&lab)?);
+    terraform.write_config_and_init(&linked.with_server("b1", "timeouts", "{ create = \"10s\" }").render())?;
+    terraform.assert_apply_fails_with(&["remove `ssh`", "apply from its network"])?;
+    terraform.converge(&direct.render()).map(drop)
+}
