@@ -239,3 +239,22 @@ fn the_data_that_an_earlier_attempt_staged_leaves_room_for_the_next() -> Result<
     run_on(&lab, "a1", &format!("set +e; {stage}"))?;
     terraform.converge(&base.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render()).map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_rollback_needs_neither_the_unit_nor_the_user_of_a_member() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("rb-no-unit")).only_hosts(&hosts).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let base = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?;
+    terraform.converge(&base.render())?;
+    save_snapshot(&lab, &terraform, "good.db")?;
+    run_on(
+        &lab,
+        "a1",
+        "systemctl disable --now etcd-main; rm /etc/systemd/system/etcd-main.service; systemctl daemon-reload",
+    )?;
+    run_on(&lab, "b1", "systemctl stop etcd-main; userdel etcd-main")?;
+    terraform.converge(&base.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render())?;
+    hosts.iter().try_for_each(|host| run_on(&lab, host, "test -f /var/lib/etcd/main/member.before-*/snap/db").map(drop))
+}

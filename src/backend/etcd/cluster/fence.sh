@@ -12,5 +12,12 @@ if has_unit "$unit"; then
   service_reset "$unit"
 fi
 remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
-if [ -e "$data/member" ]; then as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"; fi
+if [ -e "$data/member" ] && [ -n "$user" ] && id "$user" >/dev/null 2>&1; then
+  as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"
+elif [ -e "$data/member" ]; then
+  # The unit or its user is gone. The owner of the path itself counts, since a link could lead to another user's directory.
+  owned=$data
+  if [ -L "$data" ] && [ "$(stat -c %u "$data")" = 0 ]; then owned=$data/; fi
+  without_root "$(stat -c %u "$owned")" "$(stat -c %g "$owned")" '' 60 mv -T "$data/member" "$data/member.before-$stamp"
+fi
 sync_names "$data/member"

@@ -7,8 +7,8 @@ place=$data
 while [ ! -d "$place/" ]; do case $place in */*) place=${place%/*} ;; *) place=. ;; esac; done
 tell free "$(df -Pk "$place/" | awk 'NR == 2 { print $4 }')"
 if [ -d "$uploads" ] && [ "$(stat -c %d "$uploads/")" = "$(stat -c %d "$place/")" ]; then tell uploaded "$(du -sk "$uploads" | cut -f 1)"; fi
-if has_unit "$unit" && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
-  user=$(unit_user "$unit")
+user=$(unit_user "$unit")
+if has_unit "$unit" && id "$user" >/dev/null 2>&1 && [ -d "$data" ] && [ "$(config_value name "$etc/etcd.yaml")" = "$name" ]; then
   if [ -d "$data/restoring" ]; then tell staged "$(as_user "$user" 60 du -sk "$data/restoring" | cut -f 1)"; fi
   find_tool "$unit"
   if [ -s "$binary" ] && [ -x "$binary" ]; then tell version "$(version_of "$binary")"; fi
