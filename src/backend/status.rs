@@ -24,6 +24,7 @@ use crate::etcd::api::{Alarm, ClientTlsCredentials, Member, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled_snapshots;
+use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::fleet::members::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::{certificates, data_comparison};
@@ -46,6 +47,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     &[
         READ_CONFIG_FUNCTIONS,
         faults::SHELL_FUNCTIONS,
+        REPORT_COPY_MARKS_FUNCTION,
         certificates::REPORT_CERTIFICATES_FUNCTION,
         REPORT_CLIENT_CERT_AND_KEY_FUNCTION,
         ports_in_use::REPORT_PORTS_IN_USE_FUNCTION,

@@ -16,15 +16,19 @@ enum Choice {
     Tls,
     /// Made on a server, so no plan changes it.
     FileAccess,
+    /// Seen by a refresh, so no plan changes it.
+    Bucket,
 }
 
-const CHOICES: [(&str, Choice); 9] = [
+const CHOICES: [(&str, Choice); 11] = [
     ("even-servers", Choice::Layout),
     ("key-shared", Choice::FileAccess),
     ("layout-critical-network", Choice::Layout),
     ("layout-even-voters", Choice::Layout),
     ("layout-few-relays", Choice::Layout),
     ("network-names-similar", Choice::Layout),
+    ("old-copies-not-deleted", Choice::Bucket),
+    ("snapshot-not-copied", Choice::Bucket),
     ("version-newer-than-known", Choice::Version),
     ("version-vulnerable", Choice::Version),
     ("without-tls", Choice::Tls),
@@ -38,7 +42,7 @@ impl Choice {
     /// The values with which a resource makes this choice.
     fn values(self, resource: &Value) -> Vec<&Value> {
         match self {
-            Self::FileAccess => Vec::new(),
+            Self::FileAccess | Self::Bucket => Vec::new(),
             Self::Version => vec![resource.get(MEMBER.version())],
             Self::Tls => vec![resource.get(CLUSTER.tls().enabled())],
             Self::Layout => {

@@ -6,6 +6,7 @@
 //! disk.
 
 pub mod bucket;
+pub mod copy_marks;
 
 use super::layout::{Layout, PathError, ServerPath};
 use super::snapshot::name;

@@ -67,12 +67,7 @@ if [ -z "$k3s" ] && [ -f "$script" ]; then
   # The provider reads the names, and skips other files.
   stat -c '%s %n' "$directory/$cluster"-*.db 2>/dev/null | tell_lines snapshot
   tell timer.ActiveState "$(service_value ActiveState "$timer" 2>/dev/null)"
-  if [ -f "/etc/etcd/$cluster/s3-copy" ]; then
-    for mark in copied uncopied undeleted; do
-      if [ -f "$directory/.$cluster.$mark" ]; then tell "snapshots.$mark" "$(head -c 400 "$directory/.$cluster.$mark")"; fi
-    done
-    tell snapshots.copier "$(service_value Result "$copier" 2>/dev/null)"
-  fi
+  tell_copy_marks "$cluster" "$directory"
   if [ "$(service_value Result "$taker" 2>/dev/null)" != success ]; then
     tell snapshots.failed "$(service_log "$taker" 50 | sed -n 's/^no snapshot was taken: //p' | tail -n 1)"
   fi

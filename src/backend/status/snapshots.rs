@@ -1,6 +1,7 @@
 //! A server's scheduled snapshots, as the cluster status shows them.
 
 use crate::core::topology::ClusterName;
+use crate::etcd::scheduled_snapshots::copy_marks::CopyMarks;
 use crate::etcd::snapshot::name::SnapshotName;
 use crate::host::{ScriptOutput, UnitProperties};
 
@@ -51,15 +52,14 @@ impl ScheduledSnapshotsStatus {
             "" => "the last run failed, and the snapshot service's log says why".to_owned(),
             why => format!("the last run took no snapshot: {why}"),
         });
-        let copy_failure = output.value("snapshots.copier").filter(|result| *result != "success");
-        let copy_error =
-            output.value("snapshots.uncopied").or(copy_failure.map(|_| "the log of etcd-snapshot-copy says why"));
-        let delete_error = output
-            .value("snapshots.undeleted")
-            .map(|why| format!("old snapshots could not be deleted from the bucket: {why}"));
-        let copy_error = copy_error.map(|why| format!("the last snapshot was not copied to the bucket: {why}"));
-        let copied = output.value("snapshots.copied");
-        let copied = copied.and_then(|name| SnapshotName::parse(cluster.as_str(), name));
+        let marks = CopyMarks::from_output(output);
+        let copy_error = marks
+            .upload_failure
+            .map(|failure| format!("the last snapshot was not copied to the bucket: {}", failure.cause));
+        let delete_error = marks
+            .delete_failure
+            .map(|failure| format!("old snapshots could not be deleted from the bucket: {}", failure.cause));
+        let copied = marks.last_copied.and_then(|name| SnapshotName::parse(cluster.as_str(), &name));
         let timer = UnitProperties::for_snapshot_timer(output);
         let timer_error = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
         let silence = output.value("snapshots.silent").map(|_| format!("{directory} does not respond"));

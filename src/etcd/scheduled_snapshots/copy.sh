@@ -49,6 +49,10 @@ while true; do
   newest=$(noted newest)
   file=$directory/$newest name=$newest
   if [ ! -f "$file" ] || [ "$newest" = "$(noted copied)" ]; then exit 0; fi
+  if ! command -v curl >/dev/null; then
+    uncopied "the server has no curl"
+    exit 74
+  fi
   taken_at=$(stat -c %Y "$file")
   if [ -n "$s3_recipients" ]; then
     seal || exit 74

@@ -10,6 +10,7 @@ use super::permissions;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
 use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
+use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
 use crate::etcd::{binary_version, etcdctl_wrapper};
@@ -30,6 +31,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     &[
         missing_mount::SHELL_FUNCTIONS,
         faults::SHELL_FUNCTIONS,
+        REPORT_COPY_MARKS_FUNCTION,
         MOUNT_FUNCTIONS,
         tmpfiles_lockout::REPORT_LOCKOUT_RULE_FUNCTION,
         ETCD_PACKAGE_CHECK_FUNCTION,

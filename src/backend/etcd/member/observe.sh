@@ -151,6 +151,7 @@ if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
   tell snapshots.stored "$(stat -c %s "$snapshot_directory/$cluster"-????????T*.db 2>/dev/null | awk '{ sum += $1 } END { printf "%.0f", sum }')"
   # The file is longer than the database, but only what etcd has written takes blocks.
   tell snapshots.database "$(stat -c '%b %B' "$data/member/snap/db" 2>/dev/null)"
+  tell_copy_marks "$cluster" "$snapshot_directory"
   case $(service_value Result "${timer%.timer}.service" 2>/dev/null) in
     '' | success) ;;
     *) tell snapshots.failed "$(service_log "${timer%.timer}.service" 50 | sed -n 's/^no snapshot was taken: //p' | tail -n 1)" ;;

@@ -1,6 +1,7 @@
 //! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails
 //! for them.
 
+use super::snapshots::warnings::copy_warnings;
 use super::warnings::Warning;
 use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
@@ -78,7 +79,8 @@ pub(super) fn scheduled_snapshot_warnings(decoded: &DecodedMember, observed: &Ob
         let directory = model.directory(&decoded.layout);
         Some(Warning::ScheduledSnapshotsLackRoom { server, directory, keep, db_bytes: room.database, missing_bytes })
     });
-    failure.into_iter().chain(shortage).map(Diagnostic::from).collect()
+    let copies = copy_warnings(decoded, &observed.copies);
+    failure.into_iter().chain(shortage).map(Diagnostic::from).chain(copies).collect()
 }
 
 /// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the

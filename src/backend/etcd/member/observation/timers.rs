@@ -2,6 +2,7 @@
 
 use crate::backend::etcd::member::drift_entry::DriftKind;
 use crate::core::membership::maintenance::snapshot_room::SnapshotRoom;
+use crate::etcd::scheduled_snapshots::copy_marks::CopyMarks;
 use crate::host::{ScriptOutput, UnitProperties, server_text_sanitizing};
 
 /// The part of the attribute `snapshots` that an error is about.
@@ -29,6 +30,7 @@ pub(crate) struct ObservedSnapshotSchedule {
     pub room: Option<SnapshotRoom>,
     /// Why the last run took no snapshot. It is empty if the log does not say.
     pub last_failure: Option<String>,
+    pub copies: CopyMarks,
     pub drive_fault: Option<SnapshotDriveFault>,
     /// A problem that prevents scheduled snapshots on this server: the setting that it concerns, and the reason.
     pub blocking_problem: Option<(FaultySnapshotSetting, String)>,
@@ -49,6 +51,7 @@ impl ObservedSnapshotSchedule {
                 None => output.value("snapshots.silent").map(|_| SnapshotDriveFault::Silent),
             },
             blocking_problem,
+            copies: CopyMarks::from_output(output),
             room: parse_room(output),
             last_failure: output.value("snapshots.failed").map(server_text_sanitizing::to_single_line),
         }

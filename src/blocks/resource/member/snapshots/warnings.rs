@@ -1,6 +1,8 @@
 //! The warnings about a server's copies in a bucket. `docs/guides/codes.md` lists their codes.
 
+use crate::backend::etcd::member::DecodedMember;
 use crate::config::schema::member::MEMBER;
+use crate::etcd::scheduled_snapshots::copy_marks::{CopyMarks, RequestFailure};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -8,6 +10,41 @@ use crate::plugin::diagnostics::Diagnostic;
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum BucketWarning<'a> {
     BucketTestFailed { server: &'a str, cluster: &'a str, cause: &'a str },
+    SnapshotNotCopied(FailedCopies<'a>),
+    OldCopiesNotDeleted(FailedCopies<'a>),
+}
+
+/// A request of a server's copy service that has failed.
+pub(crate) struct FailedCopies<'a> {
+    server: &'a str,
+    cluster: &'a str,
+    failure: &'a RequestFailure,
+    last_copied: Option<&'a str>,
+    has_access_key: bool,
+}
+
+/// The warnings of a refresh about a server's copies.
+pub(in crate::blocks::resource::member) fn copy_warnings(
+    decoded: &DecodedMember,
+    marks: &CopyMarks,
+) -> Vec<Diagnostic> {
+    let member = &decoded.member;
+    let Some(s3) = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref()) else {
+        return Vec::new();
+    };
+    let (server, cluster) = (member.server.as_str(), member.cluster.name.as_str());
+    let last_copied = marks.last_copied.as_deref();
+    let failed =
+        |failure| FailedCopies { server, cluster, failure, last_copied, has_access_key: s3.access_key.is_some() };
+    let warnings = [
+        marks.upload_failure.as_ref().map(failed).map(BucketWarning::SnapshotNotCopied),
+        marks.delete_failure.as_ref().map(failed).map(BucketWarning::OldCopiesNotDeleted),
+    ];
+    warnings.into_iter().flatten().map(Diagnostic::from).collect()
+}
+
+fn describe_last_copy(last_copied: Option<&str>) -> String {
+    last_copied.map(|name| format!(" The last good copy is of {name}.")).unwrap_or_default()
 }
 
 /// The sentence that says how to take and copy a snapshot at once.
@@ -26,6 +63,40 @@ impl From<BucketWarning<'_>> for Diagnostic {
                     try_now(server, cluster)
                 );
                 Diagnostic::warning(code, format!("Server {server} can't copy snapshots to its bucket yet"), detail)
+            }
+            BucketWarning::SnapshotNotCopied(FailedCopies {
+                server,
+                cluster,
+                failure,
+                last_copied,
+                has_access_key,
+            }) => {
+                let key_advice = match failure.is_refusal && has_access_key {
+                    true => {
+                        " If the key has changed, set `secret_key_wo`, increment `secret_key_wo_version`, and apply."
+                    }
+                    false => "",
+                };
+                let detail = format!(
+                    "The last upload failed: {}.{}{key_advice}\n\n{}",
+                    failure.cause,
+                    describe_last_copy(last_copied),
+                    try_now(server, cluster)
+                );
+                Diagnostic::warning(code, format!("Server {server} does not copy its snapshots to the bucket"), detail)
+            }
+            BucketWarning::OldCopiesNotDeleted(FailedCopies { server, cluster, failure, last_copied, .. }) => {
+                let detail = format!(
+                    "The deletion failed: {}.{} Allow the server to list and delete objects, or remove `keep` and `max_age` from `s3`.\n\n{}",
+                    failure.cause,
+                    describe_last_copy(last_copied),
+                    try_now(server, cluster)
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("Server {server} can't delete its old copies from the bucket"),
+                    detail,
+                )
             }
         };
         diagnostic.at(MEMBER.snapshots().s3())
