@@ -1,6 +1,7 @@
 //! Snapshot files as etcd sends them: its database, followed by the SHA-256 of that database.
 
 mod bbolt_reader;
+pub mod compression;
 pub mod encryption;
 pub mod name;
 
@@ -51,6 +52,8 @@ impl SnapshotInfo {
 pub enum SnapshotError {
     #[error("{path} can't be read: {source}. The file has to be on the machine that runs Terraform, {}", gethostname::gethostname().to_string_lossy())]
     Unreadable { path: String, source: io::Error },
+    #[error("{path} can't be unpacked: {cause}")]
+    NotUnpacked { path: String, cause: compression::UnpackError },
     /// The file is not an etcd snapshot at all.
     #[error("{path} is not a snapshot of etcd: {reason}")]
     NotASnapshot { path: String, reason: &'static str },

@@ -130,8 +130,8 @@ impl dyn Store {
         Ok(snapshots)
     }
 
-    /// Deletes the cluster's snapshots that exceed `retention`, but never `new_snapshot` or those in subdirectories.
-    /// Snapshots from before `since` belong to an earlier cluster, and stay.
+    /// Deletes the cluster's snapshots that exceed `retention`, but never `new_snapshot`, those in subdirectories,
+    /// or compressed ones, which a user may have made. Snapshots from before `since` belong to an earlier cluster, and stay.
     pub async fn prune(
         &self,
         destination: &SnapshotDestination,
@@ -152,7 +152,7 @@ impl dyn Store {
             .list_snapshots(folder, cluster, now)
             .await?
             .into_iter()
-            .filter(|snapshot| !snapshot.is_in_subdirectory)
+            .filter(|snapshot| !snapshot.is_in_subdirectory && !snapshot.name.is_compressed)
             .partition(|snapshot| since.is_some_and(|since| snapshot.name.taken_at < since));
         let ages_and_paths = snapshots
             .into_iter()

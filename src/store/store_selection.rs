@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::bucket::BucketStore;
 use self::disk::LocalDiskStore;
+use crate::etcd::snapshot::compression::{MAX_UNPACKED_BYTES, UnpackError, has_gzip_header, unpack};
 use crate::etcd::snapshot::encryption::{decrypt, has_age_header, is_encrypted};
 use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
 use crate::host::Secret;
@@ -30,7 +31,7 @@ pub struct Stores {
     fetched: Arc<Mutex<HashMap<String, (SnapshotMetadata, VerifiedLocalSnapshot)>>>,
 }
 
-/// A local snapshot file that is verified and not encrypted.
+/// A local snapshot file that is verified, and neither encrypted nor compressed.
 #[derive(Clone)]
 pub struct VerifiedLocalSnapshot {
     /// The path as the user wrote it.
@@ -70,7 +71,7 @@ impl Stores {
         }
     }
 
-    /// Downloads a snapshot if needed, decrypts it if needed, and checks all of it. A file that has not changed is
+    /// Downloads a snapshot if needed, decrypts and unpacks it if needed, and checks all of it. A file that has not changed is
     /// fetched once.
     ///
     /// # Errors
@@ -107,6 +108,11 @@ fn decrypt_and_verify(
         let plaintext = tempfile::tempfile().map_err(unreadable)?;
         decrypt(&contents, &plaintext, identity).map_err(|error| unreadable(std::io::Error::other(error)))?;
         contents = plaintext;
+    }
+    if has_gzip_header(&contents) {
+        let unpacked = tempfile::tempfile().map_err(UnpackError::NotWritten);
+        let unpacked = unpacked.and_then(|file| unpack(&contents, &file, MAX_UNPACKED_BYTES).map(|()| file));
+        contents = unpacked.map_err(|cause| SnapshotError::NotUnpacked { path: path.clone(), cause })?;
     }
     let snapshot_info = snapshot::verify(&mut contents, &path)?;
     Ok(VerifiedLocalSnapshot { path, contents: Arc::new(Mutex::new(contents.into())), snapshot_info })

@@ -65,7 +65,7 @@ if [ -z "$k3s" ] && [ -f "$script" ]; then
     directory=/dev/null
   fi
   # The provider reads the names, and skips other files.
-  stat -c '%s %n' "$directory/$cluster"-*.db 2>/dev/null | tell_lines snapshot
+  stat -c '%s %n' "$directory/$cluster"-*.db* 2>/dev/null | tell_lines snapshot
   tell timer.ActiveState "$(service_value ActiveState "$timer" 2>/dev/null)"
   tell_copy_marks "$cluster" "$directory"
   if [ "$(service_value Result "$taker" 2>/dev/null)" != success ]; then

@@ -164,6 +164,7 @@ impl SnapshotJob<'_> {
             revision: metadata.revision,
             cluster: self.cluster.name.clone(),
             is_encrypted: self.age_recipients.is_some(),
+            is_compressed: false,
         };
         let file = match self.destination {
             SnapshotDestination::File(file) => file.clone(),

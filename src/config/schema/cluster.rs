@@ -205,8 +205,8 @@ attributes! {
     /// The cluster's attribute `restore`: the snapshot to bootstrap from.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoreModel {
-        /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. If it is
-        /// encrypted, the provider needs `age_identity`.
+        /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. It may be
+        /// compressed with gzip. If it is encrypted, the provider needs `age_identity`.
         pub snapshot_file: String [required, check(checks::check_local_path)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
         /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
@@ -218,11 +218,11 @@ attributes! {
     /// The cluster's attribute `restored`: the snapshot that it was restored from.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RestoredSnapshot as RESTORED {
-        /// The SHA-256 of the snapshot file, in hexadecimal.
+        /// The SHA-256 of the decrypted and unpacked snapshot, in hexadecimal.
         pub sha256: Option<String> [computed],
         /// The revision of the newest change in the snapshot.
         revision: i64 [computed],
-        /// The size of the snapshot in bytes.
+        /// The size of the decrypted and unpacked snapshot in bytes.
         size: i64 [computed],
     }
 

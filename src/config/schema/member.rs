@@ -215,6 +215,9 @@ attributes! {
         /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age`
         /// binary. Copies that are already in the bucket stay as they are. Default: not encrypted, with a warning.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
+        /// Whether the server compresses each copy with gzip, before it encrypts it. Local snapshots stay as they are.
+        /// Without it, `keep` and `max_age` leave compressed copies alone. Default: false.
+        pub compress: Option<bool>,
         /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning.
         /// Default: false.
         plaintext: bool,

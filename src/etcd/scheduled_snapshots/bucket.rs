@@ -37,6 +37,8 @@ pub struct Bucket {
     pub access_key: Option<String>,
     /// The age public keys that copies are encrypted for.
     pub age_recipients: Vec<String>,
+    /// Whether copies are compressed with gzip.
+    pub compresses: bool,
     /// How long snapshots are kept in the bucket.
     pub max_age: Option<Duration>,
     /// How many snapshots are kept in the bucket; all of them if `None`.
@@ -152,7 +154,7 @@ pub fn render_copy_service(layout: &Layout, settings: &ScheduledSnapshotSettings
 impl Bucket {
     /// The shell variables that [`S3_FUNCTIONS`] read, except the secret key and the CA.
     #[must_use]
-    pub fn shell_variables(&self) -> [(&'static str, String); 8] {
+    pub fn shell_variables(&self) -> [(&'static str, String); 9] {
         let number = |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
         [
             ("s3_endpoint", self.endpoint.clone()),
@@ -161,6 +163,7 @@ impl Bucket {
             ("s3_folder", self.directory.clone()),
             ("s3_own_key", self.access_key.clone().unwrap_or_default()),
             ("s3_recipients", self.age_recipients.join(",")),
+            ("s3_gzip", if self.compresses { "yes" } else { "" }.to_owned()),
             ("s3_keep", number(self.keep.map(u64::from))),
             ("s3_max_age", number(self.max_age.map(|age| age.as_secs()))),
         ]

@@ -1,5 +1,5 @@
 # Copies of snapshots in a bucket of a store that speaks S3. Given: s3_endpoint, s3_region, s3_bucket, s3_folder, s3_own_key and s3_secret_key (both
-# empty for the instance profile), s3_recipients, s3_keep, s3_max_age (in seconds), s3_authority (a file with the certificates that the store's is checked with, or empty).
+# empty for the instance profile), s3_recipients, s3_gzip (empty for no), s3_keep, s3_max_age (in seconds), s3_authority (a file with the certificates that the store's is checked with, or empty).
 # The signature (AWS Signature Version 4) is made here. curl signs uploads of files from version 7.87 on only, and `openssl` takes a key as an
 # argument, which every user of the server can read. `printf` is the shell's own: no list of processes shows what it is given.
 hexadecimal() { od -An -v -tx1 | tr -d ' \n'; }
@@ -60,10 +60,14 @@ load_key() {
   [ -n "$s3_access_key" ]
 }
 
-# Prints a file, encrypted. The recipients are public keys.
-encrypted() { # FILE
-  # shellcheck disable=SC2046 # a list of options
-  age $(printf ',%s' "$s3_recipients" | sed 's/,/ -r /g') <"$1" 2>"$errors"
+# Prints its input, encrypted if there are recipients. Those are public keys.
+encrypted() {
+  if [ -z "$s3_recipients" ]; then
+    cat 2>>"$errors"
+  else
+    # shellcheck disable=SC2046 # a list of options
+    age $(printf ',%s' "$s3_recipients" | sed 's/,/ -r /g') 2>>"$errors"
+  fi
 }
 
 # An answer is cut off at 4 MB: curl before 8.4 lets one of unknown length go on (`--max-filesize`).
@@ -162,7 +166,9 @@ delete_objects() { # NEWEST
     others=0
     while IFS= read -r listed; do
       listed=${listed#"$s3_folder/"}
-      is_snapshot "$cluster" "$listed" || continue
+      is_copy "$cluster" "$listed" || continue
+      # A user may have compressed it.
+      if [ -z "$s3_gzip" ] && ! is_snapshot "$cluster" "$listed"; then continue; fi
       if is_earlier "$cluster" "$listed" "$since"; then others=$((others + 1)); else echo "$listed"; fi
     done <"$listing"
     if [ $others != 0 ]; then echo "$others snapshots in the bucket belong to an earlier cluster, and are never deleted" >&2; fi

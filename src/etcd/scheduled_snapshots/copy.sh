@@ -14,16 +14,24 @@ uncopied() {
   note uncopied "$1"
 }
 
-# Encrypts $file into $sealed.
+# Compresses and encrypts $file into $sealed, as far as the settings ask for each.
 seal() {
   # shellcheck disable=SC2046 # three numbers
   set -- $(stat -f -c '%a %S' "$directory") $(stat -c %s "$file")
   if [ $((($1 * $2 - $3) / 1048576)) -lt "$reserve" ]; then
-    uncopied "$directory has no room for the encrypted copy; $reserve MiB have to stay free"
+    uncopied "$directory has no room for the compressed or encrypted copy; $reserve MiB have to stay free"
     return 1
   fi
-  encrypted "$file" >"$sealed" && return 0
-  uncopied "age did not encrypt it ($(head -n 1 "$errors"))"
+  : >"$errors"
+  if [ -z "$s3_gzip" ]; then
+    encrypted <"$file" >"$sealed" && return 0
+    uncopied "age did not encrypt it ($(head -n 1 "$errors"))"
+    return 1
+  fi
+  # A pipeline has only the status of its end, and age would encrypt a part as gladly as the whole.
+  rm -f "$sealed.packed"
+  { gzip -c <"$file" 2>>"$errors" && : >"$sealed.packed"; } | encrypted >"$sealed" && rm "$sealed.packed" 2>/dev/null && return 0
+  uncopied "gzip${s3_recipients:+ or age} did not finish ($(head -n 1 "$errors"))"
   return 1
 }
 
@@ -33,10 +41,10 @@ if [ -n "$loose" ]; then
   exit 1
 fi
 errors=$(mktemp) answer=$(mktemp) listing=$(mktemp)
-trap 'rm -f "$errors" "$answer" "$listing" "$sealed"' EXIT
+trap 'rm -f "$errors" "$answer" "$listing" "$sealed" "$sealed.packed"' EXIT
 trap 'exit 0' TERM INT
-# A copy in another place, or for other keys, does not count.
-goal="$s3_endpoint/$s3_bucket/$s3_folder $s3_recipients"
+# A copy in another place, for other keys, or in another format does not count.
+goal="$s3_endpoint/$s3_bucket/$s3_folder $s3_recipients${s3_gzip:+ gzip}"
 if [ "$(noted goal)" != "$goal" ]; then
   rm -f "$marks.copied" "$marks.uncopied" "$marks.undeleted" "/var/lib/etcd-metrics/$cluster.bucket.prom"
   note goal "$goal" || exit 1
@@ -54,9 +62,9 @@ while true; do
     exit 74
   fi
   taken_at=$(stat -c %Y "$file")
-  if [ -n "$s3_recipients" ]; then
+  if [ -n "$s3_recipients$s3_gzip" ]; then
     seal || exit 74
-    file=$sealed name=$newest.age
+    file=$sealed name=$newest${s3_gzip:+.gz}${s3_recipients:+.age}
   fi
   if ! put_object "$file" "$name" 10800; then
     uncopied "$(why_not)"

@@ -44,6 +44,7 @@ fn the_unit_files_match_their_snapshots() {
             directory: "a1".into(),
             access_key: None,
             age_recipients: Vec::new(),
+            compresses: false,
             max_age: None,
             keep: None,
             has_custom_ca: false,

@@ -1,4 +1,5 @@
-//! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, with `.age` appended if it is encrypted.
+//! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, then `.gz` if it is compressed, and `.age` if
+//! it is encrypted.
 
 use crate::host::ShellFragment;
 use std::fmt;
@@ -24,6 +25,7 @@ pub struct SnapshotName {
     pub cluster: String,
     /// Whether the file is encrypted with age.
     pub is_encrypted: bool,
+    pub is_compressed: bool,
 }
 
 impl SnapshotName {
@@ -36,7 +38,8 @@ impl SnapshotName {
             taken_at: PrimitiveDateTime::parse(timestamp, TIMESTAMP_FORMAT).ok()?.assume_utc(),
             revision: revision.parse().ok()?,
             cluster: cluster.to_owned(),
-            is_encrypted: extension != "db",
+            is_encrypted: extension.ends_with(".age"),
+            is_compressed: extension.starts_with("db.gz"),
         };
         (name.revision >= 0 && name.taken_at.year() >= 0 && name.to_string() == text).then_some(name)
     }
@@ -58,8 +61,9 @@ impl SnapshotName {
 impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timestamp = self.taken_at.format(TIMESTAMP_FORMAT).map_err(|_| fmt::Error)?;
-        let extension = if self.is_encrypted { "db.age" } else { "db" };
-        write!(f, "{}-{timestamp}-r{}.{extension}", self.cluster, self.revision)
+        let gz = if self.is_compressed { ".gz" } else { "" };
+        let age = if self.is_encrypted { ".age" } else { "" };
+        write!(f, "{}-{timestamp}-r{}.db{gz}{age}", self.cluster, self.revision)
     }
 }
 
@@ -84,6 +88,10 @@ mod tests {
         for name in [
             "main-20260131T235959Z-r4711.db",
             "main-20260131T235959Z-r0.db.age",
+            "main-20260131T235959Z-r0.db.gz",
+            "main-20260131T235959Z-r0.db.gz.age",
+            "main-20260131T235959Z-r0.db.age.gz",
+            "main-20260131T235959Z-r0.db.gz.gz",
             "main-20260131T235959Z-r9223372036854775807.db",
             "main-20260131T235959Z-r10000000000000000000.db",
             "main-20260131T235959Z-r.db",
@@ -96,8 +104,7 @@ mod tests {
             "main-*.db",
         ] {
             let time = SnapshotName::parse("main", name).map_or("", |_| "20260131235959");
-            for reported in output_in_each_shell("if is_snapshot main \"$1\"; then snapshot_time main \"$1\"; fi", name)
-            {
+            for reported in output_in_each_shell("if is_copy main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
                 assert_eq!(reported, time, "{name}");
             }
         }

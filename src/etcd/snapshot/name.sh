@@ -10,6 +10,11 @@ is_snapshot() {
   name_rest=${name_rest#"$1"-*Z-r}
   case ${name_rest%.db} in '' | *[!0-9]* | ????????????????????*) return 1 ;; esac
 }
+# is_copy CLUSTER NAME: the same, compressed or not.
+is_copy() {
+  name_rest=${2%.age}
+  case $name_rest in *.db.gz) is_snapshot "$1" "${name_rest%.gz}" ;; *) is_snapshot "$1" "$2" ;; esac
+}
 # snapshot_time CLUSTER NAME: its time as one number, YYYYMMDDhhmmss.
 snapshot_time() {
   name_rest=${2#"$1"-}

@@ -109,7 +109,14 @@ mod tests {
             file.display().to_string()
         };
         let files = [1, 2, 3, 4].map(|day| made(&format!("main-2020010{day}T000000Z-r{}.db", day * 90)));
-        let others = ["main-2-20200101T000000Z-r5.db", "main-29990101T000000Z-r1.db", "other.db"].map(made);
+        let others = [
+            "main-2-20200101T000000Z-r5.db",
+            "main-29990101T000000Z-r1.db",
+            "other.db",
+            "main-20190101T000000Z-r1.db.gz",
+            "main-20190101T000000Z-r1.db.gz.age",
+        ]
+        .map(made);
         let store: &(dyn Store + 'static) = &LocalDiskStore;
         let successor = Some(time::macros::datetime!(2020-01-04 0:00 UTC));
         let continuing = None;

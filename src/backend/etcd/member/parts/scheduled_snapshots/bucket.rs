@@ -31,6 +31,7 @@ impl SnapshotBucketModel {
             access_key: self.access_key.clone(),
             keep: self.keep,
             age_recipients: self.age_recipients.clone().unwrap_or_default(),
+            compresses: self.compress == Some(true),
             max_age: self.max_age.as_deref().and_then(|text| SNAPSHOT_MAX_AGE_RANGE.parse(text).ok()),
             has_custom_ca: self.ca_certificate.is_some(),
         }

@@ -114,6 +114,7 @@ fn bucket_test_and_upload_scripts(access_key: Option<&str>) -> [(String, &'stati
         directory: "a1".into(),
         access_key: access_key.map(str::to_owned),
         age_recipients: vec!["age1".into()],
+        compresses: false,
         max_age: None,
         keep: Some(1),
         has_custom_ca: false,

@@ -11,8 +11,12 @@ if [ -n "$authority" ]; then
   printf '%s\n' "$authority" >"$s3_authority"
 fi
 printf 'Server %s of the etcd cluster %s can write here.\n' "$server" "$cluster" >"$object"
-if [ -n "$s3_recipients" ] && ! encrypted "$object" >/dev/null; then
+if [ -n "$s3_recipients" ] && ! encrypted <"$object" >/dev/null; then
   tell s3 "the server can't run age, which encrypts the copies ($(head -n 1 "$errors")). Install the package age, or copy the program to /usr/local/bin: the service runs no program outside /usr"
+  exit 0
+fi
+if [ -n "$s3_gzip" ] && ! gzip -c <"$object" >/dev/null 2>"$errors"; then
+  tell s3 "the server can't run gzip, which compresses the copies ($(head -n 1 "$errors")). Install the package gzip"
   exit 0
 fi
 # A key may be allowed to create objects, and not to overwrite one.
@@ -23,7 +27,7 @@ if put_trial || { may_pass && sleep 2 && put_trial; }; then
   since=$(printf %s "$founded_empty" | tr -cd 0-9) most_pages=3
   { list_keys "${s3_folder%"$server"}" || list_keys "$s3_folder/"; } >"$object" || true
   while IFS= read -r listed; do
-    if is_snapshot "$cluster" "${listed##*/}" && is_earlier "$cluster" "${listed##*/}" "$since"; then
+    if is_copy "$cluster" "${listed##*/}" && is_earlier "$cluster" "${listed##*/}" "$since"; then
       tell earlier "$listed"
       break
     fi
