@@ -20,7 +20,8 @@ enum Choice {
     Bucket,
 }
 
-const CHOICES: [(&str, Choice); 11] = [
+const CHOICES: [(&str, Choice); 12] = [
+    ("bucket-has-second-writer", Choice::Bucket),
     ("even-servers", Choice::Layout),
     ("key-shared", Choice::FileAccess),
     ("layout-critical-network", Choice::Layout),

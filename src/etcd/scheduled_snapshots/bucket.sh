@@ -155,18 +155,23 @@ put_object() { # FILE NAME SECONDS
   return 1
 }
 
-# Deletes the snapshots of $cluster in the folder that are too many or too old. Only those before NEWEST count, so that one always stays.
-# Those of an earlier cluster stay too. $listing is a file for the keys.
+# Writes the names of the snapshots of $cluster in the folder into the file $listing.
+list_copies() {
+  list_keys "$s3_folder/$cluster-" >"$keys" || return 1
+  while IFS= read -r listed; do
+    listed=${listed#"$s3_folder/"}
+    if is_copy "$cluster" "$listed"; then echo "$listed"; fi
+  done <"$keys" >"$listing"
+}
+
+# Deletes the snapshots in $listing that are too many or too old. Only those before NEWEST count, so that one always stays.
+# Those of an earlier cluster stay too.
 delete_objects() { # NEWEST
-  if [ -z "$s3_keep$s3_max_age" ]; then return 0; fi
-  list_keys "$s3_folder/$cluster-" >"$listing" || return 1
   since=$(snapshots_since "$cluster")
   earlier=$({
     echo "$1"
     others=0
     while IFS= read -r listed; do
-      listed=${listed#"$s3_folder/"}
-      is_copy "$cluster" "$listed" || continue
       # A user may have compressed it.
       if [ -z "$s3_gzip" ] && ! is_snapshot "$cluster" "$listed"; then continue; fi
       if is_earlier "$cluster" "$listed" "$since"; then others=$((others + 1)); else echo "$listed"; fi

@@ -12,6 +12,8 @@ pub struct CopyMarks {
     pub last_copied: Option<String>,
     pub upload_failure: Option<RequestFailure>,
     pub delete_failure: Option<RequestFailure>,
+    /// A snapshot in the server's folder that the server did not write. It deletes nothing while there is one.
+    pub foreign_copy: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +41,13 @@ impl CopyMarks {
             last_copied: output.value("snapshots.copied").map(to_single_line),
             upload_failure: upload_failure.map(RequestFailure::from_mark),
             delete_failure: output.value("snapshots.undeleted").map(RequestFailure::from_mark),
+            foreign_copy: output.value("snapshots.foreign").map(to_single_line),
         }
     }
+}
+
+/// The path of a server's list of the copies that it knows.
+#[must_use]
+pub fn known_copies_file(directory: &str, cluster: &str) -> String {
+    format!("{directory}/.{cluster}.known")
 }

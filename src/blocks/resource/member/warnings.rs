@@ -499,8 +499,10 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file } => {
                 let detail = format!(
-                    "The bucket has snapshots of an earlier cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this cluster \
-                     never deletes them. If you wanted an empty cluster, no action is needed. If you meant to restore, run `terraform destroy`, set \
+                    "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them.\n\n\
+                     If that cluster still runs, give this one a `folder` beside the other's, not inside it (`etcd-staging`, not `etcd/staging`). \
+                     Otherwise the two delete and restore each other's snapshots.\n\n\
+                     If that cluster is gone, its snapshots stay until you delete them. If you meant to restore, run `terraform destroy`, set \
                      `restore` of the etcd_cluster, and apply again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)

@@ -261,6 +261,8 @@ fn add_create_dir_steps(script: Script, directory: &str) -> Script {
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\" || cannot_write_folder \"$snapshot_directory\"")
         .line("sync_names \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
+        // A directory that is used again has a list without the copies of the time between.
+        .line(r#"if [ -n "$place" ] && [ "$place" != "$snapshot_directory" ]; then remove_files "$snapshot_directory/.$snapshots_of.known"; fi"#)
 }
 
 #[cfg(target_os = "linux")]
