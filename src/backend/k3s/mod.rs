@@ -10,6 +10,7 @@ pub mod service_units;
 use crate::config::k3s::warnings::K3sWarning;
 use crate::etcd::binary_version;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::warnings::earlier_data_warning;
 use crate::fleet::shell_fragments::CHOSEN_DISK_FUNCTION;
 use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment, server_text_sanitizing};
 
@@ -44,7 +45,9 @@ fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &Scri
         paths("file-kept").map(|paths| K3sWarning::FileKept { server, paths }),
         paths("file-aside").map(|paths| K3sWarning::FileMovedAside { server, paths }),
     ];
-    warnings.into_iter().flatten().for_each(|warning| connections.warn_after_change(warning.into()));
+    let earlier_data = earlier_data_warning(server, output.values("aside-left"));
+    let warnings = warnings.into_iter().flatten().map(Into::into).chain(earlier_data);
+    warnings.for_each(|warning| connections.warn_after_change(warning));
 }
 
 /// Returns the directory for a k3s cluster's files on its servers.

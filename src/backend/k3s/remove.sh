@@ -145,6 +145,7 @@ remove_k3s() {
   if [ "$3" = delete_data ]; then
     if [ -n "$(mounts at /var/lib/kubelet)" ]; then delete_trees /var/lib/kubelet; else delete_k3s_data /var/lib/kubelet; fi
     delete_k3s_data /var/lib/rancher/k3s
+    find /var/lib/rancher/ -maxdepth 1 -type d -name 'k3s.removed-*' ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20 | tell_lines aside-left
   elif [ -d /var/lib/rancher/k3s ]; then
     put_k3s_aside "$2"
   fi

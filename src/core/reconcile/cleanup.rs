@@ -73,6 +73,8 @@ pub struct CleanupReport {
     pub other_servers_member_name: Option<String>,
     /// The path at which the cleanup kept the member's data, if it kept any.
     pub preserved_data_path: Option<String>,
+    /// The data that earlier deletes have moved aside, if this cleanup deleted the member's data.
+    pub earlier_data_dirs: Vec<String>,
     /// The directory of scheduled snapshots, if it did not respond or could not be changed.
     pub untouched_snapshot_dir: Option<String>,
     /// The mounts below the directories that the cleanup would delete. If there are any, the cleanup changed nothing.

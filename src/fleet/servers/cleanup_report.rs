@@ -13,6 +13,7 @@ pub fn parse_cleanup_report(output: &ScriptOutput) -> CleanupReport {
         other_servers_member_name: output.value("anothers").map(server_text_sanitizing::sanitize_name),
         untouched_snapshot_dir: output.value("snapshots-left").map(str::to_owned),
         preserved_data_path: output.value("kept").map(str::to_owned),
+        earlier_data_dirs: output.values("aside").map(str::to_owned).collect(),
         blocking_mounts: mounts::parse_blocking_mounts(output),
         unmounted_data_mount_point: missing_mount::reported_missing_mount_point(output),
     }

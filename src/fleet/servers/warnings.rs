@@ -1,6 +1,8 @@
 //! The warnings about a server that answers, but has a fault. `docs/guides/codes.md` lists their codes.
 
 use crate::host::manual_commands;
+use crate::host::server_text_sanitizing::to_single_line;
+use crate::host::shell_quoting::quote;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -35,12 +37,34 @@ pub(crate) enum ServerFaultWarning<'a> {
         unit: String,
         cause: &'a str,
     },
+    EarlierDataStays {
+        server: &'a str,
+        directories: Vec<String>,
+    },
+}
+
+/// The warning that `delete_data` has left the data that earlier deletes moved aside, if there is any.
+pub(crate) fn earlier_data_warning(
+    server: &str,
+    directories: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Option<Diagnostic> {
+    let directories = Vec::from_iter(directories.into_iter().map(|directory| to_single_line(directory.as_ref())));
+    (!directories.is_empty()).then(|| ServerFaultWarning::EarlierDataStays { server, directories }.into())
 }
 
 impl From<ServerFaultWarning<'_>> for Diagnostic {
     fn from(warning: ServerFaultWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
+            ServerFaultWarning::EarlierDataStays { server, directories } => {
+                let paths = Vec::from_iter(directories.iter().map(|directory| quote(directory)));
+                let detail = format!(
+                    "`delete_data` has deleted the current data, but not what earlier replacements or destroys have moved aside. To delete that too, \
+                     run as root on {server}:\n\n  rm -rf --one-file-system -- {}",
+                    paths.join(" ")
+                );
+                Diagnostic::warning(code, format!("Earlier data stays on server {server}"), detail)
+            }
             ServerFaultWarning::DiskReadOnly { server, disk } => {
                 let detail = format!(
                     "{disk} is read-only, and holds the member's data or configuration. The kernel does that after an I/O error: see `dmesg` on the \

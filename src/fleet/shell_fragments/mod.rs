@@ -28,6 +28,7 @@ pub const MOVE_DATA_ASIDE_FUNCTION: ShellFragment = ShellFragment::functions(
     include_str!("put_data_aside.sh"),
     &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, CHOSEN_DISK_FUNCTION],
 );
+pub const REPORT_REMOVED_DATA_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("removed_data.sh"), &[]);
 pub const TCP_RETRIES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("tcp_retries.sh"), &[]);
 pub const REMOVE_MEMBER_FUNCTIONS: ShellFragment = ShellFragment::functions(
     include_str!("remove_member.sh"),

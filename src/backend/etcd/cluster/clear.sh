@@ -31,6 +31,7 @@ if [ -d "$etc" ]; then
   if [ -f "$etc/resting" ]; then
     remove_member "$cluster" "$stamp" "$mode" >/dev/null
     tell_snapshots_left
+    if [ "$mode" = delete_data ]; then tell_removed_data "$cluster"; fi
   else
     remove_member "$cluster" "$stamp" keep_data
   fi

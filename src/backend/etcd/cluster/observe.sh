@@ -22,19 +22,7 @@ if [ -n "$held" ]; then tell data "$data"; fi
 # The cluster of a rollback begins with one member, so any data of it proves a quorum. The mark may still have the old token.
 if [ -n "$held" ] && [ -n "$own_token" ] && grep -qsxF "token=$own_token" "$etc/rollback"; then founded=yes; fi
 if [ -n "$founded" ]; then tell founded yes; fi
-# A warning advises to delete these folders, and other users can make such names. So only root's links are followed.
-# With a line break in a name, the first line could name another user's link.
-# Twenty are enough for a warning: once they are deleted, it names the next.
-find_aside() { find "$@" ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20; }
-for aside in "/var/lib/etcd/$cluster".removed-*; do
-  if [ ! -d "$aside" ]; then continue; fi
-  find_aside /var/lib/etcd/ -maxdepth 1 -name "$cluster.removed-*" -type d | tell_lines aside
-  find_aside /var/lib/etcd/ -maxdepth 1 -name "$cluster.removed-*" -type l -user 0 | while IFS= read -r aside; do
-    aside=$(readlink -f "$aside") || continue
-    case ${aside##*/} in *.removed-*|member.before-*) if [ -d "$aside" ]; then tell_each aside "$aside"; fi ;; esac
-  done
-  break
-done
+tell_removed_data "$cluster"
 if [ -d "$data" ] && [ -n "$(exec find "$data/" -maxdepth 1 -name 'member.before-*' -print -quit 2>/dev/null)" ]; then
   find_aside "$data/" -maxdepth 1 -name 'member.before-*' -type d | tell_lines aside
 fi

@@ -22,7 +22,8 @@ use crate::fleet::servers::parallel::{ResultsByServer, file_name_timestamp, root
 use crate::fleet::servers::{cleanup_report, machine_identity, ports_in_use};
 use crate::fleet::shell_fragments::{
     AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REMOVE_MEMBER_FUNCTIONS,
-    REPORT_BOOTSTRAP_PERMIT_FUNCTION, REPORT_CLIENT_CERT_AND_KEY_FUNCTION, REPORT_STOPPED_UNITS_SCRIPT,
+    REPORT_BOOTSTRAP_PERMIT_FUNCTION, REPORT_CLIENT_CERT_AND_KEY_FUNCTION, REPORT_REMOVED_DATA_FUNCTIONS,
+    REPORT_STOPPED_UNITS_SCRIPT,
 };
 use crate::fleet::ssh_links;
 use crate::host::file_system::missing_mount;
@@ -40,6 +41,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
         HAS_WAL_FUNCTION,
         AWAIT_FIRST_START_FUNCTIONS,
         REPORT_BOOTSTRAP_PERMIT_FUNCTION,
+        REPORT_REMOVED_DATA_FUNCTIONS,
         CLUSTER_TOKEN_FILE_FUNCTIONS,
         ports_in_use::REPORT_PORTS_IN_USE_FUNCTION,
     ],
@@ -57,6 +59,7 @@ const CLEANUP_SCRIPT: ShellFragment = ShellFragment::commands(
         READ_CONFIG_FUNCTIONS,
         HAS_WAL_FUNCTION,
         REMOVE_MEMBER_FUNCTIONS,
+        REPORT_REMOVED_DATA_FUNCTIONS,
         CLUSTER_TOKEN_FILE_FUNCTIONS,
     ],
 );
@@ -379,7 +382,8 @@ mod tests {
         for shell in installed_shells_for_tests() {
             let dir = tempfile::tempdir().expect("a folder");
             let root = dir.path().canonicalize().expect("it is there");
-            let observe = include_str!("observe.sh").replace("/var/lib/etcd", &format!("{}/usual", root.display()));
+            let observe = format!("{REPORT_REMOVED_DATA_FUNCTIONS}{}", include_str!("observe.sh"))
+                .replace("/var/lib/etcd", &format!("{}/usual", root.display()));
             let script = [VALUE_REPORTING_SHELL_FUNCTIONS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
             let mut command = Command::new(shell[0]);
             command.args(&shell[1..]).args(["-euc", &script]);

@@ -22,8 +22,9 @@ use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings::{ServerFaultWarning, earlier_data_warning};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
+use crate::fleet::shell_fragments::REPORT_REMOVED_DATA_FUNCTIONS;
 use crate::host::file_system::missing_mount;
 use crate::host::{Host, RunError, Script};
 
@@ -121,7 +122,13 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
                 script = script
                     .write_file(&root_only_one_line_file(self.layout.had_quorum_marker_file().to_string(), token));
             }
+            if self.member.on_destroy.as_deref() == Some("delete_data") {
+                script = script.include(REPORT_REMOVED_DATA_FUNCTIONS).line("tell_removed_data \"$cluster\"");
+            }
             let output = host.run_checked(&script).await?;
+            if let Some(warning) = earlier_data_warning(&self.member.server, output.values("aside")) {
+                self.connections.warn_after_change(warning);
+            }
             if let Some(directory) = output.value("snapshots-left") {
                 self.connections.warn_after_change(
                     ServerFaultWarning::SnapshotsLeft { server: &self.member.server, directory }.into(),

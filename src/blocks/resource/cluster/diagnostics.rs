@@ -26,7 +26,7 @@ use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
 use crate::fleet::members::removal_outcome::failed_disk_error;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings::{ServerFaultWarning, earlier_data_warning};
 use crate::fleet::servers::{machine_identity, mounts};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -274,6 +274,7 @@ fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Diagnosti
     if let Some(directory) = &report.untouched_snapshot_dir {
         diagnostics.push(ServerFaultWarning::SnapshotsLeft { server, directory }.into());
     }
+    diagnostics.extend(earlier_data_warning(server, &report.earlier_data_dirs));
     let mounts_message =
         mounts::blocking_mounts_message(server, &report.blocking_mounts, "This step changed nothing there.");
     if report.blocked_by_running_member {
