@@ -280,7 +280,9 @@ fn nothing_is_deleted_through_mounts() {
         "etcd/program.sh",
         "host/hosts_file/edit.sh",
         "etcd/restore/restore_data.sh",
+        "backend/etcd/cluster/unstage.sh",
         "etcd/manual_cleanup.rs",
+        "fleet/servers/warnings.rs",
         "backend/k3s/service_units.rs",
     ];
     assert_only_in("rm -r", &others, |line| {
@@ -302,7 +304,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     assert_only_in("root works in the data directory", &others, |line| {
         let touches = ["rm -rf", "mv ", "cat ", "chown ", "cp ", "<\"$data", ">\"$data", "head ", "sed -"];
         let below = ["$data/", "\"$work", "$data\"/", "\"$data\""].iter().any(|path| line.contains(path));
-        let owner = line.contains("as_user") || line.contains("put_aside");
+        let owner = ["as_user", "without_root", "put_aside"].iter().any(|command| line.contains(command));
         below && !owner && touches.iter().any(|command| line.contains(command))
     });
 }

@@ -342,7 +342,6 @@ fn status_script_for_all_servers(members: Members<'_>) -> Script {
         .set("ports", decimal.join(" "))
         .set("timer", scheduled_snapshots::timer_name(cluster))
         .set("taker", scheduled_snapshots::service_name(cluster))
-        .set("copier", scheduled_snapshots::bucket::copy_service_name(cluster))
         .set("seconds", REJECTED_CONNECTIONS_WINDOW.as_secs().to_string())
         .include(READ_CONFIG_FUNCTIONS)
         .include(certificates::REPORT_CERTIFICATES_FUNCTION)

@@ -1,5 +1,5 @@
 # Looks at the member of this server. Changes nothing. Given: cluster, unit, ports (of all peers), hex_ports (the same in four
-# hexadecimal digits, as /proc has them), own_ports, seconds, timer, taker and copier (the units for snapshots), k3s (its server directory, or empty).
+# hexadecimal digits, as /proc has them), own_ports, seconds, timer and taker (the units for snapshots), k3s (its server directory, or empty).
 set +e
 tell date_first "$(date +%s.%N)"
 if [ -n "$k3s" ]; then

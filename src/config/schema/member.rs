@@ -50,7 +50,7 @@ attributes! {
         config: Option<BTreeMap<String, String>>,
         /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory.
         /// `delete_data` deletes the data directory and the `snapshots` on the server, and warns of data that was
-/// moved aside earlier.
+        /// moved aside earlier.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as
         /// `720h`, from `0s` to `182d`. It is capped at half of `tls.certificate_lifetime`. Default: `60d`.

@@ -16,9 +16,11 @@ pub enum UnpackError {
         "its gzip data is damaged or truncated ({0}). Copy the file again from its source, or use an earlier snapshot"
     )]
     Damaged(io::Error),
-    #[error("it unpacks to more than {} GiB, the provider's limit. If it is a snapshot all the same, unpack it with `gzip -d`", .0 >> 30)]
-    TooLarge(u64),
-    #[error("the temporary file in {} can't be written: {0}. Free space there, or set TMPDIR to a larger disk", std::env::temp_dir().display())]
+    #[error(
+        "it unpacks to more than {max_gib} GiB, the provider's limit. If it is a snapshot all the same, unpack it with `gzip -d`"
+    )]
+    TooLarge { max_gib: u64 },
+    #[error("the temporary file in {dir} can't be written: {0}. Free space there, or set TMPDIR to a larger disk", dir = std::env::temp_dir().display())]
     NotWritten(io::Error),
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn unpack(mut source: &File, mut output: impl Write, max_bytes: u64) 
         };
         total_bytes += count as u64;
         if total_bytes > max_bytes {
-            return Err(UnpackError::TooLarge(max_bytes));
+            return Err(UnpackError::TooLarge { max_gib: max_bytes >> 30 });
         }
         output.write_all(&chunk[..count]).map_err(UnpackError::NotWritten)?;
     }
@@ -85,7 +87,7 @@ mod tests {
             let outcome = unpack(&file_with(&members[..length]), io::sink(), MAX_UNPACKED_BYTES);
             assert!(matches!(outcome, Err(UnpackError::Damaged(_))), "{length}");
         }
-        assert!(matches!(unpack(&file, io::sink(), plain.len() as u64 - 1), Err(UnpackError::TooLarge(_))));
+        assert!(matches!(unpack(&file, io::sink(), plain.len() as u64 - 1), Err(UnpackError::TooLarge { .. })));
         let full_disk: &mut [u8] = &mut [0; 10];
         assert!(matches!(unpack(&file, full_disk, MAX_UNPACKED_BYTES), Err(UnpackError::NotWritten(_))));
     }

@@ -18,7 +18,7 @@ const SNAPSHOT_DIR: &str = "/var/lib/etcd-snapshots/main";
 const COPY_UNIT: &str = "etcd-snapshot-copy@main";
 
 /// Has a1 take a snapshot, and returns its name.
-fn take_snapshot(lab: &Lab) -> Result<String> {
+pub(super) fn take_snapshot(lab: &Lab) -> Result<String> {
     run_etcdctl(lab, "a1", "put key 1")?;
     let next_second = "was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done";
     let name = run_on(

@@ -1,6 +1,8 @@
 //! Snapshots, restores, and recovery from quorum loss.
 
 pub(crate) mod bucket;
+mod compression;
+mod copy_warnings;
 mod disaster_trials;
 mod disk_space;
 mod everything_on;

@@ -21,7 +21,7 @@ fn lab_with_disk(name: &str) -> Result<Lab> {
 }
 
 /// A megabyte of objects that differ in their random IDs.
-fn compressible_value() -> String {
+pub(super) fn compressible_value() -> String {
     let mut rng = SeededRng::with_seed(1);
     let mut id = |parts: usize| {
         (0..parts).map(|_| format!("{:04x}", (rng.fraction() * 65536.0) as u16)).collect::<Vec<_>>().concat()
@@ -63,7 +63,7 @@ fn grown_cluster(lab: &Lab, megabytes: u32) -> Result<Terraform<'_>> {
     Ok(terraform)
 }
 
-fn limit_uplink(lab: &Lab, rate: &str) -> Result<()> {
+pub(super) fn limit_uplink(lab: &Lab, rate: &str) -> Result<()> {
     let script = format!(
         "tc qdisc add dev eth0 root handle 1: htb default 1; tc class replace dev eth0 parent 1: classid 1:1 htb rate {rate}"
     );

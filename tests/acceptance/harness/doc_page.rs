@@ -38,6 +38,14 @@ impl PageSection {
         }
     }
 
+    pub(crate) fn last_block(mut self, language: &str) -> Result<String> {
+        self.blocks.retain(|(found, _)| found == language);
+        self.blocks
+            .pop_back()
+            .map(|(_, block)| block)
+            .with_context(|| format!("{}: no block of {language}", self.heading))
+    }
+
     /// Checks that `output` has each line of the next `text` block, apart from numbers, line breaks and what `…` omits.
     pub(crate) fn assert_next_text_in(&mut self, output: &str) -> Result<()> {
         let essence = |text: &str| text.replace(|one: char| one.is_whitespace() || one.is_ascii_digit(), "");

@@ -8,12 +8,14 @@ use etcd_lab::{FileSystem, Lab, LabSpec};
 use serde_json::Value;
 
 use super::kept_keys;
+use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::{
     assert_one_cluster, etcd_configuration, eventually, leader_host, leftovers, member_start_times, move_leader_to,
     run_etcdctl, run_on,
 };
+use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
@@ -116,6 +118,30 @@ fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
     terraform.use_provider(PROVIDER_BINARY)?;
     terraform.write_config_and_init(&text)?;
     check_new_provider_takes_over(&lab, &terraform, &text)
+}
+
+#[test]
+#[ignore = "needs an older provider: tests/upgrade runs it"]
+fn the_copies_of_an_older_provider_keep_their_names() -> Result<()> {
+    let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
+    let lab = LabSpec::standard(&lab_prefix("upgrade-copies")).only_hosts(&["a1"]).start()?;
+    let store = S3Server::start(&lab)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let snapshots = store.snapshots_hcl(&format!("{}, keep = 1", credentials_hcl(SECRET_ACCESS_KEY)));
+    let text = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?.with_member("snapshots", snapshots).render();
+    terraform.use_provider(&old)?;
+    terraform.converge(&text)?;
+    let first = take_and_copy_snapshot(&lab)?;
+    let written = || fs::metadata(store.object_path("etcd/a1").join(&first))?.modified();
+    let before = (member_start_times(&lab, &["a1"])?, written()?);
+
+    terraform.use_provider(PROVIDER_BINARY)?;
+    terraform.converge(&text)?;
+    ensure!((member_start_times(&lab, &["a1"])?, written()?) == before, "a restart, or another upload");
+    take_and_copy_snapshot(&lab)?;
+    let third = take_and_copy_snapshot(&lab)?;
+    ensure!(store.snapshot_names("etcd/a1") == [third]);
+    Ok(())
 }
 
 /// A provider that synced nothing has left empty files after a power cut, and its own guard, which starts anything.

@@ -382,7 +382,7 @@ mod tests {
         for shell in installed_shells_for_tests() {
             let dir = tempfile::tempdir().expect("a folder");
             let root = dir.path().canonicalize().expect("it is there");
-            let observe = format!("{REPORT_REMOVED_DATA_FUNCTIONS}{}", include_str!("observe.sh"))
+            let observe = format!("{}{}", super::REPORT_REMOVED_DATA_FUNCTIONS, include_str!("observe.sh"))
                 .replace("/var/lib/etcd", &format!("{}/usual", root.display()));
             let script = [VALUE_REPORTING_SHELL_FUNCTIONS, SYMLINK_ATTACK_SCRIPT, &observe].concat();
             let mut command = Command::new(shell[0]);

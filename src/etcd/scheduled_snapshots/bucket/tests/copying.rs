@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
+use time::OffsetDateTime;
 
 use super::super::*;
 use crate::etcd::layout::ServerPath;
+use crate::etcd::snapshot::name::SnapshotName;
 use crate::etcd::version::Version;
 
 /// With the file `unconfirmed`, the store keeps an upload and answers with an error.
@@ -28,7 +30,7 @@ request() {
 
 struct Store {
     dir: TempDir,
-    snapshot_count: Cell<u32>,
+    snapshot_count: Cell<i64>,
 }
 
 struct Server<'a> {
@@ -79,10 +81,18 @@ impl Server<'_> {
 
     /// Takes a snapshot, whose revision counts those of all servers, and runs the script. Returns the names in the
     /// server's folder from their revision on.
-    fn take_and_copy_in(&self, year: u32) -> Vec<String> {
+    fn take_and_copy_in(&self, year: i32) -> Vec<String> {
         let number = self.store.snapshot_count.get() + 1;
         self.store.snapshot_count.set(number);
-        let name = format!("main-{year}0101T0000{number:02}Z-r{number}.db");
+        let taken_at = OffsetDateTime::UNIX_EPOCH.replace_year(year).unwrap() + time::Duration::seconds(number);
+        let name = SnapshotName {
+            taken_at,
+            revision: number,
+            cluster: "main".into(),
+            is_encrypted: false,
+            is_compressed: false,
+        }
+        .to_string();
         fs::write(self.path(&name), "data").unwrap();
         fs::write(self.path(".main.newest"), name + "\n").unwrap();
 

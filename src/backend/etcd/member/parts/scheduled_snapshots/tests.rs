@@ -84,6 +84,7 @@ const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >argume
     printf hunter2-own >secret
     echo data >snapshots/main-20260102T000000Z-r2.db
     echo main-20260102T000000Z-r2.db >snapshots/.main.newest
+    printf '%s\\n' https://s3.example.com/backups/a1 main-20260101T000000Z-r1.db >snapshots/.main.known
     echo '<Key>a1/main-20260101T000000Z-r1.db</Key>' >objects
     PATH=$PWD/tools
 ";
