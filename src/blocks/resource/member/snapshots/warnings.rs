@@ -121,7 +121,7 @@ impl From<BucketWarning<'_>> for Diagnostic {
                     "The server's folder in the bucket has {foreign_copy}, which this server did not write. So it keeps uploading, and deletes nothing.{} \
                      If another cluster writes there, give one of the two a `folder` beside the other's, such as `etcd-staging`: a restore could \
                      pick the other's data. Once no one else writes there, delete the server's list of known copies, as root on {server}:\n\n  rm -f {}\n\n\
-                     `keep` and `max_age` then apply to the other's copies too, so first move those that you need. {}",
+                     `keep` and `max_age` may then delete the other's copies too, so first move those that you need. {}",
                     describe_last_copy(last_copied),
                     quote(&known_copies_file),
                     try_now(server, cluster)
