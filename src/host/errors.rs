@@ -317,8 +317,8 @@ pub enum BecomeRootError {
     #[error("sudo doesn't let the user become root: {message}")]
     NoSudoRights { message: String },
     #[error(
-        "sudo allows this user only some commands without a password, and the provider needs a root shell. Add `USER ALL=(root) NOPASSWD: ALL` to \
-         the sudoers file. If `sudo -l` shows that the user may run all commands with a password, set ETCD_SSH_SUDO_PASSWORD instead"
+        "the sudoers file allows this user only some commands, and the provider needs `ALL` for its root shell. Run `sudo visudo` on the server, and \
+         add the rule `USER ALL=(root) ALL`. That rule needs the user's password, in `ssh.sudo.password` or ETCD_SSH_SUDO_PASSWORD"
     )]
     SudoLimitedToSomeCommands,
     #[error(
@@ -332,7 +332,8 @@ pub enum BecomeRootError {
     )]
     SudoPasswordNeeded,
     #[error(
-        "sudo did not accept the password. Set the right password in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD"
+        "sudo did not accept the password. Set the right password in `ssh.sudo.password` of the provider, or in ETCD_SSH_SUDO_PASSWORD. If the \
+         password is right, earlier failures may have locked the account. As root on the server, `faillock --user USER --reset` unlocks it"
     )]
     SudoPasswordWrong,
     /// sudo requires a terminal, because the sudoers file has `Defaults requiretty`.

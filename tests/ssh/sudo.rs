@@ -8,7 +8,7 @@ use std::time::Duration;
 use terraform_provider_etcd::host::root_shell::protocol::{ScriptFrame, ScriptStdin, root_shell_command};
 use terraform_provider_etcd::host::{BecomeRootError, RunError, Script, Secret, SshTarget, Sudo};
 
-use crate::sshd::{PASSWORD, Sshd, User};
+use crate::sshd::{PASSWORD, Sshd, User, run_checked};
 use crate::{connect, run_line};
 
 fn target(server: &Sshd, user: &User, password: &str) -> SshTarget {
@@ -56,6 +56,55 @@ async fn no_recording_has_the_password() {
         );
         assert!(!recorded.contains(PASSWORD), "{name}: sudo has recorded the password");
     }
+}
+
+/// Gives the user a home, and bash as login shell, which reads this `.bashrc` for a command over SSH.
+fn server_with_bashrc(user: &User, text: &str) -> (Sshd, tempfile::TempDir) {
+    let home = tempfile::tempdir().expect("a folder");
+    std::fs::write(home.path().join(".bashrc"), text).expect("written");
+    let script = r#"usermod -s /bin/bash -d "$2" "$1" && chown -R "$1" "$2""#;
+    run_checked(Command::new("sh").args(["-c", script, "sh", &user.name]).arg(home.path()));
+    (Sshd::start(&format!("SetEnv HOME={}", home.path().display())), home)
+}
+
+#[tokio::test]
+async fn a_traced_login_gets_root_and_records_no_password() {
+    for (name, rule) in [("traced", "ALL"), ("tracednp", "NOPASSWD: ALL")] {
+        let logs = tempfile::tempdir().expect("a folder");
+        let record = format!("log_input, iolog_flush, !compress_io, iolog_dir={}", logs.path().display());
+        let user = User::create(name, &format!("USER ALL=(ALL) {rule}\nDefaults:USER {record}\n"));
+        let (server, _home) = server_with_bashrc(&user, "set -x");
+        let host = connect(&target(&server, &user, PASSWORD)).await.expect("connected");
+        assert_eq!(run_line(&host, "id -u").await, "0", "{name}");
+        let recorded = recordings(logs.path());
+        assert!(recorded.contains("terraform-provider-etcd-frame ") && !recorded.contains(PASSWORD), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_wrapper_of_sudo_may_print_half_a_line_and_wait() {
+    let user = User::create("wrapped", "USER ALL=(ALL) ALL\nDefaults:USER timestamp_timeout=0\n");
+    let wrapper = r#"printf "Checking... " >&2; sleep 3; exec /usr/bin/sudo "$@""#;
+    let (server, _home) = server_with_bashrc(
+        &user,
+        &format!("mkdir -p ~/bin; echo '#!/bin/sh\n{wrapper}' >~/bin/sudo; chmod +x ~/bin/sudo; PATH=~/bin:$PATH\n"),
+    );
+    let host = connect(&target(&server, &user, PASSWORD)).await.expect("connected");
+    assert_eq!(run_line(&host, "id -u").await, "0");
+
+    let host = connect(&target(&server, &user, "mistyped")).await.expect("connected");
+    let error = host.run(&Script::new("who").line("id")).await.expect_err("a wrong password").to_string();
+    assert!(error.contains("did not accept the password") && error.contains("faillock"), "{error}");
+}
+
+#[tokio::test]
+async fn a_user_with_some_commands_is_told_to_allow_all() {
+    let server = Sshd::start("");
+    let user = User::create("limited", "USER ALL=(ALL) /usr/bin/id\n");
+    let host = connect(&target(&server, &user, PASSWORD)).await.expect("connected");
+    let error = host.run(&Script::new("who").line("id")).await.expect_err("no root shell").to_string();
+    assert!(error.contains("only some commands") && error.contains("`ALL`"), "{error}");
+    assert!(!error.contains("NOPASSWD") && !error.contains("noexec") && !error.contains("tpe:"), "{error}");
 }
 
 /// A PAM service whose module asks with its own words, and counts each password that it gets. Removed when dropped.

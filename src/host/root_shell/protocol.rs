@@ -12,7 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::marked_output_parser::MarkedOutputParser;
-use super::sudo_dialog::{PROMPT, ROOT_MARK, START_MARK};
+use super::sudo_dialog::{PROMPT_ARGUMENT, ROOT_MARK, START_MARK};
 use crate::host::errors::BecomeRootError;
 use crate::host::login::target::Sudo;
 use crate::host::output::ScriptOutput;
@@ -81,7 +81,7 @@ pub fn root_shell_command(sudo: &Sudo) -> String {
              case $rules in *\") ALL\"* | *\" PASSWD: ALL\"*) ;; *) echo tpe:some-commands >&2 ;; esac; exit $code"
         ),
         Sudo::Enabled { password: Some(_) } => {
-            format!("{doas_fallback}echo {START_MARK} >&2; exec sudo -S -p {PROMPT} sh -c {root_script}")
+            format!("{doas_fallback}echo {START_MARK} >&2; exec sudo -S -p {PROMPT_ARGUMENT} sh -c {root_script}")
         }
     };
     let login_script = format!(
@@ -178,6 +178,12 @@ impl ScriptFrame {
 
 /// Determines from standard error (in the C locale) why the root shell ended before it ran any script.
 pub fn parse_become_root_error(stderr: &str) -> BecomeRootError {
+    if stderr.contains("is not allowed to execute") {
+        return BecomeRootError::SudoLimitedToSomeCommands;
+    }
+    // A line that quotes the command, such as the trace of `set -x`, has all marks.
+    let lines: Vec<&str> = stderr.lines().filter(|line| !line.contains(FRAME_HEADER_MAGIC)).collect();
+    let stderr = &lines.join("\n");
     let has = |part: &str| stderr.contains(part);
     let line_with =
         |parts: &[&str]| stderr.lines().find(|line| parts.iter().any(|part| line.contains(part))).map(to_single_line);
@@ -408,6 +414,17 @@ mod tests {
         ] {
             assert_eq!(parse_become_root_error(said), error);
         }
+    }
+
+    #[test]
+    fn a_mark_in_the_quoted_command_does_not_count() {
+        let command = root_shell_command(&Sudo::Enabled { password: None });
+        let refusal = format!("Sorry, user bob is not allowed to execute '{command}' as root on a1.\n");
+        assert_eq!(parse_become_root_error(&refusal), BecomeRootError::SudoLimitedToSomeCommands);
+        let traced = |said: &str| parse_become_root_error(&format!("+ {command}\n{said}\n"));
+        assert_eq!(traced("sudo: a password is required"), BecomeRootError::SudoPasswordNeeded);
+        assert_eq!(traced("tpe:no-exec"), BecomeRootError::SudoNoExec);
+        assert_eq!(traced("sudo: broken"), BecomeRootError::Other { message: "sudo: broken".to_owned() });
     }
 
     proptest! {
