@@ -133,3 +133,27 @@ pub(crate) fn shown_url(url: &str) -> String {
     };
     format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
 }
+
+#[cfg(target_os = "linux")]
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The version that `try_program` finds, if the program prints `output`, and only from its second run on.
+    fn version_from_second_run(output: &str) -> String {
+        let script = format!(
+            "tell() {{ if [ \"$1\" = tried-version ]; then printf '[%s]' \"$2\"; fi; }}\n{BINARY_VERSION_FUNCTIONS}\n{TRIAL_FUNCTIONS}\n\
+             version_of() {{ :; }}; others_write() {{ :; }}; is_noexec() {{ false; }}; closed_to() {{ :; }}\n\
+             mktemp() {{ command mktemp; }}; without_root() {{ if [ \"$5\" = env ]; then echo \"$output\"; fi; }}\n\
+             output=$1; try_program /bin/sh"
+        );
+        let run = std::process::Command::new("sh").args(["-c", &script, "sh", output]).output().unwrap();
+        String::from_utf8(run.stdout).unwrap()
+    }
+
+    #[test]
+    fn a_version_from_the_second_run_counts() {
+        assert_eq!(version_from_second_run("etcd Version: 3.6.16"), "[3.6.16]");
+        assert_eq!(version_from_second_run("Segmentation fault"), "[]");
+    }
+}

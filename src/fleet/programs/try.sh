@@ -1,8 +1,11 @@
 # try_program FILE: runs a program as nobody, and sets $version to the version that it reports. If it reports none, the answers say what the file is.
 try_program() {
   version=$(version_of "$1")
+  if [ -z "$version" ]; then examine_program "$1"; fi
   tell tried-version "$version"
-  if [ -n "$version" ]; then return 0; fi
+}
+# examine_program FILE: says what a file is, and runs it again. That may set $version: a first run can be slow, as on a disk that is still loading.
+examine_program() {
   tell tried-head "$(head -c 1024 "$1" | base64 | tr -d '\n')"
   tell tried-size "$(stat -L -c %s "$1")"
   tell tried-machine "$(uname -m)"
@@ -15,6 +18,7 @@ try_program() {
   (ulimit -f 100; without_root 65534 65534 '' 10 env "$(any_arch)" "$1" --version >"$said" 2>&1) 2>/dev/null || tried_status=$?
   tell tried-status "$tried_status"
   tell tried-output "$(head -c 200 "$said" | head -n 1 | tr -cd ' -~')"
+  version=$(version_said <"$said")
   rm -f "$said"
 }
 # has_program FILE SHA256: whether an upload of this file would change nothing.

@@ -127,7 +127,9 @@ fn main() -> Result<()> {
             let last = bytes.rsplit(|byte| *byte == b'\n').next().and_then(|line| line.strip_prefix(b"version:"));
             let own = last.map_or(VERSION.into(), String::from_utf8_lossy);
             let version = fs::read_to_string(program.with_extension("version")).unwrap_or_else(|_| own.into_owned());
-            println!("k3s version {} (none)\ngo version none", version.trim());
+            let called_as = std::path::PathBuf::from(std::env::args().next().unwrap_or_default());
+            let name = called_as.file_name().unwrap_or_default().to_string_lossy();
+            println!("{name} version {} (none)\ngo version none", version.trim());
             Ok(())
         }
         Some("server") => run_server(&arguments),

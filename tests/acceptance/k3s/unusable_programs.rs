@@ -52,6 +52,11 @@ fn no_server_stops_for_a_k3s_that_cannot_run() -> Result<()> {
     terraform.write_file("main.tf", &from("upload", "~/k3s").render())?;
     terraform.assert_empty_plan()?;
 
+    // The release's own name of the file.
+    run_on(&lab, "a1", &format!("install {K3S_BINARY} /opt/k3s-bin/k3s-arm64"))?;
+    let output = terraform.converge(&from("host_path", "/opt/k3s-bin/k3s-arm64").render())?;
+    ensure!(!output.contains("reports no version"), "{output}");
+
     // These report no version, and work.
     let private = from("host_path", "/opt/k3s-bin/private");
     for configuration in [download("wrapper")?, private.clone()] {
