@@ -77,9 +77,8 @@ fn infer_machine_replacement(before: &Value, after: &Value) -> MachinePlan {
     let has_known_change = |field| after.get(field).is_wholly_known() && after.get(field) != before.get(field);
     let addresses = [SERVER.private_address(), SERVER.public_address(), SERVER.ssh().host()];
     let has_unknown_address = addresses.iter().any(|address| after.get(address).is_unknown());
-    // So does a first `instance_id`. After an import, the state has no revision to compare with.
-    let is_first_id = before.get(SERVER.instance_id()).is_null() && after.known(SERVER.instance_id()).is_some();
-    let is_explained = is_first_id
+    // So does an `instance_id` that is added or removed. After an import, the state has no revision to compare with.
+    let is_explained = has_known_change(SERVER.instance_id().untyped())
         || before.get(SERVER.machine_revision()).is_null()
         || address_and_host_key_attributes().into_iter().any(has_known_change);
     let has_unexplained_revision = after.get(SERVER.machine_revision()).is_unknown() && !is_explained;
@@ -129,4 +128,22 @@ pub fn record_unavailable_servers<'a>(
 
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();
     Diagnostic::from(MachineReplacementDiagnostic::MachinesAreNew { cluster, servers: new_machines }).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adding_or_removing_an_instance_id_replaces_no_machine() {
+        let plan = |before: Option<&str>, after: Option<&str>| {
+            let before = Value::object([("instance_id", before.into()), ("machine_revision", "1".into())]);
+            let after = Value::object([("instance_id", after.into()), ("machine_revision", Value::Unknown)]);
+            infer_machine_replacement(&before, &after)
+        };
+        assert_eq!(plan(None, Some("i-1")), MachinePlan::Stays);
+        assert_eq!(plan(Some("i-1"), None), MachinePlan::Stays);
+        assert_eq!(plan(Some("i-1"), Some("i-2")), MachinePlan::Replaced);
+        assert_eq!(plan(Some("i-1"), Some("i-1")), MachinePlan::MayBeReplaced);
+    }
 }
