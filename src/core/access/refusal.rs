@@ -77,6 +77,13 @@ pub enum AccessRefusal {
     )]
     #[strum(serialize = "lockout")]
     WouldLockOutRoot(&'static str),
+    #[error(
+        "etcd can remove the password of \"root\" only by deleting that user, which it needs while authentication (RBAC) is enabled. Nothing was \
+         changed. Give root a password that nobody keeps instead: set `password_wo` to the result of an ephemeral `random_password`, or to any \
+         long random text that you then discard, and raise `password_wo_version`. The provider never needs root's password"
+    )]
+    #[strum(serialize = "lockout")]
+    RootPasswordNotRemovable,
     /// The role `root` is given permissions, but etcd allows that role everything in any case.
     #[error(
         "the role \"root\" allows everything, whatever its permissions are. Remove its permissions, or give the role a different name"

@@ -105,9 +105,7 @@ pub fn decide(
     };
 
     if is_needed_root && !has_password && step == PasswordStep::Set {
-        return Err(AccessRefusal::WouldLockOutRoot(
-            "the password of \"root\" can be removed only by deleting that user",
-        ));
+        return Err(AccessRefusal::RootPasswordNotRemovable);
     }
     Ok(step)
 }
