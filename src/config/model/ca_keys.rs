@@ -20,7 +20,8 @@ pub enum CaKeyError {
     /// takes the key.
     #[error(
         "a certificate can't be issued, because the private key of the CA for {purpose} is missing. Set the key in the provider (certificate_authorities) \
-         or in the member ({attribute})"
+         or in the member ({attribute}). If you removed your own CA from `tls` during a rotation, put its certificate and key back, and apply until \
+         `rotation` is null. Then remove the certificate, which rotates again"
     )]
     MissingKey { purpose: &'static str, attribute: &'static str },
 }

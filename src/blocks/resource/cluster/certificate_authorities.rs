@@ -70,6 +70,12 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
     let prior_cas = prior.get(CLUSTER.certificate_authorities());
     let prior_tls = prior.get(CLUSTER.tls());
     let phase = effective_rotation_phase(prior, now);
+    if let Some(attribute) = attribute_of_dropped_next_ca(prior_cas, tls) {
+        planned.set(CLUSTER.certificate_authorities(), prior_cas.clone());
+        planned.set(CLUSTER.rotation(), prior.get(CLUSTER.rotation()).clone());
+        return Diagnostic::from(Warning::CaRotationHeld { attribute }).into();
+    }
+
     let is_requested = tls.get(TLS.ca_rotation()) != prior_tls.get(TLS.ca_rotation());
     let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
         let prior_ca = prior_cas.get(kind);
@@ -108,6 +114,16 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
     planned.set(CLUSTER.certificate_authorities(), Value::from_fields(cas));
     planned.set(CLUSTER.rotation(), next_phase);
     warnings
+}
+
+/// The attribute of `tls` from which the user has removed the next CA. Step 2 would replace the present CA, and its key,
+/// with a CA whose key nobody supplies.
+fn attribute_of_dropped_next_ca(prior_cas: &Value, tls: &Value) -> Option<&'static str> {
+    CA_STATE_AND_CONFIG_FIELDS.into_iter().find_map(|(kind, attribute)| {
+        let ca = prior_cas.get(kind);
+        let is_users_ca = has_next_ca(ca) && ca.get(CA.next_private_key()).is_null();
+        (is_users_ca && tls.get(attribute).is_null()).then(|| attribute.attribute_name())
+    })
 }
 
 /// The state's `rotation`. The first step counts as complete if it replaces an expired CA: members reject that CA's
@@ -349,6 +365,30 @@ mod tests {
         assert!(third.get("rotation").is_null());
         assert_eq!(third.at_path(&peer).get("trusted").as_str(), Some(next.as_str()));
         assert_eq!(plan_with_rotation_trigger(&third, "2"), third);
+    }
+
+    #[test]
+    fn a_rotation_to_a_ca_that_was_removed_from_tls_stays_at_step_1() {
+        let plan = |prior: &Value, certificate: Value| {
+            let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
+            planned.set("tls", Value::object([("ca_rotation", "1".into()), ("client_ca_certificate", certificate)]));
+            plan_cas(prior, &mut planned, &mut reported);
+            (planned, reported.iter().any(|one| one.code == Some("ca-rotation-held")))
+        };
+        let (mut first, _) = plan(&state_with_rotation(Value::Null, "1"), "mine".into());
+        for phase in [ROTATION_PHASE_TRUSTING_BOTH_CAS, ROTATION_PHASE_BOTH_CAS_TRUSTED] {
+            first.set("rotation", phase);
+            let (reverted, is_held) = plan(&first, Value::Null);
+            assert!(is_held && reverted.get("rotation").as_str() == Some(phase));
+            assert_eq!(reverted.get("certificate_authorities"), first.get("certificate_authorities"));
+        }
+
+        let (reverted, _) = plan(&first, Value::Null);
+        for certificate in ["mine".into(), Value::Unknown] {
+            let (second, is_held) = plan(&reverted, certificate);
+            assert!(!is_held && second.get("rotation").as_str() == Some(ROTATION_PHASE_REISSUING_CERTS));
+            assert!(!plan(&second, Value::Null).1, "step 2 can't be undone");
+        }
     }
 
     #[test]

@@ -31,6 +31,11 @@ pub(crate) enum Warning<'a> {
     CaRotationInProgress {
         rotation_step_number: u8,
     },
+    /// `attribute` of `tls` has lost the CA to which the cluster is rotating.
+    #[strum(serialize = "ca-rotation-held")]
+    CaRotationHeld {
+        attribute: &'static str,
+    },
     /// The cluster gets servers in new networks, whose round trips may change etcd's timing. `new_networks` is `None`
     /// while their names are unknown.
     #[strum(serialize = "timing-may-change")]
@@ -197,6 +202,14 @@ impl From<Warning<'_>> for Diagnostic {
                     restart is not possible. All members are stopped and started again with their data. The cluster does not respond for a few seconds. \
                     Apply when your clients can tolerate that pause.";
                 Diagnostic::warning(code, "All members are restarted at once", detail)
+            }
+            Warning::CaRotationHeld { attribute } => {
+                let detail = format!(
+                    "The cluster is rotating to the CA that `tls.{attribute}` had, and a rotation can't be canceled. The cluster keeps working, and \
+                     its members trust that CA beside the old one. Put the certificate back into `tls.{attribute}`, supply its private key, and \
+                     apply until `rotation` is null. Then remove the certificate, which rotates again, to a CA that the cluster creates."
+                );
+                Diagnostic::warning(code, "The CA rotation stays at step 1", detail)
             }
             Warning::CaRotationInProgress { rotation_step_number } => {
                 let detail = if rotation_step_number == 3 {
