@@ -4,6 +4,7 @@
 //! So everything that a member needs is in the file, and what users add is checked here first ([`user_option_checks`]).
 
 pub mod dry_run;
+pub mod harmful_values;
 pub mod known_options_table;
 pub mod needs_restart;
 mod typed_values;
@@ -283,7 +284,8 @@ fn yaml_line(key: &str, value: &Value) -> String {
 }
 
 pub const FEATURE_GATES_OPTION: &str = "feature-gates";
-const COMPACTION_MODE_OPTION: &str = "auto-compaction-mode";
+pub const COMPACTION_MODE_OPTION: &str = "auto-compaction-mode";
+pub const COMPACTION_RETENTION_OPTION: &str = "auto-compaction-retention";
 /// The line that sets the compaction mode if the user gave only a retention. By its YAML comment an import knows that
 /// the user did not set the mode.
 const IMPLIED_COMPACTION_MODE_LINE: &str = "auto-compaction-mode: \"periodic\" # the default\n";
@@ -297,7 +299,7 @@ fn needs_explicit_compaction_mode(user_options: &BTreeMap<String, String>, minor
     let value_of = |key: &str| user_options.get(key).map_or("", String::as_str);
     minor < MinorVersion::V3_6
         && value_of(COMPACTION_MODE_OPTION).is_empty()
-        && !["", "0"].contains(&value_of("auto-compaction-retention"))
+        && !["", "0"].contains(&value_of(COMPACTION_RETENTION_OPTION))
 }
 
 /// The provider's default options that differ from etcd's. The user's options override them.

@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::api::{ApiError, CreateKeyOutcome, MemberApi};
+use super::config::harmful_values::{MAX_REQUEST_BYTES_OPTION, MAX_TXN_OPS_OPTION};
 use server_lock_files::LockHolder;
 pub use server_lock_files::VoterServers;
 
@@ -33,6 +34,14 @@ pub enum LockError {
         /// The lock holder, as it describes itself.
         holder: String,
     },
+    /// An option of the members forbids the request, so no apply can change them.
+    #[error(
+        "etcd refuses the cluster lock, because `{option}` is too low. Remove the option from `config`. Then run this command on one server after \
+         the other, and wait until `sudo etcdctl-{cluster} endpoint health` succeeds there before you go on:\n\n  \
+         sudo sed -i '/^{option}:/d' /etc/etcd/{cluster}/etcd.yaml && sudo systemctl restart etcd-{cluster}\n\n\
+         Under OpenRC, restart with `sudo rc-service etcd-{cluster} restart`. Then apply again"
+    )]
+    ForbiddenByOption { option: &'static str, cluster: String },
     /// Every member failed the request for the lock; this is the last error.
     #[error("the cluster's lock could not be taken: {0}")]
     Api(#[from] ApiError),
@@ -87,6 +96,11 @@ impl Lock {
             };
             match key_lock {
                 Err(LockError::Api(error)) if error.is_caused_by_alarm() => {}
+                Err(LockError::Api(error)) => {
+                    let forbidden =
+                        |option| LockError::ForbiddenByOption { option, cluster: servers.cluster_name.clone() };
+                    return Err(option_that_forbids(&error).map_or(LockError::Api(error), forbidden));
+                }
                 result => return result,
             }
             match Self::acquire_as_lock_files(apis, servers, key, holder).await {
@@ -112,8 +126,8 @@ impl Lock {
                 Ok(()) => return Ok(self),
                 Err(error) => error,
             };
-            let is_alarm_raised = matches!(&error, LockError::Api(error) if error.is_caused_by_alarm());
-            if is_alarm_raised || Instant::now() >= deadline || self.may_have_expired() {
+            let is_refused = matches!(&error, LockError::Api(error) if error.is_caused_by_alarm() || option_that_forbids(error).is_some());
+            if is_refused || Instant::now() >= deadline || self.may_have_expired() {
                 self.release().await;
                 return Err(error);
             }
@@ -207,6 +221,11 @@ impl Lock {
             LockMechanism::LockFilesOnServers { servers, holder } => servers.release(holder).await,
         }
     }
+}
+
+fn option_that_forbids(error: &ApiError) -> Option<&'static str> {
+    let too_many_operations = error.has_too_many_operations().then_some(MAX_TXN_OPS_OPTION);
+    too_many_operations.or(error.is_request_too_large().then_some(MAX_REQUEST_BYTES_OPTION))
 }
 
 impl Drop for Lock {

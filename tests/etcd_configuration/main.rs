@@ -5,6 +5,10 @@
 
 mod advised;
 mod alerts;
+mod option_sweep;
+#[path = "../ssh/sshd.rs"]
+#[expect(dead_code, reason = "the tests of SSH use the rest")]
+mod sshd;
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

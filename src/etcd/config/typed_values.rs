@@ -36,7 +36,7 @@ pub(super) fn size_in_bytes(text: &str) -> Option<u64> {
 
 /// Go's `time.ParseDuration` for durations that aren't negative, in nanoseconds. A fraction finer than a
 /// nanosecond is cut off.
-fn parse_go_duration_nanos(text: &str) -> Option<u64> {
+pub(super) fn parse_go_duration_nanos(text: &str) -> Option<u64> {
     if text == "0" {
         return Some(0);
     }

@@ -62,6 +62,7 @@ impl ClusterTurnError {
     /// A sentence to append to the error if a longer timeout may help, and else an empty string.
     pub fn longer_timeout_advice(&self) -> &'static str {
         match self {
+            Self::ClusterLockNotAcquired(LockError::ForbiddenByOption { .. }) => "",
             Self::TimedOut(_) | Self::ClusterLockNotAcquired(_) => {
                 ". A higher value in `timeouts` lets the next apply wait longer"
             }

@@ -14,6 +14,7 @@ pub(crate) mod names;
 mod older_state;
 mod plans;
 mod ports;
+mod reverts;
 mod rolling;
 mod scaling;
 mod several_changes;

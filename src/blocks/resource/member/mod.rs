@@ -20,6 +20,7 @@ mod import;
 mod join_checks;
 mod member_removal;
 mod metrics;
+pub(crate) mod option_values;
 mod other_tools;
 mod ownership;
 mod plan;
@@ -177,6 +178,7 @@ impl Resource for MemberResource {
         diagnostics.append(adoption_diagnostics);
         diagnostics.extend(download_checks::check_upload(&request.prior, &planned));
         diagnostics.extend(cipher_suites::check_cipher_suites(&planned));
+        diagnostics.append(option_values::check_option_values(&self.connections, &request.prior, &planned));
         diagnostics.append(plan::check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
         diagnostics.extend(snapshots::unencrypted_bucket_warning(&request.prior, &planned));
