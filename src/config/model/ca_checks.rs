@@ -8,7 +8,8 @@ use crate::config::refusals::{RefusalCode, SharedRefusal};
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, CaModel, TLS};
 use crate::config::warnings::SharedWarning;
 use crate::etcd::certificates::{
-    Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, parse_all,
+    Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, count_certificates, parse,
+    parse_all,
 };
 use crate::etcd::version::MinorVersion;
 use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
@@ -244,6 +245,26 @@ fn warn_if_client_ca_may_chain_to_peer_ca(peer_cas: &[CertificateInfo], client_c
     Diagnostic::from(SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca }).into()
 }
 
+/// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
+/// ending.
+pub(crate) fn is_same_certificate(prior_pem: Option<&str>, configured_pem: &str) -> bool {
+    let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
+    let is_single = count_certificates(configured_pem) < 2;
+    prior_pem.is_some_and(|prior_pem| {
+        normalize_whitespace(prior_pem) == normalize_whitespace(configured_pem)
+            || (is_single && fingerprint(prior_pem).is_some_and(|digest| Some(digest) == fingerprint(configured_pem)))
+    })
+}
+
+/// Whether `ca` is rotating to a CA of the user's, which `configured`, its attribute in `tls`, no longer has.
+pub(crate) fn is_next_ca_dropped(ca: &Value, configured: &Value) -> bool {
+    let next_certificate = ca.known(CA.next_certificate());
+    next_certificate.is_some()
+        && ca.get(CA.next_private_key()).is_null()
+        && !configured.is_unknown()
+        && !configured.as_str().is_some_and(|configured| is_same_certificate(next_certificate, configured))
+}
+
 /// Returns an error if no private key in `keys`, one or more PEM blocks, matches the CA. `attribute` is the member's
 /// attribute that has the keys, or `None` if they are in the provider's `certificate_authorities`.
 pub fn check_ca_private_key(
@@ -256,7 +277,16 @@ pub fn check_ca_private_key(
     let name = cluster.known(CLUSTER.name())?;
     let certificate = ca_in_state(cluster, kind).known(CA.certificate())?;
     let next_certificate = ca_in_state(cluster, kind).known(CA.next_certificate());
-    let reason = explain_key_mismatch(certificate, keys).or_else(|| explain_key_mismatch(next_certificate?, keys))?;
+    // The rotation to a dropped CA stays at step 1, where that CA signs nothing.
+    let is_held = CA_STATE_AND_CONFIG_FIELDS.iter().any(|(each_kind, in_tls)| {
+        *each_kind == kind && is_next_ca_dropped(ca_in_state(cluster, kind), cluster.get(CLUSTER.tls()).get(in_tls))
+    });
+    // In a rotation from a CA that the cluster created, the key in the state takes precedence over the provider's.
+    let uses_key_in_state = attribute.is_none()
+        && next_certificate.is_some()
+        && ca_in_state(cluster, kind).known(CA.private_key()).is_some();
+    let mismatch = explain_key_mismatch(certificate, keys).filter(|_| !uses_key_in_state);
+    let reason = mismatch.or_else(|| explain_key_mismatch(next_certificate.filter(|_| !is_held)?, keys))?;
 
     let (key_source, summary) = match attribute {
         Some(attribute) => (attribute.to_string(), "A CA key of the member does not match its CA"),
@@ -266,6 +296,7 @@ pub fn check_ca_private_key(
         ),
     };
     let advice = match next_certificate {
+        Some(_) if uses_key_in_state => "Set it to the private key of the new CA, and apply again.",
         Some(_) => {
             "The CAs are being rotated, so set it to the keys of both the old and the new CA, one PEM block after the other. Then apply again."
         }

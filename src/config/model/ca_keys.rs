@@ -21,7 +21,7 @@ pub enum CaKeyError {
     #[error(
         "a certificate can't be issued, because the private key of the CA for {purpose} is missing. Set the key in the provider (certificate_authorities) \
          or in the member ({attribute}). If you removed your own CA from `tls` during a rotation, put its certificate and key back, and apply until \
-         `rotation` is null. Then remove the certificate, which rotates again"
+         `rotation` is null. Then remove both, which rotates again"
     )]
     MissingKey { purpose: &'static str, attribute: &'static str },
 }

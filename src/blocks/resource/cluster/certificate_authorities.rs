@@ -8,11 +8,11 @@ use super::certificate_revocation::dropped_revocations_warning;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::config::declare::object;
-use crate::config::model::ca_checks::{self, CA_STATE_AND_CONFIG_FIELDS};
+use crate::config::model::ca_checks::{self, CA_STATE_AND_CONFIG_FIELDS, is_next_ca_dropped, is_same_certificate};
 use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::core::topology::ClusterName;
-use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired, count_certificates, parse};
+use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired};
 use crate::input::normalize_whitespace;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
@@ -70,7 +70,7 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
     let prior_cas = prior.get(CLUSTER.certificate_authorities());
     let prior_tls = prior.get(CLUSTER.tls());
     let phase = effective_rotation_phase(prior, now);
-    if let Some(attribute) = attribute_of_dropped_next_ca(prior_cas, tls) {
+    if let Some(attribute) = attribute_of_dropped_next_ca(prior_cas, tls, now) {
         planned.set(CLUSTER.certificate_authorities(), prior_cas.clone());
         planned.set(CLUSTER.rotation(), prior.get(CLUSTER.rotation()).clone());
         return Diagnostic::from(Warning::CaRotationHeld { attribute }).into();
@@ -117,12 +117,11 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
 }
 
 /// The attribute of `tls` from which the user has removed the next CA. Step 2 would replace the present CA, and its key,
-/// with a CA whose key nobody supplies.
-fn attribute_of_dropped_next_ca(prior_cas: &Value, tls: &Value) -> Option<&'static str> {
+/// with a CA that the configuration has dropped. An expired CA is not worth keeping.
+fn attribute_of_dropped_next_ca(prior_cas: &Value, tls: &Value, now: OffsetDateTime) -> Option<&'static str> {
     CA_STATE_AND_CONFIG_FIELDS.into_iter().find_map(|(kind, attribute)| {
         let ca = prior_cas.get(kind);
-        let is_users_ca = has_next_ca(ca) && ca.get(CA.next_private_key()).is_null();
-        (is_users_ca && tls.get(attribute).is_null()).then(|| attribute.attribute_name())
+        (is_next_ca_dropped(ca, tls.get(attribute)) && !has_expired(ca, now)).then(|| attribute.attribute_name())
     })
 }
 
@@ -227,17 +226,6 @@ fn rotate_in_one_step(ca: Value) -> Value {
         Value::Unknown => Value::Unknown,
         next_certificate => ca_value_without_next_ca(next_certificate.clone(), ca.get(CA.next_private_key()).clone()),
     }
-}
-
-/// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
-/// ending.
-fn is_same_certificate(prior_pem: Option<&str>, configured_pem: &str) -> bool {
-    let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
-    let is_single = count_certificates(configured_pem) < 2;
-    prior_pem.is_some_and(|prior_pem| {
-        normalize_whitespace(prior_pem) == normalize_whitespace(configured_pem)
-            || (is_single && fingerprint(prior_pem).is_some_and(|digest| Some(digest) == fingerprint(configured_pem)))
-    })
 }
 
 /// The second step of a rotation: makes the next CA the issuing one. Both CAs stay trusted.
@@ -383,6 +371,7 @@ mod tests {
             assert_eq!(reverted.get("certificate_authorities"), first.get("certificate_authorities"));
         }
 
+        assert!(plan(&first, "c certificate".into()).1, "a revert to an earlier CA of the user's");
         let (reverted, _) = plan(&first, Value::Null);
         for certificate in ["mine".into(), Value::Unknown] {
             let (second, is_held) = plan(&reverted, certificate);

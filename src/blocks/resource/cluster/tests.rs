@@ -172,9 +172,10 @@ fn an_expired_ca_is_replaced_in_one_step() {
 fn a_key_that_does_not_match_its_ca_is_refused() {
     let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
     let cluster = |next: Value| {
+        let tls = Value::object([("peer_ca_certificate", next.clone())]);
         let peer = [("certificate", one.pem.as_str().into()), ("next_certificate", next)];
         let cas = Value::object([("peer", Value::object(peer))]);
-        Value::object([("name", "main".into()), ("certificate_authorities", cas)])
+        Value::object([("name", "main".into()), ("tls", tls), ("certificate_authorities", cas)])
     };
     let steady = cluster(Value::Null);
     let right = one.key.serialize_pem();
@@ -194,6 +195,9 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     let rotating = cluster(other.pem.as_str().into());
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
     assert!(refused(&rotating, &right).is_some());
+    let mut reverted = rotating.clone();
+    reverted.set("tls", Value::object([("peer_ca_certificate", one.pem.as_str().into())]));
+    assert!(refused(&reverted, &right).is_none() && refused(&reverted, &wrong).is_some());
     assert!(
         check_ca_private_key(&steady, CLUSTER_CAS.peer(), None, None).is_none()
             && check_ca_private_key(&steady, CLUSTER_CAS.client(), Some(&wrong), None).is_none()

@@ -207,7 +207,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The cluster is rotating to the CA that `tls.{attribute}` had, and a rotation can't be canceled. The cluster keeps working, and \
                      its members trust that CA beside the old one. Put the certificate back into `tls.{attribute}`, supply its private key, and \
-                     apply until `rotation` is null. Then remove the certificate, which rotates again, to a CA that the cluster creates."
+                     apply until `rotation` is null. Then revert the certificate, which rotates again. A CA that the cluster creates needs no key of yours."
                 );
                 Diagnostic::warning(code, "The CA rotation stays at step 1", detail)
             }
