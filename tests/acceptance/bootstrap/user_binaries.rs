@@ -76,3 +76,19 @@ fn unmarked_uploads_are_deleted_and_the_users_files_stay() -> Result<()> {
     assert_eq!(installed_files(&lab)?, left);
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_host_path_may_lead_through_a_symbolic_link() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("linked-etcd")).only_hosts(&["a1"]).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let configuration = single_member_config(&lab, NEW_VERSION, "host_path = \"/opt/mine/current\"")?;
+    for directory in ["one", "two"] {
+        let copy = format!("mkdir -p /opt/mine; cp -r /opt/etcd/{NEW_VERSION}/. /opt/mine/{directory}");
+        run_on(&lab, "a1", &format!("{copy}; ln -sfn {directory} /opt/mine/current"))?;
+        terraform.converge(&configuration)?;
+        let running = run_on(&lab, "a1", "readlink /proc/$(systemctl show --value -p MainPID etcd-main)/exe")?;
+        assert_eq!(running.trim(), format!("/opt/mine/{directory}/etcd"));
+    }
+    Ok(())
+}

@@ -51,20 +51,14 @@ pub(crate) enum BinaryError {
     },
     /// There is no etcd at the path on the server.
     #[error(
-        "server {server} has no etcd at {path}: binary.host_path has to be the etcd binary, or a directory that contains it"
+        "server {server} has no working etcd at {path}: binary.host_path has to be the etcd binary, or a directory that contains it"
     )]
     MissingAtHostPath { server: String, path: String },
     #[error(
         "the binary at {path} on server {server} is etcd {actual_version}, but `version` is {desired_version}. Set `version` to the binary's version, or provide a binary of \
          the configured version"
     )]
-    VersionMismatch {
-        server: String,
-        path: String,
-        /// The version that the binary reports; empty if it reports none.
-        actual_version: String,
-        desired_version: Version,
-    },
+    VersionMismatch { server: String, path: String, actual_version: String, desired_version: Version },
     #[error(
         "{path} has the SHA-256 sum {actual_checksum}, but binary.sha256 is {expected_checksum}. This step changed nothing on server {server}. Check that the file is the build that \
          you want. If it is, correct binary.sha256, and apply again"
@@ -278,6 +272,7 @@ pub(super) async fn install_binaries(
             let server = member.server.clone();
             Err(match &observed.binary.version {
                 None => BinaryError::MissingAtHostPath { server, path },
+                Some(installed) if installed.is_empty() => BinaryError::MissingAtHostPath { server, path },
                 Some(installed) => BinaryError::VersionMismatch {
                     server,
                     path,

@@ -111,6 +111,7 @@ if [ -n "$binary" ]; then
   tell binary-loose "$loose"
   if [ -f "$binary" ]; then
     tell binary-path "$binary"
+    tell binary-target "$(readlink -f "$binary")"
     if [ ! -x "${binary%/*}/etcdctl" ]; then tell lacks-etcdctl yes; fi
     if is_script "$binary"; then tell binary-script yes; fi
     if [ -n "$loose" ]; then

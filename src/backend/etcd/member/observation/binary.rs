@@ -7,6 +7,8 @@ use crate::host::ScriptOutput;
 pub(crate) struct ObservedBinary {
     /// The path of the etcd binary, with symlinks resolved.
     pub path: Option<String>,
+    /// The path without symbolic links, by which the kernel names a process's executable.
+    pub target: Option<String>,
     /// The version that the binary reports. Empty if the file exists and is not etcd.
     pub version: Option<String>,
     /// The SHA-256 of the binary.
@@ -37,6 +39,7 @@ impl ObservedBinary {
         let checksum = |key: &str| Some(Sha256Sum::parse(output.value(key)?).ok()?.as_str().to_owned());
         let mut binary = Self {
             path: text("binary-path"),
+            target: text("binary-target"),
             version: text("binary"),
             checksum: checksum("binary-sum"),
             writable_by_non_root: text("binary-loose").filter(|path| !path.is_empty()),
@@ -61,6 +64,7 @@ impl ObservedBinary {
         Self {
             lacks_etcdctl: self.lacks_etcdctl || (self.path.is_none() && earlier.lacks_etcdctl),
             path: self.path.or_else(|| earlier.path.clone()),
+            target: self.target.or_else(|| earlier.target.clone()),
             version: self.version.or_else(|| earlier.version.clone()),
             checksum: self.checksum.or_else(|| earlier.checksum.clone()),
             uses_fallback_dir: self.uses_fallback_dir || earlier.uses_fallback_dir,
@@ -73,6 +77,7 @@ impl ObservedBinary {
     /// start still counts as the same path.
     pub(crate) fn running_path_other_than(&self, desired: &str) -> Option<&str> {
         let started_from = self.running_path.as_deref()?.trim_end_matches(" (deleted)");
-        (started_from != desired).then_some(started_from)
+        let is_linked = self.path.as_deref() == Some(desired) && self.target.as_deref() == Some(started_from);
+        (started_from != desired && !is_linked).then_some(started_from)
     }
 }
