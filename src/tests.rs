@@ -36,7 +36,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     core::reconcile::member_removal::RemoveMemberError::<()>::VARIANTS,
     core::reconcile::quorum_loss_recovery::RecoveryError::VARIANTS,
     core::reconcile::maintenance::MaintenanceError::<()>::VARIANTS,
-    blocks::resource::member::option_values::OptionFinding::VARIANTS,
+    blocks::resource::member::option_values::warnings::OptionFinding::VARIANTS,
     blocks::resource::cluster::refusals::ClusterRefusal::VARIANTS,
     blocks::resource::cluster::warnings::Warning::VARIANTS,
     blocks::resource::k3s_cluster::refusals::K3sClusterRefusal::VARIANTS,

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::{ApiError, CreateKeyOutcome, MemberApi};
 use super::config::harmful_values::{MAX_REQUEST_BYTES_OPTION, MAX_TXN_OPS_OPTION};
+use crate::host::manual_commands;
 use server_lock_files::LockHolder;
 pub use server_lock_files::VoterServers;
 
@@ -36,10 +37,10 @@ pub enum LockError {
     },
     /// An option of the members forbids the request, so no apply can change them.
     #[error(
-        "etcd refuses the cluster lock, because `{option}` is too low. Remove the option from `config`. Then run this command on one server after \
-         the other, and wait until `sudo etcdctl-{cluster} endpoint health` succeeds there before you go on:\n\n  \
-         sudo sed -i '/^{option}:/d' /etc/etcd/{cluster}/etcd.yaml && sudo systemctl restart etcd-{cluster}\n\n\
-         Under OpenRC, restart with `sudo rc-service etcd-{cluster} restart`. Then apply again"
+        "etcd refuses the cluster lock, because `{option}` is too low. Remove the option from `config`. Then run this command as root on one server \
+         after the other, and wait until `etcdctl-{cluster} endpoint health` succeeds there before you go on:\n\n  \
+         sed -i '/^{option}:/d' /etc/etcd/{cluster}/etcd.yaml; {}\n\nThen apply again",
+        manual_commands::restart_on_any_init_system(&format!("etcd-{cluster}"))
     )]
     ForbiddenByOption { option: &'static str, cluster: String },
     /// Every member failed the request for the lock; this is the last error.

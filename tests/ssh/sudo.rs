@@ -62,7 +62,7 @@ async fn no_recording_has_the_password() {
 fn server_with_bashrc(user: &User, text: &str) -> (Sshd, tempfile::TempDir) {
     let home = tempfile::tempdir().expect("a folder");
     std::fs::write(home.path().join(".bashrc"), text).expect("written");
-    let script = r#"usermod -s /bin/bash -d "$2" "$1" && chown -R "$1" "$2""#;
+    let script = r#"usermod -s /bin/bash "$1" && chown -R "$1" "$2""#;
     run_checked(Command::new("sh").args(["-c", script, "sh", &user.name]).arg(home.path()));
     (Sshd::start(&format!("SetEnv HOME={}", home.path().display())), home)
 }

@@ -79,7 +79,7 @@ pub enum AccessRefusal {
     WouldLockOutRoot(&'static str),
     #[error(
         "etcd can remove the password of \"root\" only by deleting that user, which it needs while authentication (RBAC) is enabled. Nothing was \
-         changed. Give root a password that nobody keeps instead: set `password_wo` to the result of an ephemeral `random_password`, or to any \
+         changed. Give root an unknown password instead: set `password_wo` to the result of an ephemeral `random_password`, or to any \
          long random text that you then discard, and raise `password_wo_version`. The provider never needs root's password"
     )]
     #[strum(serialize = "lockout")]

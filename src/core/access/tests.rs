@@ -224,3 +224,15 @@ proptest! {
         prop_assert_eq!(calls_to_enable_auth(true, etcd.users.get(ROOT), true), [AuthApiRequest::EnableAuth]);
     }
 }
+
+#[test]
+fn removing_roots_password_advises_a_way_that_keeps_authentication() {
+    use super::user::{DesiredUser, Password, PasswordStep, UserPlan, decide};
+
+    let root = |password| DesiredUser { name: "root".into(), roles: ["root".to_owned()].into(), password };
+    let plan = UserPlan::Update { changes_password: true, is_data_replaced: false };
+    let advice = decide(&root(Password::Absent), None, plan, true).unwrap_err().to_string();
+    assert!(advice.contains("password_wo_version") && !advice.contains("Disable"), "{advice}");
+    assert_eq!(decide(&root(Password::Version(2)), None, plan, true), Ok(PasswordStep::Set));
+    assert_eq!(decide(&root(Password::Absent), None, plan, false), Ok(PasswordStep::Set));
+}

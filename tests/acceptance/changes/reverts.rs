@@ -42,9 +42,9 @@ fn an_option_that_blocks_the_lock_is_refused_and_has_a_way_out() -> Result<()> {
     let text = refused.flat_text();
     ensure!(text.contains("`max-txn-ops` is too low") && !text.contains("timeouts"), "{refused}");
     let mut lines = refused.output.stderr.lines().map(str::trim);
-    let command = lines.find(|line| line.starts_with("sudo sed")).context("no command")?.replace("sudo ", "");
+    let command = lines.find(|line| line.starts_with("sed -i")).context("no command")?;
     for host in HOSTS {
-        run_on(&lab, host, &command)?;
+        run_on(&lab, host, command)?;
         is_healthy(host)?;
     }
     terraform.converge(&base.render())?;
