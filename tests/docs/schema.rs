@@ -60,7 +60,7 @@ fn documenting_page(page: &str, attribute: &Attribute) -> Option<(&'static str, 
     let (home, path) = match attribute.name {
         "cluster" if page.contains("k3s") => ("resources/k3s_cluster.md", ""),
         "cluster" => ("resources/cluster.md", ""),
-        "servers" => ("resources/cluster.md", "servers"),
+        "servers" => ("resources/server.md", ""),
         _ => return None,
     };
     (nested_attributes(attribute).is_some() && page != format!("docs/{home}")).then_some((home, path))
@@ -76,15 +76,13 @@ fn nested_attributes(attribute: &Attribute) -> Option<&[Attribute]> {
     }
 }
 
-fn link_to(page: &str, (home, path): (&str, &str)) -> String {
+fn link_to(page: &str, (home, _): (&str, &str)) -> String {
     let target = match home.strip_prefix("resources/") {
         Some(name) if page.starts_with("docs/resources/") => name.to_owned(),
         _ => format!("{}docs/{home}", super::GITHUB_FILES_URL),
     };
-    match path {
-        "" => format!("(see [its attributes]({target}#schema))"),
-        _ => format!("(see [their attributes]({target}#nestedatt--{path}))"),
-    }
+    let owner = if home == "resources/server.md" { "their" } else { "its" };
+    format!("(see [{owner} attributes]({target}#schema))")
 }
 
 /// Checks that the page `home` lists these attributes at `path`, with their types.

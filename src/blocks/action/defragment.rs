@@ -159,7 +159,7 @@ impl Action for DefragmentAction {
         Schema {
             version: 0,
             description: "Defragments the members' databases to release their free space, one member at a time, with the leader last.",
-            attributes: invocation::with_common_attributes(vec![servers]),
+            attributes: invocation::with_timeout_for_each_member(vec![servers]),
         }
     }
 

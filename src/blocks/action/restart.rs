@@ -317,7 +317,7 @@ impl Action for RestartAction {
         Schema {
             version: 0,
             description: "Performs a rolling restart of the members, or a rolling reboot of their machines: one at a time, the leader last, and only if the cluster keeps its quorum.",
-            attributes: invocation::with_common_attributes([vec![servers], RESTART.attributes()].concat()),
+            attributes: invocation::with_timeout_for_each_member([vec![servers], RESTART.attributes()].concat()),
         }
     }
 

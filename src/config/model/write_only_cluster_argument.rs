@@ -11,7 +11,7 @@ attributes! {
     pub struct ClusterArgumentCompanions as REFERENCE {
         /// A
         /// [summary of the write-only `cluster`](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/how-it-works.md#what-a-member-shows-of-its-cluster)
-        /// that plans can show: the cluster's name, its number of servers, and a digest of the object.
+        /// that plans can show.
         cluster_revision: String [computed, use_state_for_unknown],
         /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null
         /// otherwise.

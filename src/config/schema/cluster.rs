@@ -29,10 +29,11 @@ attributes! {
         /// CA.
         pub tls: Option<TlsModel>,
         /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random. After
-        /// the bootstrap, it changes only with a `recovery` or a replacement of the cluster.
+        /// the bootstrap, it changes only with a `recovery` or a replacement of the cluster. Removing it keeps the
+        /// last value.
         pub token: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
         /// The domain of the members' host names, which only the cluster's own servers resolve. Default:
-        /// `<name>.etcd.internal`. Can't be changed after the bootstrap.
+        /// `<name>.etcd.internal`. Can't be changed after the bootstrap. Removing it keeps the last value.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
         /// What the members advertise to clients that follow the member list, such as Patroni, Vault or
         /// `etcdctl --cluster`: `names`, `private_addresses` or `public_addresses`. Public addresses need TLS, and a
@@ -40,16 +41,16 @@ attributes! {
         /// which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
         pub advertise_to_clients: Option<AdvertisedClientUrlKind> [optional_computed, check(check_advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight
-        /// measured, but at least 100.
+        /// measured, but at least 100. Removing it keeps the last value.
         pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
         /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight
-        /// measured, but at least 1000. See
+        /// measured, but at least 1000. Removing it keeps the last value. See
         /// [timing](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/latency.md#timing).
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
-        /// The networks in which the leader should be. A timer on each member moves the leadership back there while all
-        /// members are healthy. If a route breaks, it moves the leadership to a member that reaches all others. List
-        /// all networks to get only that. The servers need `ss`, and `etcdctl` next to etcd. A change restarts no
-        /// member. Default: no timer, and any member may lead.
+        /// The networks in which the leader should be. While all members are healthy, a timer on each member moves the
+        /// leadership back into these networks. If a route breaks, the timer moves the leadership to a member that
+        /// reaches all others. To get only that second move, list all networks. The servers need `ss`, and `etcdctl`
+        /// next to etcd. A change restarts no member. Default: no timer, and any member may lead.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a small service next to each member closes the member's silent connections to its peers, as after a
         /// NAT has forgotten them. Without it, etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A
@@ -144,13 +145,15 @@ attributes! {
         /// Whether peer and client connections use mTLS. Default: true.
         pub enabled: Option<bool>,
         /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Set its private key in the
-        /// provider (`certificate_authorities`) or in the members (`peer_ca_private_key_wo`).
+        /// provider (`certificate_authorities`) or in the members (`peer_ca_private_key_wo`). Removing it rotates to a
+        /// new CA.
         pub peer_ca_certificate: Option<String>,
         /// The certificate of your own client CA, in PEM. Set its private key in the provider
-        /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`).
+        /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`). Removing it rotates to a new
+        /// CA.
         pub client_ca_certificate: Option<String>,
-        /// Any string, such as a date. Changing it rotates the CAs that the cluster created, in three applies: see the
-        /// guide "TLS".
+        /// Any string, such as a date. Setting, changing or removing it rotates the CAs that the cluster created, in
+        /// three applies, and no revert cancels that: see the guide "TLS".
         pub ca_rotation: Option<String>,
         /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change
         /// causes a rolling restart.

@@ -38,7 +38,7 @@ attributes! {
         /// may use this range. Default: `100.64.77.0/24`.
         pool: String [default(DEFAULT_VIRTUAL_ADDRESS_POOL)],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
-        /// first.
+        /// first. Removing it keeps the last value.
         token: String [optional_computed, use_state_for_unknown, sensitive, check(check_token)],
         /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set
         /// `token_wo` of every `etcd_k3s_server` too.
@@ -88,7 +88,11 @@ attributes! {
         /// on a machine that is gone, and the cluster is never bootstrapped again. `stranded`: no server ever had data,
         /// and the next apply issues a new permit.
         founding: String [computed, use_state_for_unknown],
-        timeouts: Timeouts [with_schema_of(CLUSTER.timeouts().attribute())],
+        timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
+            (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),
+            (TIMEOUTS.update(), "How long the update waits for servers to respond. Default: `1m`."),
+            (TIMEOUTS.delete(), "How long the delete waits for servers to respond. Default: `20s`."),
+        ]))],
     }
 
     /// The k3s cluster's attribute `datastore`: an external etcd that k3s uses instead of its embedded one.

@@ -43,7 +43,7 @@ attributes! {
         pub binary: Option<BinarySourceModel>,
         /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted,
         /// the default is usually `/var/lib/etcd-members/<cluster>`, outside the old installation. Can't be changed
-        /// while the member runs.
+        /// while the member runs. Removing it keeps the last value.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Additional etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" =
         /// "8589934592" }`. An option that is null is not set.
@@ -100,7 +100,7 @@ attributes! {
         /// are not listed. Each value begins with a code. Empty if there is no drift. The next apply repairs the drift.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339 format. Null without TLS.
-        certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(CERTIFICATES.attributes_without(&[CERTIFICATES.operator().untyped()]))],
+        certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(expiry_attributes())],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null
         /// without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
@@ -122,15 +122,15 @@ attributes! {
         pub config: Option<BTreeMap<String, String>>,
     }
 
-    /// One value, such as the expiry or the serial number, for each certificate of a member.
+    /// One value for each certificate of a member: its serial number, or its expiry.
     pub struct PerCertificateValues as CERTIFICATES {
-        /// The value for the certificate that the member presents on incoming peer connections.
+        /// The serial number of the certificate that the member presents on incoming peer connections.
         peer: String [computed],
-        /// The value for the certificate that the member presents on outgoing peer connections.
+        /// The serial number of the certificate that the member presents on outgoing peer connections.
         peer_client: String [computed],
-        /// The value for the certificate that the member presents to clients.
+        /// The serial number of the certificate that the member presents to clients.
         client: String [computed],
-        /// The value for the certificate of etcd's user root on the member's server.
+        /// The serial number of the certificate of etcd's user root on the member's server.
         operator: String [computed],
     }
 
@@ -229,6 +229,17 @@ attributes! {
         #[serde(skip)]
         pub secret_key: Option<Secret>,
     }
+}
+
+fn expiry_attributes() -> Vec<Attribute> {
+    vec![
+        CERTIFICATES.peer().attribute().describe("The expiry of the certificate for incoming peer connections."),
+        CERTIFICATES.peer_client().attribute().describe("The expiry of the certificate for outgoing peer connections."),
+        CERTIFICATES
+            .client()
+            .attribute()
+            .describe("The expiry of the certificate that the member presents to clients."),
+    ]
 }
 
 /// The address at which a member serves metrics.

@@ -42,7 +42,8 @@ attributes! {
         /// warning. Default: false.
         plaintext: bool,
         /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum
-        /// loss. Default: a healthy voting member that has caught up and is not the leader.
+        /// loss. Default: a healthy voting member that has caught up and is not the leader. Removing it takes no new
+        /// snapshot.
         member: String [optional_computed, use_state_for_unknown],
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,

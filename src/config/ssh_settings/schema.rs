@@ -41,7 +41,8 @@ attributes! {
         /// `ssh.host_key` of the server. `accept_new`: the first key that a server or its bastion presents is trusted
         /// and pinned in the server's state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
         pub(super) host_key_checking: Option<String>,
-        /// How long one connection attempt may take, from `1s` to `1h`, such as `15s` (the default).
+        /// How long a connection and its login may take, from `1s` to `1h`. Default: `15s`. Shorter limits still apply:
+        /// 5 s for TCP, 30 s for one attempt, and that of the step, such as 20 s for a refresh.
         pub(super) connect_timeout: Option<String>,
         /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). The
         /// provider closes the connection after three unanswered messages.
@@ -52,9 +53,8 @@ attributes! {
         pub(super) host: Option<String> [required, nullable],
         /// The bastion's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub(super) host_key: Option<String>,
-        /// A bastion (jump host) for all connections. Its `user`, `port` and `known_hosts_file` default to those of
-        /// `ssh`. It never gets the password of `ssh`. It gets the key and agent of `ssh` only if it has no credentials
-        /// of its own.
+        /// A bastion (jump host) for all connections. It never gets the password of `ssh`. It gets the key and agent of
+        /// `ssh` only if it has no credentials of its own.
         pub(super) bastion: Option<Box<SshConfig>>,
     } + {
         #[serde(skip)]
@@ -74,14 +74,21 @@ attributes! {
 
 /// The attributes of the provider's `ssh`. Only the bastion has a host, and it lacks the general settings.
 pub fn provider_ssh_attributes() -> Vec<Attribute> {
-    let bastion = SSH.attributes_without(&[
-        SSH.config_file().untyped(),
-        SSH.host_key_checking().untyped(),
-        SSH.connect_timeout().untyped(),
-        SSH.keep_alive().untyped(),
-        SSH.sudo().untyped(),
-        SSH.bastion().untyped(),
-    ]);
+    let bastion = vec![
+        SSH.user().attribute().describe("The user to log in as on the bastion. Default: `ssh.user`."),
+        SSH.port().attribute().describe("The SSH port of the bastion. Default: `ssh.port`."),
+        SSH.private_key().attribute().describe("A private key for the bastion, in PEM or OpenSSH format."),
+        SSH.private_key_file().attribute().describe("The path of a key for the bastion, as in `ssh.private_key_file`."),
+        SSH.private_key_passphrase().attribute().describe("The passphrase of that private key."),
+        SSH.password().attribute().describe("The user's password on the bastion."),
+        SSH.agent().attribute().describe("Whether to use the ssh-agent at `SSH_AUTH_SOCK` for the bastion."),
+        SSH.identities_only().attribute().describe("Whether the agent may offer only the bastion's configured key."),
+        SSH.known_hosts_file()
+            .attribute()
+            .describe("The known_hosts file for the bastion. Default: `ssh.known_hosts_file`."),
+        SSH.host().attribute(),
+        SSH.host_key().attribute(),
+    ];
     let mut attributes =
         SSH.attributes_without(&[SSH.host().untyped(), SSH.host_key().untyped(), SSH.bastion().untyped()]);
     attributes.push(SSH.bastion().attribute().nested(bastion));

@@ -18,8 +18,7 @@ attributes! {
         cluster: ClusterModel [required, nested([cluster_argument_for_api_access(), leader_choice_attributes(), embedded_etcd_attributes()].concat())],
         // Only some actions have `servers`, and each of them gives it its own description.
         servers: Vec<String>,
-        /// How long the whole action may take, from `1s` to `7d`. Default: `10m`, which `etcd_restart` and
-/// `etcd_defragment` allow for each member.
+        /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.
         timeout: String [check(timeouts::check_timeout)],
     }
 }
@@ -27,6 +26,13 @@ attributes! {
 /// All attributes of an action: `cluster`, the action's own attributes, and `timeout`.
 pub(in crate::blocks::action) fn with_common_attributes(action_attributes: Vec<Attribute>) -> Vec<Attribute> {
     [vec![COMMON.cluster().attribute()], action_attributes, vec![COMMON.timeout().attribute()]].concat()
+}
+
+/// Like [`with_common_attributes`], for an action that goes through the members.
+pub(in crate::blocks::action) fn with_timeout_for_each_member(action_attributes: Vec<Attribute>) -> Vec<Attribute> {
+    let description = "How long the whole action may take, from `1s` to `7d`. Default: `10m` for each member.";
+    let timeout = COMMON.timeout().attribute().describe(description);
+    [vec![COMMON.cluster().attribute()], action_attributes, vec![timeout]].concat()
 }
 
 /// Validates the known values of an action's common attributes: the cluster's topology, and that `servers` names only
