@@ -86,5 +86,8 @@ pub fn print_exec_start_after_argument(argument: &str, unit: &str) -> String {
 /// each line but run the others. So each line begins with a command that does nothing.
 pub fn steps_to_paste(steps: &[String]) -> String {
     let lines: Vec<String> = steps.iter().map(|step| format!("\n  :; {step}")).collect();
-    format!("# Paste all of these lines into one root shell. Ignore errors about missing files.{}", lines.concat())
+    format!(
+        "# Paste all of these lines into one root shell, sh or bash. Ignore errors about missing files.{}",
+        lines.concat()
+    )
 }
