@@ -82,6 +82,7 @@ async fn the_schema_has_all_that_a_release_had() {
         "leader-networks",
         "rollbacks",
         "prefixes",
+        "compression",
     ] {
         let file = format!("{}/tests/protocol/states/{release}/schema.json", env!("CARGO_MANIFEST_DIR"));
         let old: Json = serde_json::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();

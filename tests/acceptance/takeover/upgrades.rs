@@ -236,6 +236,12 @@ fn a_kept_cluster_with_a_prefix_a_password_and_the_leaders_timer_is_upgraded() -
     check_upgrade_from_fixture("prefixes")
 }
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kept_cluster_of_the_release_with_compression_is_upgraded() -> Result<()> {
+    check_upgrade_from_fixture("compression")
+}
+
 pub(super) fn fixture_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocol/states").join(name)
 }

@@ -1,0 +1,27 @@
+# Managed by Terraform (terraform-provider-etcd) for etcd 3.6. Changes made here are overwritten.
+name: "c1"
+data-dir: "/var/lib/etcd/main"
+listen-peer-urls: "https://0.0.0.0:2380"
+listen-client-urls: "https://0.0.0.0:2379"
+initial-advertise-peer-urls: "https://c1.main.etcd.internal:2380"
+advertise-client-urls: "https://c1.main.etcd.internal:2379"
+initial-cluster: "a1=https://203.0.113.11:2380,b1=https://203.0.113.21:2380,c1=https://192.168.7.31:2380"
+initial-cluster-state: "existing"
+initial-cluster-token: "e92ce69dcbd75fc9f930b267fd36adf9"
+heartbeat-interval: 100
+election-timeout: 1000
+peer-transport-security:
+  cert-file: "/etc/etcd/main/pki/peer.crt"
+  key-file: "/etc/etcd/main/pki/peer.key"
+  client-cert-file: "/etc/etcd/main/pki/peer-client.crt"
+  client-key-file: "/etc/etcd/main/pki/peer-client.key"
+  trusted-ca-file: "/etc/etcd/main/pki/peer-ca.crt"
+  client-cert-auth: true
+client-transport-security:
+  cert-file: "/etc/etcd/main/pki/server.crt"
+  key-file: "/etc/etcd/main/pki/server.key"
+  trusted-ca-file: "/etc/etcd/main/pki/client-ca.crt"
+  client-cert-auth: true
+feature-gates: "CompactHashCheck=true,InitialCorruptCheck=true"
+auto-compaction-mode: "periodic"
+auto-compaction-retention: "8h"
