@@ -129,6 +129,8 @@ fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Resu
     terraform.apply()?;
     store.set_fault("")?;
     ensure!(run_etcdctl(&lab, "a1", "get /large/8 --keys-only")?.contains("/large/8"));
+    // A server begins to delete with its second copy in a folder.
+    take()?;
     take()?;
     ensure!(store.snapshot_names("etcd/a1").len() == 1, "{:?}", store.snapshot_names("etcd/a1"));
     Ok(())
