@@ -17,6 +17,8 @@ use crate::host::{PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
 const READ_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("database_preload.sh"), &[READ_CONFIG_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const READ_LOG_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("log_preload.sh"), &[READ_CONFIG_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 const BLOCK_BYTES: u64 = 64 << 10;
 /// Each part counts as progress. A slow disk keeps the first size, and a fast one gets larger parts to save round trips.
 const SMALL_PART_BLOCKS: u64 = (64 << 20) / BLOCK_BYTES;
@@ -30,7 +32,8 @@ pub fn is_needed(survey: &Survey) -> bool {
     survey.largest_database_size() > Some(MAX_BYTES_HASHED_TOGETHER)
 }
 
-/// Reads the databases of the voters beside the member that the survey is for, one server at a time.
+/// Reads the databases of the voters beside the member that the survey is for, one server at a time. Of that member,
+/// it reads the write-ahead log, which a start replays before the member serves any client.
 pub async fn read_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, deadline: &Deadline) {
     if !is_needed(survey) {
         return;
@@ -40,6 +43,25 @@ pub async fn read_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, deadline:
             read(etcd_client, server, status, &|| deadline.record_progress()).await;
         }
     }
+    let own = survey.healthy_members.iter().find(|(.., status)| Some(status.member_id) == survey.member_list.own_id);
+    if let Some((server, ..)) = own.filter(|_| !etcd_client.is_for_k3s()) {
+        match Box::pin(read_log(etcd_client, server)).await {
+            Ok(()) => deadline.record_progress(),
+            Err(error) => tracing::warn!("{server}: the write-ahead log was not read into memory: {error}"),
+        }
+    }
+}
+
+async fn read_log(etcd_client: &EtcdClient<'_>, server: &str) -> anyhow::Result<()> {
+    let host = etcd_client.connect_to_server(server, QUERY_TIMEOUT).await?;
+    let cluster = etcd_client.topology().cluster_name();
+    let script = Script::new("reading the write-ahead log into memory")
+        .with_fixed_timeout(PART_TIMEOUT)
+        .set("cluster", cluster.as_str())
+        .set("unit", unit_name(cluster))
+        .include(READ_LOG_SCRIPT);
+    host.run_checked(&script).await?;
+    Ok(())
 }
 
 /// A read that fails or is cut short only makes the hash slower, and a hash that then times out has a warning.

@@ -73,7 +73,13 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
     }
     let writer = Writer::start(&lab, &HOSTS)?;
     let apply_cold = || {
-        HOSTS.iter().try_for_each(|host| page_out(&lab, host, 1_000_000))?;
+        for host in HOSTS {
+            page_out(&lab, host, 1_000_000)?;
+            // A member reads its whole log when it starts.
+            let evict_log =
+                "for f in /var/lib/etcd/main/member/wal/*.wal; do dd if=$f iflag=nocache count=0 status=none; done";
+            run_on(&lab, host, evict_log)?;
+        }
         let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
         ensure!(!applied.warning_codes.contains(NOT_COMPARED), "{applied}");
         let leased = run_etcdctl(&lab, "a1", "get --prefix --keys-only /leased/")?;
