@@ -184,6 +184,8 @@ fn one_function_decides_whether_a_member_has_data() {
         "backend/etcd/member/versions/old_entries.sh",
         "backend/etcd/member/versions/old_api.sh",
         "etcd/adoptable_member.rs",
+        // This reads the log into memory.
+        "fleet/members/log_preload.sh",
         // These ask for the size of the spare segments, and whether the directory is a mount point.
         "backend/etcd/cluster/data_facts.sh",
         "backend/k3s/server/steps.rs",
@@ -304,7 +306,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     assert_only_in("root works in the data directory", &others, |line| {
         let touches = ["rm -rf", "mv ", "cat ", "chown ", "cp ", "<\"$data", ">\"$data", "head ", "sed -"];
         let below = ["$data/", "\"$work", "$data\"/", "\"$data\""].iter().any(|path| line.contains(path));
-        let owner = ["as_user", "without_root", "put_aside"].iter().any(|command| line.contains(command));
+        let owner = ["as_user", "as_process", "without_root", "put_aside"].iter().any(|command| line.contains(command));
         below && !owner && touches.iter().any(|command| line.contains(command))
     });
 }
