@@ -298,7 +298,9 @@ pub(crate) fn decide_recovery(
                 refuse(&request.survivor, RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes });
             }
         }
-        for name in unknown_lost_servers(&request.servers_declared_lost, servers) {
+        // A survivor that was not reached may know names that the state lacks.
+        let is_unknown = |name: &&String| survivor.is_some() && !servers.contains_key(*name);
+        for name in request.servers_declared_lost.iter().filter(is_unknown) {
             refuse(name, RecoveryRefusal::UnknownServerDeclaredLost);
         }
         check_quorum_is_lost(request, servers.keys().cloned().collect(), old_members, &mut refuse);
