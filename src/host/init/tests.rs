@@ -104,6 +104,27 @@ fn a_renamed_process_cannot_hide_from_the_openrc_supervisor() {
     }
 }
 
+/// On a busy machine both signals wait for the same turn of the shell, and SIGWINCH is handled last.
+#[test]
+fn a_renewal_does_not_undo_the_stop_of_a_listener() {
+    let stops = r#"
+        $0 -c "$init_renewable" sh sh -c 'trap "" TERM; echo $$ >listener; exec sleep 60' >/dev/null 2>&1 &
+        wrapper=$!
+        rc_await 300 [ ! -s listener ]
+        for signal in STOP TERM WINCH CONT; do kill -$signal $wrapper; done
+        rc_await 300 rc_start_time $wrapper
+        if rc_start_time "$(cat listener)"; then exit 1; fi
+    "#;
+    let script = [include_str!("openrc/state.sh"), include_str!("renewable.sh"), stops].concat();
+    for shell in crate::host::installed_shells_for_tests() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new(shell[0]);
+        command.args(&shell[1..]).args(["-euc", &script, &shell.join(" ")]).current_dir(&folder);
+        let ran = command.output().unwrap();
+        assert!(ran.status.success(), "{shell:?}: {ran:?}");
+    }
+}
+
 /// The keys of our units that OpenRC's supervisor does not read, by the reason.
 const KEYS_IGNORED_BY_OPENRC: [&str; 5] = [
     // It has no sandbox.
