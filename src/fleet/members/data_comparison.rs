@@ -62,8 +62,10 @@ async fn read_linearizable_revisions(voters: &[&RespondingMember]) -> (Vec<Voter
 
 /// One comparison of the voters' hashes, which may take several readings.
 struct HashComparison<'a> {
+    etcd_client: &'a EtcdClient<'a>,
     voters: &'a [&'a RespondingMember],
     is_large: bool,
+    servers_to_read_again: BTreeSet<String>,
     on_progress: &'a (dyn Fn() + Sync),
     /// The last reading, by server. It lacks a member that refused the call, or went down.
     hashes: BTreeMap<String, Result<KeyValueHash, HashGap>>,
@@ -78,6 +80,11 @@ impl HashComparison<'_> {
         voters.retain(|(server, ..)| !self.hashes.contains_key(server));
         let mut current_revisions = BTreeSet::new();
         for group in voters.chunks(if self.is_large { 1 } else { self.voters.len() }) {
+            for (server, _, status) in group {
+                if self.servers_to_read_again.remove(server) {
+                    database_preload::read(self.etcd_client, server, status, self.on_progress).await;
+                }
+            }
             let responses = join_all(group.iter().map(|(_, api, _)| api.hash_kv(revision, HASH_TIMEOUT))).await;
             (self.on_progress)();
             for ((server, _, status), response) in group.iter().zip(responses) {
@@ -156,14 +163,12 @@ async fn compare_hashes(
     }
     let began = tokio::time::Instant::now();
     let is_large = voters.iter().any(|(.., status)| status.db_size > Some(MAX_BYTES_HASHED_TOGETHER));
-    if is_large {
-        for (server, _, status) in voters {
-            database_preload::read(etcd_client, server, status, on_progress).await;
-        }
-    }
+    let servers_to_read_again =
+        if is_large { database_preload::read_voters(etcd_client, voters, on_progress).await } else { BTreeSet::new() };
     let distribution = if etcd_client.is_for_k3s() { Distribution::K3s } else { Distribution::Etcd };
     let cluster = cluster_info_for_comparison(&etcd_client.cluster.name, distribution, voter_count);
-    let mut comparison = HashComparison { voters, is_large, on_progress, hashes: BTreeMap::new() };
+    let mut comparison =
+        HashComparison { etcd_client, voters, is_large, servers_to_read_again, on_progress, hashes: BTreeMap::new() };
     let divergence = comparison.run(&cluster).await;
     let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::debug!(millis, "compared the members' data");

@@ -1,6 +1,7 @@
 //! Reads large databases into their servers' memory. etcd would fetch one page at a time for a hash, and apply no write
 //! meanwhile.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -10,7 +11,7 @@ use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::data::hash_coverage::MAX_BYTES_HASHED_TOGETHER;
 use crate::core::reconcile::deadline::Deadline;
-use crate::etcd::api::Status;
+use crate::etcd::api::{MemberApi, Status};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::unit_name;
 use crate::host::{PRIVILEGE_FUNCTIONS, Script, ShellFragment};
@@ -64,13 +65,35 @@ async fn read_log(etcd_client: &EtcdClient<'_>, server: &str) -> anyhow::Result<
     Ok(())
 }
 
-/// A read that fails or is cut short only makes the hash slower, and a hash that then times out has a warning.
-pub(super) async fn read(etcd_client: &EtcdClient<'_>, server: &str, status: &Status, on_progress: &(dyn Fn() + Sync)) {
+/// Reads the voters' databases, one server at a time. Returns the servers that should read theirs again right before
+/// its hash: while a slow disk is read, the other servers may drop pages that no process has used yet.
+pub(super) async fn read_voters(
+    etcd_client: &EtcdClient<'_>,
+    voters: &[&(String, MemberApi, Status)],
+    on_progress: &(dyn Fn() + Sync),
+) -> BTreeSet<String> {
+    let began_at = Instant::now();
+    let mut servers = BTreeSet::new();
+    for (server, _, status) in voters {
+        if read(etcd_client, server, status, on_progress).await {
+            servers.insert(server.clone());
+        }
+    }
+    if began_at.elapsed() < FAST_PART_DURATION { BTreeSet::new() } else { servers }
+}
+
+/// Returns whether the whole database was read. A read that fails or is cut short only makes the hash slower, and a
+/// hash that then times out has a warning.
+pub(super) async fn read(
+    etcd_client: &EtcdClient<'_>,
+    server: &str,
+    status: &Status,
+    on_progress: &(dyn Fn() + Sync),
+) -> bool {
     tracing::info!("{server}: reading the database into memory");
     let parts = Box::pin(read_parts(etcd_client, server, status.db_size.unwrap_or(0) / BLOCK_BYTES, on_progress));
-    if let Err(error) = timeout(MAX_READ_DURATION, parts).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        tracing::warn!("{server}: the database was not read into memory: {error}");
-    }
+    let outcome = timeout(MAX_READ_DURATION, parts).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    outcome.inspect_err(|error| tracing::warn!("{server}: the database was not read into memory: {error}")).is_ok()
 }
 
 async fn read_parts(

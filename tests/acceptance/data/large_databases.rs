@@ -59,18 +59,33 @@ fn renewal_logs(lab: &Lab) -> Result<String> {
     Ok(HOSTS.iter().map(|host| run_on(lab, host, script)).collect::<Result<Vec<_>>>()?.join("\n"))
 }
 
-#[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
-fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
-    let lab = lab_with_disks("cold-leases")?;
-    let terraform = grown_cluster(&lab, &HOSTS, 16)?;
+fn renew_a_lease_on_each_host(lab: &Lab) -> Result<()> {
     for host in HOSTS {
         let script = format!(
             r#"set -e; lease=$(etcdctl-main lease grant 10 | cut -d ' ' -f 2); etcdctl-main put --lease=$lease /leased/{host} 1
             systemd-run --quiet --unit=renew sh -c "while sleep 1; do timeout 2 etcdctl-main lease keep-alive --once $lease; done""#
         );
-        run_on(&lab, host, &script)?;
+        run_on(lab, host, &script)?;
     }
+    Ok(())
+}
+
+fn assert_all_leases_live(lab: &Lab) -> Result<()> {
+    let leased = run_etcdctl(lab, "a1", "get --prefix --keys-only /leased/")?;
+    ensure!(
+        leased.split_whitespace().count() == HOSTS.len(),
+        "only these leases are left: {leased}\n{}",
+        renewal_logs(lab)?
+    );
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
+    let lab = lab_with_disks("cold-leases")?;
+    let terraform = grown_cluster(&lab, &HOSTS, 16)?;
+    renew_a_lease_on_each_host(&lab)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     let apply_cold = || {
         for host in HOSTS {
@@ -82,13 +97,7 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
         }
         let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
         ensure!(!applied.warning_codes.contains(NOT_COMPARED), "{applied}");
-        let leased = run_etcdctl(&lab, "a1", "get --prefix --keys-only /leased/")?;
-        ensure!(
-            leased.split_whitespace().count() == HOSTS.len(),
-            "only these leases are left: {leased}\n{}",
-            renewal_logs(&lab)?
-        );
-        Ok(())
+        assert_all_leases_live(&lab)
     };
     terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
     apply_cold()?;
@@ -97,6 +106,27 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
     let report = writer.stop()?;
     eprintln!("the longest pause of all members: {:?}", report.longest_pause.length);
     report.assert_nothing_lost()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn leases_outlive_a_database_that_leaves_memory_before_its_hash() -> Result<()> {
+    let lab = lab_with_disks("cold-again")?;
+    let mut terraform = grown_cluster(&lab, &HOSTS, 16)?;
+    renew_a_lease_on_each_host(&lab)?;
+    // A renewal waits only if its member has writes to apply.
+    let writer = Writer::start(&lab, &HOSTS)?;
+    page_out(&lab, "b1", 1_000_000)?;
+    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
+    let log = terraform.log_everything();
+    let running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
+    eventually("the last database is being read", || {
+        Ok(std::fs::read_to_string(&log)?.contains("b1: reading the database into memory"))
+    })?;
+    page_out(&lab, "a1", 1_000_000)?;
+    running.wait()?.ok()?;
+    assert_all_leases_live(&lab)?;
+    writer.stop()?.assert_nothing_lost()
 }
 
 #[test]
