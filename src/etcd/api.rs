@@ -225,6 +225,12 @@ impl MemberApi {
         self.call_with_timeout("get", timeout, request).await.map(drop)
     }
 
+    /// Whether the leader in this member's `status` may exist. A member that does not count itself as a voter holds no
+    /// election, and names its last leader forever. Only a read that waits in vain for all of `timeout` disproves it.
+    pub async fn may_have_leader(&self, status: &Status, timeout: Duration) -> bool {
+        status.has_leader() && !matches!(self.confirm_quorum(timeout).await, Err(ApiError::Timeout { .. }))
+    }
+
     /// Writes a key.
     pub async fn put(&self, key: &str, value: &[u8], timeout: Duration) -> Result<(), ApiError> {
         let mut client = self.raw_client();

@@ -54,8 +54,11 @@ impl QuorumRecoveryBackend<'_> {
         let servers: Vec<String> = self.prior_cluster.servers.keys().cloned().collect();
         let responses = &etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
         let queries = servers.iter().map(|name| async move {
-            let response = responses.iter().find(|(server, ..)| server == name);
-            let status = response.map(|(.., status)| status.clone());
+            let status = match responses.iter().find(|(server, ..)| server == name) {
+                Some((_, api, status)) if api.may_have_leader(status, QUERY_TIMEOUT).await => Some(status.clone()),
+                Some((.., status)) => Some(Status { leader_id: 0, ..status.clone() }),
+                None => None,
+            };
             let member_list = local_member_list::query_local_member_list(etcd_client, name, responses).await;
             (name.clone(), (status, member_list))
         });

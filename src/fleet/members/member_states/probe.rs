@@ -143,6 +143,14 @@ async fn observe_member_states_once(
             MemberProbeResult::ServiceRunsButNotQueried => {}
         }
     }
+    if !responses.iter().any(|(.., status)| status.is_leader()) {
+        join_all(responses.iter_mut().map(|(_, api, status)| async move {
+            if !api.may_have_leader(status, QUERY_TIMEOUT).await {
+                status.leader_id = 0;
+            }
+        }))
+        .await;
+    }
     let (responses, leaderless): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(.., status)| status.has_leader());
     down.extend(leaderless.iter().map(|(name, ..)| DownMember::leaderless(name)));
     down.sort_by(|a, b| a.server.cmp(&b.server));
