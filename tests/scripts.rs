@@ -253,6 +253,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/files.sh",
         "host/privilege.sh",
         "etcd/manual_cleanup.rs",
+        "fleet/members/raft_log/warnings.rs",
         "core/membership/bootstrap/refusal.rs",
         "core/membership/data/inner_mount.rs",
         "core/membership/k3s.rs",

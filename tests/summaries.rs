@@ -6,8 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The warnings that are given once for a cluster, or with the same text for all of its servers.
-const CLUSTER_WIDE_WARNINGS: &[&str] =
-    &["certificates-expired", "database-nearly-full", "members-still-run", "secrets-not-encrypted"];
+const CLUSTER_WIDE_WARNINGS: &[&str] = &[
+    "certificates-expired",
+    "database-nearly-full",
+    "members-still-run",
+    "secrets-not-encrypted",
+    "snapshot-count-too-high",
+];
 
 struct Warning {
     /// The warning's code, without the prefix of its enum.

@@ -13,6 +13,7 @@ pub mod manual_cleanup;
 pub mod metrics;
 pub mod other_installation;
 pub mod peer_identity_probe;
+pub mod raft_snapshot;
 pub mod reconnect;
 pub mod release;
 pub mod restore;

@@ -17,7 +17,7 @@ use crate::core::membership::member::MemberRefusal;
 use crate::core::membership::member::start::ObservedStart;
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::peers::connectivity;
-use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
+use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::maintenance::MaintenanceError;
@@ -29,6 +29,7 @@ use crate::etcd::lock::Lock;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::closed_peer_ports::{self, ClosedPeerPort};
 use crate::fleet::members::observe_service::IdleService;
+use crate::fleet::members::raft_log::MemberRaftLog;
 use crate::fleet::members::survey::{CONNECT_TIMEOUT, QUERY_TIMEOUT, Survey};
 use crate::fleet::members::{
     data_comparison, database_preload, leader_transfer, observe_service, stale_connections, start_progress,
@@ -153,6 +154,14 @@ impl EtcdAdmin for RestartBackend<'_> {
         limits: &DeadlineAndCancellation,
     ) -> Result<Lock, Diagnostic> {
         self.maintenance_backend.acquire_cluster_lock(survey, limits).await
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        Some(MemberRaftLog::new(&self.maintenance_backend.etcd_client))
+    }
+
+    fn settles_members(&self) -> bool {
+        true
     }
 
     async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {

@@ -44,6 +44,12 @@ pub struct DesiredMember {
     pub minor_version: u64,
     /// Whether the user allows a downgrade of the cluster, if the older version needs one.
     pub allows_downgrade: bool,
+    /// The `snapshot-count` in the member's options.
+    pub snapshot_count: Option<u64>,
+    /// Whether the version takes its voters from the database, and so heals a wrong member.
+    pub heals_wrong_voters: bool,
+    /// Whether the refresh found the member unsettled.
+    pub was_found_unsettled: bool,
     /// Whether the address of this member or of any peer has changed.
     pub peer_addresses_changed: bool,
     /// Whether the member list may have a peer URL for this member other than the desired one.

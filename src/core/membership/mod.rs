@@ -6,6 +6,7 @@
 //! * [`member`]: the next step of one member, and the order of joins and restarts.
 //! * [`k3s`]: the same decisions for the servers of a k3s cluster, whose etcd k3s itself starts and joins.
 //! * [`leaving`]: how a member leaves.
+//! * [`settling`]: whether a member of etcd 3.6 keeps its voters through a restart.
 //! * [`recovery`]: whether a cluster may recover from one member's data, or roll back to a snapshot.
 //! * [`maintenance`], [`leadership`]: defragmentation, reboots, snapshots, and which member should lead.
 //! * [`health`], [`member_list`], [`member_state`]: the health of a cluster and of each member.
@@ -27,6 +28,7 @@ pub mod preflight;
 pub mod recovery;
 pub mod remedy;
 pub mod servers;
+pub mod settling;
 pub mod terraform;
 
 /// How many voters a cluster of `voters` needs to commit: more than half.

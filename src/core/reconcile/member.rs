@@ -5,6 +5,7 @@ mod backend;
 pub mod etcd;
 mod join_and_restart_order;
 pub mod k3s;
+mod settling;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use super::backend_traits::survey_members_under_cluster_lock;
 use super::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, RepairTimer};
 use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
 use super::cluster_session::{ClusterSession, PendingJoinGuard, PendingRestartGuard};
+use super::idle_log::keep_log_moving;
 use super::pauses::PauseWatch;
 use super::start_watch::StartWatch;
 use crate::membership::data::damage::DataDamage;
@@ -186,6 +188,7 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
         restart_guard.record_own_restart_failed();
     }
     session.member_failures.record_reconcile_result(&desired.server, outcome.is_ok());
+    Box::pin(run.settle_after_changes(outcome.is_ok())).await;
     run.release_turn_and_cluster_lock().await;
     // The old member may have left in this run, so the error says how small the cluster is now.
     if outcome.is_err()
@@ -246,6 +249,7 @@ struct MemberReconciler<'a, B: Backend> {
     last_awaited_join_or_restart_at: Option<Instant>,
     has_had_turn: bool,
     has_read_peer_databases: bool,
+    settling: settling::SettlingMemory,
     rescue_timer: RepairTimer,
     has_restarted: bool,
     /// Whether this run started the member without data, in which case it can't have a copy of another member's data.
@@ -296,6 +300,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             last_awaited_join_or_restart_at: None,
             has_had_turn: false,
             has_read_peer_databases: false,
+            settling: settling::SettlingMemory::default(),
             rescue_timer: RepairTimer::start(),
             has_restarted: false,
             started_without_data: false,
@@ -321,7 +326,9 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await? else {
                 continue;
             };
-            if self.prepare_peers_for_start::<K>(&step).await? {
+            if Box::pin(self.settle_before_restart::<K>(&step)).await?
+                || self.prepare_peers_for_start::<K>(&step).await?
+            {
                 continue;
             }
             if stops_or_removes_member::<B, K>(&step) && self.pause_watch.has_paused() {
@@ -344,7 +351,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
                 Step::ObserveCluster => self.lock_cluster_and_survey_members().await?,
                 Step::LetOthersRestartFirst => self.let_others_restart_first().await?,
                 Step::AwaitHealth => {
-                    let outcome = self.wait_until_healthy().await;
+                    let outcome = self.wait_until_healthy_beside_moving_log().await;
                     self.rejoin_if_exit_was_for_stale_data(outcome).await?;
                 }
                 Step::PerformOperation(operation) => logic.perform_operation(self, operation).await?,
@@ -506,6 +513,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
 
     /// Updates the run's memory after the member was installed and started.
     fn record_start(&mut self, mode: StartMode) {
+        self.settling.record_start(mode);
         let memory = &mut self.run_memory;
         match mode {
             // The log is checked for old entries again, since the running member can be made to write a snapshot.
@@ -547,6 +555,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
         };
         let backend = self.backend;
         let list = self.backend.member_list(survey);
+        self.record_member_list_change(&step, &list);
         match (step, list.own_id) {
             (Step::RemoveMemberThatLostData, Some(own_id)) => {
                 backend.disconnect_peers_from_silent_member(survey).await;

@@ -4,6 +4,7 @@ mod without_etcd;
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::backend_traits::{
@@ -14,6 +15,7 @@ use super::call_limits::{DeadlineAndCancellation, Interrupted};
 use super::cluster_change_turn::{ClusterChangeTurn, TimedOutWaitingForTurn};
 use super::cluster_session::{ClusterSession, RemovalInProgressGuard};
 use super::pauses::PauseWatch;
+use super::settling::{Settler, has_affected_member};
 use crate::membership::leaving::{
     DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome, PlannedMembershipChanges, decide_leave,
 };
@@ -133,7 +135,7 @@ pub async fn remove_member<B: Backend>(
     request: &RemovalRequest,
     limits: &DeadlineAndCancellation,
 ) -> Result<B::ServerRemovalOutcome, RemoveMemberError<B::Error>> {
-    let remover = MemberRemover { backend, session, request, limits };
+    let remover = MemberRemover { backend, session, request, limits, must_settle: AtomicBool::new(false) };
     remover.run().await
 }
 
@@ -142,6 +144,8 @@ struct MemberRemover<'a, B> {
     session: &'a ClusterSession,
     request: &'a RemovalRequest,
     limits: &'a DeadlineAndCancellation,
+    /// Whether this call has removed a member from a cluster that stays, and in which etcd 3.6 runs.
+    must_settle: AtomicBool,
 }
 
 /// Whether a member is removed together with all other members, or individually.
@@ -170,6 +174,9 @@ impl<B: Backend> MemberRemover<'_, B> {
         }
         let outcome = remove_from_server(self.backend, &decision).await;
         if let Some(turn) = turn {
+            if self.must_settle.load(Ordering::Relaxed) {
+                Box::pin(Settler { admin: self.backend, session: self.session, limits: self.limits }.settle()).await;
+            }
             turn.release().await;
         }
         outcome
@@ -284,6 +291,12 @@ impl<B: Backend> MemberRemover<'_, B> {
         self.request.delete_reason == DeleteReason::PermanentRemoval && !self.plan_keeps_cluster()
     }
 
+    fn is_cluster_destroyed(&self) -> bool {
+        // The delete of a replacement is told nothing of the cluster's plan.
+        self.request.planned_cluster_outcome == PlannedClusterOutcome::MayBeDestroyed
+            && self.may_stop_with_all_members()
+    }
+
     /// Whether the cluster continues to exist, according to the member's plan or to a later plan in this process.
     fn plan_keeps_cluster(&self) -> bool {
         self.request.planned_cluster_outcome == PlannedClusterOutcome::Stays
@@ -342,11 +355,8 @@ impl<B: Backend> MemberRemover<'_, B> {
     ) -> Result<Option<LeaveDecision>, RemoveMemberError<B::Error>> {
         // A destroy needs no data, and a member that is down outvotes no damage.
         let healthy_voter = list.own_entry().filter(|member| member.is_voter && member.is_healthy);
-        // The delete of a replacement is told nothing of the cluster's plan.
-        let is_destroyed = self.request.planned_cluster_outcome == PlannedClusterOutcome::MayBeDestroyed
-            && self.may_stop_with_all_members();
         if let Some(member) = healthy_voter
-            && !is_destroyed
+            && !self.is_cluster_destroyed()
         {
             if let Some(pair) = list.pair_bridged_by(Some(member.id)) {
                 return Ok(Some(LeaveDecision::Refuse(LeavingRefusal::BridgesCut(pair))));
@@ -438,7 +448,11 @@ impl<B: Backend> MemberRemover<'_, B> {
         survey: &B::MemberSurvey,
         id: u64,
     ) -> Result<(), RemoveMemberError<B::Error>> {
-        self.backend.remove_from_member_list(survey, id).await.map_err(RemoveMemberError::StepFailed)
+        self.backend.remove_from_member_list(survey, id).await.map_err(RemoveMemberError::StepFailed)?;
+        self.session.cluster_observations.record_member_was_removed();
+        let is_affected = self.backend.settles_members() && has_affected_member(&self.backend.member_list(survey));
+        self.must_settle.fetch_or(is_affected && !self.is_cluster_destroyed(), Ordering::Relaxed);
+        Ok(())
     }
 }
 

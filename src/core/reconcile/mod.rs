@@ -9,12 +9,14 @@ pub mod cluster;
 pub mod cluster_change_turn;
 pub mod cluster_session;
 pub mod deadline;
+mod idle_log;
 pub mod maintenance;
 pub mod member;
 pub mod member_list_change_retry;
 pub mod member_removal;
 pub mod pauses;
 pub mod quorum_loss_recovery;
+mod settling;
 pub mod snapshot_rollback;
 pub mod start_watch;
 

@@ -125,6 +125,18 @@ impl<'a> EtcdClient<'a> {
         self
     }
 
+    /// Returns another client that uses this one's connections.
+    pub fn share(&self) -> Self {
+        Self {
+            tls: self.tls.clone(),
+            connections_by_server: Arc::clone(&self.connections_by_server),
+            servers_by_peer_url: self.servers_by_peer_url.clone(),
+            last_member_id_by_server: Mutex::new(self.last_member_id_by_server.lock().clone()),
+            member_list_lacks_majority: AtomicBool::new(false),
+            ..*self
+        }
+    }
+
     /// Makes the next query of this member dial again, as it must after a restart or new certificates.
     pub fn forget_connections(&self, name: &str) {
         self.connections_by_server.lock().remove(&self.connection_key(name));

@@ -12,6 +12,7 @@ use super::data_comparison;
 use super::etcd_client::EtcdClient;
 use super::member_states::{MemberStates, format_as_lines, observe_member_states};
 use super::observe_service;
+use super::raft_log::wrong_members;
 use super::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use super::warnings::MemberWarning;
 use super::write_probe::{BackgroundWriteProbe, WRITE_PROBE_TASK, WriteProbeError, probe_write};
@@ -78,6 +79,10 @@ impl ClusterHealthChecks<'_> {
             + &self.advice_for_peers_with_dns_names();
         let distribution = self.distribution;
         let cluster_name = self.configured_cluster_name;
+        let repair_of_voters = match distribution {
+            Distribution::Etcd => Box::pin(wrong_members::advice_without_quorum(self.etcd_client)).await,
+            Distribution::K3s => None,
+        };
         Some(
             SharedWarning::NoQuorum {
                 distribution,
@@ -86,7 +91,8 @@ impl ClusterHealthChecks<'_> {
                 healthy_voters,
                 unreachable_voters: member_states.unreachable_voter_count(),
                 down_members_text,
-                advice: member_states.advice_to_regain_quorum(distribution, cluster_name, None),
+                advice: repair_of_voters
+                    .unwrap_or_else(|| member_states.advice_to_regain_quorum(distribution, cluster_name, None)),
             }
             .into(),
         )

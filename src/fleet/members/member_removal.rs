@@ -14,6 +14,7 @@ use super::cuts;
 use super::etcd_client::EtcdClient;
 use super::member_list_changes::retry_member_change_until_confirmed;
 use super::member_states::{observe_member_states, unhealthy_members_paragraph};
+use super::raft_log::MemberRaftLog;
 use super::removal_outcome::{
     RemovalOutcome, RemovalStepError, delete_error, error_code, error_message, still_running_warning,
     try_to_transfer_leadership, warnings_if_left_for_newer_owner,
@@ -28,7 +29,7 @@ use crate::core::membership::member_list::MemberList;
 use crate::core::membership::quorum;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{
-    ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember,
+    ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember, ServersWithoutNeededMember,
 };
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::deadline::Deadline;
@@ -233,6 +234,14 @@ impl<S: DistributionRemovalSteps> EtcdAdmin for RemovalBackend<'_, S> {
         take_cluster_lock(survey, limits.deadline.at(), self.member.distribution)
             .await
             .map_err(RemovalStepError::ClusterLockNotAcquired)
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.etcd_client().await.as_deref().map(MemberRaftLog::new)
+    }
+
+    fn settles_members(&self) -> bool {
+        self.member.distribution == Distribution::Etcd
     }
 
     async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {

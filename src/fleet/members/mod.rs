@@ -19,6 +19,7 @@ pub mod observe_service;
 pub mod ownership_claim;
 pub mod pre_adoption_service;
 pub mod preconnect;
+pub(crate) mod raft_log;
 pub mod removal_outcome;
 pub mod saved_snapshot;
 pub mod stale_connections;

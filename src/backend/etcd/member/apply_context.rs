@@ -49,6 +49,7 @@ pub(crate) struct MemberApplyContext<'a> {
     /// Whether the plan, which had observed this machine, promised that the member does not restart.
     pub plan_promised_no_restart: bool,
     pub plan_repairs_permissions: bool,
+    pub was_found_unsettled: bool,
     /// Whether the plan changes `snapshots.s3` of an existing member, and no recovery or rollback gives it a new cluster.
     pub plan_changes_bucket: bool,
     /// Set if the bucket is to be tested once the member runs.

@@ -3,6 +3,7 @@
 use super::DecodedMember;
 use super::apply_context::MemberApplyContext;
 use crate::core::membership::member::DesiredMember;
+use crate::core::membership::settling::FIRST_HEALING_VERSION;
 
 impl MemberApplyContext<'_> {
     pub(super) fn desired_member(&self) -> DesiredMember {
@@ -14,6 +15,14 @@ impl MemberApplyContext<'_> {
             verify_peer_connections: self.verify_peer_connections,
             minor_version: version.major_minor().1,
             allows_downgrade: member.allow_downgrade == Some(true),
+            snapshot_count: member
+                .config
+                .iter()
+                .flatten()
+                .find(|(option, _)| *option == "snapshot-count")
+                .and_then(|(_, count)| count.parse().ok()),
+            heals_wrong_voters: version.major_minor_patch() >= FIRST_HEALING_VERSION,
+            was_found_unsettled: self.was_found_unsettled,
             peer_addresses_changed: !self.address_changes.is_empty(),
             listed_peer_url_may_differ: self.address_changes.listed_peer_url_may_differ,
             expected_cluster_and_member_id: self.expected_cluster_and_member_id(),

@@ -46,6 +46,8 @@ pub(crate) enum DriftKind {
     RemovedFromMemberList,
     /// The cluster's member list has a different peer URL for the member.
     ListedPeerUrlDiffers,
+    /// A member of etcd 3.6 has no raft snapshot with the current members.
+    Unsettled,
     /// The member's data belongs to the member of another server.
     DataOfAnotherMember,
     /// The member belongs to another Terraform object.
@@ -59,7 +61,7 @@ pub(crate) enum DriftKind {
 }
 
 impl DriftKind {
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::WrongPermissions,
         Self::FileMissing,
         Self::FileDiffers,
@@ -79,6 +81,7 @@ impl DriftKind {
         Self::DataWithoutClusterToken,
         Self::RemovedFromMemberList,
         Self::ListedPeerUrlDiffers,
+        Self::Unsettled,
         Self::DataOfAnotherMember,
         Self::OwnedByOtherResource,
         Self::ServerUnreachable,
@@ -108,6 +111,7 @@ impl DriftKind {
             Self::DataWithoutClusterToken => "token-missing",
             Self::RemovedFromMemberList => "removed",
             Self::ListedPeerUrlDiffers => "other-peer-url",
+            Self::Unsettled => "unsettled",
             Self::DataOfAnotherMember => "copied",
             Self::OwnedByOtherResource => "other-object",
             Self::ServerUnreachable => "unreached",
@@ -127,6 +131,7 @@ impl DriftKind {
                 "the token file is missing; an apply writes it again if the data belongs to this member"
             }
             Self::RemovedFromMemberList => "the member is no longer in the cluster's member list",
+            Self::Unsettled => "no raft snapshot has the current members; an apply causes one, without a restart",
             Self::OwnedByOtherResource => {
                 "a different Terraform resource owns this member: a run was killed, or two states manage the member"
             }

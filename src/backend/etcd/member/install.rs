@@ -36,6 +36,7 @@ impl MemberApplyContext<'_> {
             check_install_blockers: true,
             read_member_id_from_wal: self.may_have_another_members_data,
             check_incoming_peer_connections: false,
+            read_raft_snapshot: false,
             wake_snapshot_drive: self.has_to_wake_snapshot_drive.swap(false, Ordering::Relaxed),
         };
         let mut observed = observe::observe(host, member, layout, options).await?;

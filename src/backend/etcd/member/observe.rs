@@ -13,7 +13,7 @@ use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
 use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
-use crate::etcd::{binary_version, etcdctl_wrapper};
+use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot};
 use crate::fleet::members::certificates;
 use crate::fleet::servers::ports_in_use;
 use crate::fleet::shell_fragments::{
@@ -72,6 +72,8 @@ pub(crate) struct ObserveOptions<'a> {
     pub read_member_id_from_wal: bool,
     /// Whether to check if any peer has a connection to the member.
     pub check_incoming_peer_connections: bool,
+    /// Whether to read the newest raft snapshot of a running member.
+    pub read_raft_snapshot: bool,
     /// Whether to give the drive of the snapshot directory the time to wake.
     pub wake_snapshot_drive: bool,
 }
@@ -121,7 +123,7 @@ pub(crate) fn add_observe_steps(
         checksummed_parts.flat_map(|part| part.managed_files(member, layout)).map(|file| file.path).collect();
     let mut other_paths = permissions::paths_to_observe(member, layout);
     other_paths.retain(|path| options.checksum_files && !files.contains(path));
-    MEMBER_PARTS
+    let script = MEMBER_PARTS
         .iter()
         .fold(script, |script, part| part.add_observe_steps(script, member, layout, options.check_install_blockers))
         .set("other_place", version.map(|version| fallback_binaries_dir(&version).to_string()).unwrap_or_default())
@@ -142,7 +144,14 @@ pub(crate) fn add_observe_steps(
         .set("other_paths", Vec::from_iter(other_paths).join(" "))
         .set("with_key", if options.borrow_client_certificate { "yes" } else { "no" })
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
-        .include(OBSERVE_SCRIPT)
+        .include(OBSERVE_SCRIPT);
+    if !options.read_raft_snapshot {
+        return script;
+    }
+    script
+        .set("bytes", raft_snapshot::METADATA_BYTES.to_string())
+        .include(raft_snapshot::REPORT_FUNCTION)
+        .line(r#"if [ "$main" != 0 ]; then tell_raft_snapshots "$cluster" "$main" "$data" 1 "$bytes"; fi"#)
 }
 
 /// Returns the member's current process, or `None` if it has none.

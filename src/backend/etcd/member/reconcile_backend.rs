@@ -31,7 +31,7 @@ use crate::core::membership::member::{
 };
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
-use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
+use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member::{Backend, PeerConnectivity};
@@ -40,6 +40,7 @@ use crate::etcd::api::Status;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::{ClusterTurnError, take_cluster_lock};
 use crate::fleet::members::etcd_client::EtcdClientError;
+use crate::fleet::members::raft_log::MemberRaftLog;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
 use crate::fleet::members::{
@@ -124,6 +125,14 @@ impl EtcdAdmin for MemberBackend<'_, '_> {
             source,
         };
         take_cluster_lock(survey, limits.deadline.at(), Distribution::Etcd).await.map_err(not_acquired)
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.context.etcd_client().ok().map(MemberRaftLog::new)
+    }
+
+    fn settles_members(&self) -> bool {
+        true
     }
 
     async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {

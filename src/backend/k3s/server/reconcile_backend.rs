@@ -25,7 +25,7 @@ use crate::core::membership::member::{
 use crate::core::membership::member_list::MemberList;
 use crate::core::membership::peers::connectivity;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
-use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
+use crate::core::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember};
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
 use crate::core::reconcile::cluster_session::BinaryFetchGuard;
 use crate::core::reconcile::deadline::Deadline;
@@ -37,6 +37,7 @@ use crate::etcd::metrics::active_peers_by_member;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
+use crate::fleet::members::raft_log::MemberRaftLog;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::fleet::members::{closed_peer_ports, cuts, data_comparison, database_preload};
@@ -179,6 +180,10 @@ impl EtcdAdmin for K3sServerBackend<'_, '_> {
         take_cluster_lock(survey, limits.deadline.at(), Distribution::K3s)
             .await
             .map_err(|source| K3sApplyError::ClusterTurnNotAcquired { server, source })
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.etcd_client().await.as_ref().map(MemberRaftLog::new)
     }
 
     async fn find_voter_data_divergence(&self, survey: &Survey, deadline: &Deadline) -> Option<DataDivergence> {

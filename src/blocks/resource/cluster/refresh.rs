@@ -78,6 +78,9 @@ impl ClusterResource {
         mut state: Value,
         private: &mut ClusterPrivateState,
     ) -> (Value, Diagnostics) {
+        if !private.servers_removed_by_updates.is_empty() {
+            self.connections.cluster_session(cluster.token()).cluster_observations.record_member_was_removed();
+        }
         let observations = self.observe_servers(cluster, topology, &state).await;
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
         let unwritten_servers = &private.servers_with_unwritten_peer_addresses;

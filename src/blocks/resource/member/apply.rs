@@ -135,6 +135,10 @@ impl<'a> DecodedApplyRequest<'a> {
     fn record_incoming_member_in_session(&self) {
         let session = self.request.connections.cluster_session(self.member().cluster.token());
         session.member_changes.announce_create_or_update(&self.member().server);
+        // The refresh may have known of a removed server, and this process has not seen the cluster's state.
+        if drift::is_unsettled(&self.request.prior_state) {
+            session.cluster_observations.record_member_was_removed();
+        }
     }
 
     fn build_apply_context<'b>(&'b self, ca_keys: &'b CaKeys) -> MemberApplyContext<'b> {
@@ -152,6 +156,7 @@ impl<'a> DecodedApplyRequest<'a> {
             plan_promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private_state),
             has_to_wake_snapshot_drive: self.writes_to_snapshot_directory().into(),
             plan_repairs_permissions: drift::has_wrong_permissions(prior),
+            was_found_unsettled: drift::is_unsettled(prior),
             plan_changes_bucket: self.changes_bucket_in_same_cluster(),
             postponed_bucket_test: OnceLock::new(),
             may_have_another_members_data: drift::has_copied_data(prior),

@@ -16,6 +16,7 @@ use crate::plugin::value::Value;
 const MEMBER_LIST_DRIFT_KEY: &str = "member list";
 const MEMBER_ID_DRIFT_KEY: &str = "member ID";
 const PEER_URL_DRIFT_KEY: &str = "peer URL";
+const RAFT_SNAPSHOT_DRIFT_KEY: &str = "raft snapshot";
 const TERRAFORM_OWNER_DRIFT_KEY: &str = "object";
 const UNREACHABLE_SERVER_DRIFT_KEY: &str = "server";
 
@@ -51,6 +52,14 @@ pub(super) fn record_peer_url_mismatch(state: &mut Value, listed: &[String], des
         let text = format!("is {} in the member list", listed.join(", "));
         add_entry(state, PEER_URL_DRIFT_KEY, DriftEntry::with_detail(DriftKind::ListedPeerUrlDiffers, text));
     }
+}
+
+pub(super) fn record_unsettled(state: &mut Value) {
+    add_entry(state, RAFT_SNAPSHOT_DRIFT_KEY, DriftKind::Unsettled);
+}
+
+pub(super) fn is_unsettled(state: &Value) -> bool {
+    has_drift_of_any_kind(state, &[DriftKind::Unsettled])
 }
 
 /// The value of `drift` for an unreachable server on which the last apply could not write its changes.
@@ -118,12 +127,13 @@ pub(super) fn needs_new_certificates(state: &Value) -> bool {
 }
 
 /// Whether the repair of all drift in `state` can wait while the server is down. That holds if the only entries are an
-/// unreachable server and the service that closes silent connections.
+/// unreachable server, a stale raft snapshot, and the service that closes silent connections.
 pub(super) fn repair_can_wait_for_server(state: &Value) -> bool {
     let service = reconnect_service_drift_key(state);
     let mut drift = state.known(MEMBER.drift()).into_iter().flatten();
     drift.all(|(part, value)| {
-        *part == service || value.as_str().and_then(DriftKind::from_drift_value) == Some(DriftKind::ServerUnreachable)
+        let kind = value.as_str().and_then(DriftKind::from_drift_value);
+        *part == service || matches!(kind, Some(DriftKind::ServerUnreachable | DriftKind::Unsettled))
     })
 }
 

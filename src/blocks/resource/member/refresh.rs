@@ -21,8 +21,10 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
+use crate::core::membership::settling::AFFECTED_MINOR;
 use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::parse;
+use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
 use crate::fleet::members::warnings::MemberWarning;
@@ -73,6 +75,7 @@ impl MemberResource {
             checksum_files: true,
             borrow_client_certificate: true,
             check_incoming_peer_connections: true,
+            read_raft_snapshot: may_run_affected_version(&state, &decoded),
             ..ObserveOptions::default()
         };
         let (observed, first_query) = tokio::join!(
@@ -149,6 +152,12 @@ impl MemberResource {
             MemberHealthChecks { connections: &self.connections, decoded_member: decoded, etcd_client: &etcd_client };
         HealthRefresh { checks, host, observed, awaits_adoption }.run(state, first_query).await
     }
+}
+
+/// Whether the member may have to be settled. An interrupted upgrade leaves it at another version than `version`.
+fn may_run_affected_version(state: &Value, decoded: &DecodedMember) -> bool {
+    let running = state.known(MEMBER.running_version()).and_then(|text| Version::parse(text).ok());
+    running.iter().chain([&decoded.version]).any(|version| version.major_minor().1 == AFFECTED_MINOR)
 }
 
 /// Sets the attributes that the server itself reports.

@@ -89,6 +89,9 @@ pub enum MemberRefusal {
     /// The voters hold different data.
     #[strum(serialize = "data-differs")]
     VotersDataDiffers(Box<DataDivergence>),
+    /// The members on these servers count other voters than the member list has, and could lead during a restart.
+    #[strum(serialize = "restart-beside-wrong-voters")]
+    OthersCountWrongVoters(Vec<String>),
     /// The member must restart, but no member reports a leader.
     #[strum(serialize = "no-quorum")]
     NoQuorumForRestart,
@@ -298,6 +301,12 @@ impl fmt::Display for MemberRefusal {
                 f.write_str(". If a server should have no member, remove it from `servers`")
             }
             MemberRefusal::VotersDataDiffers(disagreement) => write!(f, "the member was not changed, because {disagreement}"),
+            MemberRefusal::OthersCountWrongVoters(servers) => write!(
+                f,
+                "the member was not restarted, because etcd on {} counts other voters than the member list has. A restart could stop the cluster, or \
+                 split it. This step changed nothing on this server. Run `terraform plan`, and follow its warning about those members",
+                servers.join(", ")
+            ),
             MemberRefusal::OldPeerUrlStillListed => f.write_str(
                 "the member runs with its new peer port, but the member list still has its previous peer URL. The list can't be updated, because no \
                  member that responds has a leader. Bring a quorum back, and apply again",

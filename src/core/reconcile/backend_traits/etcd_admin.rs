@@ -1,9 +1,11 @@
 //! etcd's admin API. Each caller implements it, since each gets its certificate in another way and has its own errors.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::raft_log::RaftLog;
 use crate::membership::data::consistency::DataDivergence;
 use crate::membership::member_list::MemberList;
 use crate::reconcile::call_limits::DeadlineAndCancellation;
@@ -45,6 +47,16 @@ pub trait EtcdAdmin: Sync {
     /// lock. The default does nothing, and is for k3s, which has no timer, and for callers that wait for no member.
     fn rescue_stranded_member(&self) -> impl Future<Output = ()> + Send {
         async move {}
+    }
+
+    /// The access to the members' logs. The default has none, and is for callers that start and remove no member.
+    fn raft_log(&self) -> impl Future<Output = Option<impl RaftLog>> + Send {
+        async move { None::<Infallible> }
+    }
+    /// Whether members of etcd 3.6 are to be settled. k3s needs none of that: it has one initial member, and a fixed
+    /// `snapshot-count`.
+    fn settles_members(&self) -> bool {
+        false
     }
 
     /// Compares the data of the responding voters, and returns how it diverges. Returns `None` if the voters agree, or

@@ -29,6 +29,7 @@ struct ClusterObservationsOfRunState {
     no_server_has_data: bool,
     refresh_found_no_quorum: bool,
     is_rolling_back: bool,
+    was_any_member_removed: bool,
     had_quorum_before_peer_address_change: bool,
     voter_count_at_last_failed_step: Option<usize>,
 }
@@ -51,6 +52,15 @@ impl ClusterObservationsOfRun {
     /// Whether a rollback has begun to end this cluster. Its members are then down on purpose, and need no advice.
     pub fn is_rolling_back(&self) -> bool {
         self.state.lock().is_rolling_back
+    }
+
+    pub fn record_member_was_removed(&self) {
+        self.state.lock().was_any_member_removed = true;
+    }
+
+    /// Whether this run has removed a member, or the state knows of a removed one. The member list can't show that.
+    pub fn was_any_member_removed(&self) -> bool {
+        self.state.lock().was_any_member_removed
     }
 
     /// Records whether the cluster was observed to be bootstrapped.

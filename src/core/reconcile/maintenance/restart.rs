@@ -18,7 +18,9 @@ use crate::reconcile::backend_traits::{
 };
 use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT, RepairTimer};
 use crate::reconcile::cluster_session::ClusterSession;
+use crate::reconcile::idle_log::keep_log_moving;
 use crate::reconcile::pauses::PauseWatch;
+use crate::reconcile::settling::{RestartClearance, Settler, has_affected_member};
 use crate::reconcile::start_watch::StartWatch;
 
 /// How often to survey a cluster again while it does not allow the restart.
@@ -121,6 +123,8 @@ async fn restart_member_unless_new_leader<B: Backend>(
     let begin_wait = || limits.deadline.at().min(Instant::now() + PEER_HEALTH_WAIT_TIMEOUT);
     let mut retry_deadline = begin_wait();
     let mut has_read_peer_databases = false;
+    let mut is_restart_cleared = false;
+    let settler = Settler { admin: backend, session, limits };
     let mut stale_timer = RepairTimer::start();
     let mut rescue_timer = RepairTimer::start();
     let mut memory = MemberRunMemory { others_await_restart, ..MemberRunMemory::default() };
@@ -133,8 +137,22 @@ async fn restart_member_unless_new_leader<B: Backend>(
             unhealthy_servers: list.unhealthy_servers(),
         };
 
+        let desired = unchanged_member(&list, backend.server_count());
+        let mut step = decide_restart_step(&list, &desired, &mut memory);
+        if step == Step::InstallAndStart(StartMode::Restart) && !std::mem::replace(&mut is_restart_cleared, true) {
+            match Box::pin(settler.settle_before_restart(&list, &desired)).await {
+                RestartClearance::Granted => {}
+                RestartClearance::GrantedAfterSettling => step = Step::ObserveCluster,
+                RestartClearance::Refused(refusal) => step = Step::Refuse(refusal),
+            }
+        }
+
         // `None` means that the step has to be decided again.
-        let attempt = match decide_restart_step(&list, backend.server_count(), &mut memory) {
+        let attempt = match step {
+            Step::ObserveCluster => {
+                retry_deadline = begin_wait();
+                Ok(None)
+            }
             Step::InstallAndStart(StartMode::Restart) => {
                 let check_databases = async {
                     if !std::mem::replace(&mut has_read_peer_databases, true)
@@ -147,7 +165,9 @@ async fn restart_member_unless_new_leader<B: Backend>(
                 let comparison = check_databases.await;
                 match comparison {
                     Ok(VoterDataComparison::Same) => {
-                        restart_and_wait_until_healthy(backend, server, &survey, turn.pause_watch(), limits).await
+                        let restart =
+                            restart_and_wait_until_healthy(backend, server, &survey, turn.pause_watch(), limits);
+                        Box::pin(keep_log_moving(backend, server, restart)).await
                     }
                     Ok(VoterDataComparison::Different(divergence)) => {
                         Err(to_error(MemberRefusal::VotersDataDiffers(divergence)))
@@ -172,6 +192,12 @@ async fn restart_member_unless_new_leader<B: Backend>(
             Step::Refuse(refusal) => Err(to_error(refusal)),
             _ => Err(MaintenanceError::MembershipChangePending(server.to_owned())),
         };
+        if matches!(attempt, Ok(Some(RestartOutcome::Restarted)))
+            && backend.settles_members()
+            && has_affected_member(&list)
+        {
+            Box::pin(settler.settle()).await;
+        }
         turn.release().await;
         if let Some(outcome) = attempt? {
             return Ok(outcome);
@@ -182,11 +208,11 @@ async fn restart_member_unless_new_leader<B: Backend>(
     }
 }
 
-/// Decides the next step for a member that is to be restarted although its files are up to date.
-fn decide_restart_step(list: &MemberList, server_count: usize, memory: &mut MemberRunMemory) -> Step {
+/// The desired state of a member that restarts with the files that it has.
+fn unchanged_member(list: &MemberList, server_count: usize) -> DesiredMember {
     // A member that does not respond is assumed to run the version of the others.
     let minor = list.own_entry().and_then(|entry| entry.minor_version);
-    let desired = DesiredMember {
+    DesiredMember {
         minor_version: minor
             .unwrap_or_else(|| list.other_members_minor_version_range().map_or(0, |(_, newest)| newest)),
         prior_and_planned_cluster_size: PriorAndPlannedClusterSize {
@@ -194,11 +220,15 @@ fn decide_restart_step(list: &MemberList, server_count: usize, memory: &mut Memb
             planned_servers: server_count,
         },
         ..DesiredMember::default()
-    };
+    }
+}
+
+/// Decides the next step for a member that is to be restarted although its files are up to date.
+fn decide_restart_step(list: &MemberList, desired: &DesiredMember, memory: &mut MemberRunMemory) -> Step {
     memory.bridged_pair = list.pair_bridged_by(list.own_id);
     memory.observed_cluster =
         Some(ObservedCluster::HasLeader(list.to_cluster_with_leader(ListedPeerUrls::OnlyDesired, None)));
-    next_step(&ObservedMember::running_and_needing_restart(&desired.cluster_token), memory, &desired)
+    next_step(&ObservedMember::running_and_needing_restart(&desired.cluster_token), memory, desired)
 }
 
 /// Restarts the member, and waits until it is healthy again. The caller holds the turn throughout, because only then

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::membership::member::{
     AdoptionStage, ClusterVersions, DataDirState, DataOwnershipEvidence, MemberRefusal, MemberRunMemory,
-    MemberServiceState, ObservedCluster, ObservedMember, Operation, Step, may_start_during_other_members_change,
-    next_step,
+    MemberServiceState, ObservedCluster, ObservedMember, Operation, StartMode, Step,
+    may_start_during_other_members_change, next_step,
 };
 use crate::membership::quorum;
 use crate::reconcile::backend_traits::outdates_survey;
@@ -324,6 +324,7 @@ impl<B: Backend> MemberReconciler<'_, B> {
     async fn adopt(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.mark_restarted_unless_other_failed()?;
         self.log("restarting under the provider's service");
+        self.settling.record_start(StartMode::Restart);
         let survey = self.consume_member_survey();
         self.server_observation =
             self.backend.adopt_from_foreign_service(&self.server_observation, survey.as_ref()).await?;

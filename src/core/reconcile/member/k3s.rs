@@ -16,6 +16,7 @@ use crate::membership::member::{DataDirState, MemberRefusal, MemberServiceState,
 use crate::reconcile::backend_traits::EtcdAdmin;
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cluster_session::ClusterSession;
+use crate::reconcile::idle_log::keep_log_moving;
 
 /// The observed state of all servers of a k3s cluster, by server name.
 pub struct ObservedK3sServers {
@@ -211,7 +212,8 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                 facts.other_server_states = None;
             }
             Operation::AwaitReady => {
-                backend.wait_until_ready_and_mark_bootstrapped().await?;
+                let ready = backend.wait_until_ready_and_mark_bootstrapped();
+                Box::pin(keep_log_moving(backend, &facts.server, ready)).await?;
                 facts.start_progress = StartProgress::Ready;
             }
             Operation::RecordStartedWithCurrentFiles => {

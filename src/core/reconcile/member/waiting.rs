@@ -224,9 +224,18 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.member_status = Some(status);
     }
 
+    /// Waits like [`Self::wait_until_healthy`]. An initial member needs no entries, since it gets no database.
+    pub(super) async fn wait_until_healthy_beside_moving_log(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        if self.started_without_data && !self.run_memory.cluster_is_known_to_exist {
+            return self.wait_until_healthy().await;
+        }
+        let desired = self.desired;
+        Box::pin(keep_log_moving(self.backend, &desired.server, self.wait_until_healthy())).await
+    }
+
     /// Waits until the member responds as part of a cluster that has a leader. After a restart, a voter must also have
     /// caught up, because only then may the next member be restarted.
-    pub(super) async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+    async fn wait_until_healthy(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         let backend = self.backend;
         let started_at = Instant::now();
         self.rescue_timer = RepairTimer::start();

@@ -68,6 +68,8 @@ pub(super) struct Simulation {
     pub lacks_ca_keys: bool,
     pub bootstraps_from_snapshot: bool,
     pub is_k3s: bool,
+    /// Whether the log begins with a lower cluster version, after which a start of etcd 3.6 saves a snapshot.
+    pub has_late_initial_member: bool,
     /// The number of the CA in the Terraform state that is being applied.
     pub ca_generation: u32,
     /// Whether the cluster had three voters when the run was planned, and is to keep three members.
@@ -131,6 +133,7 @@ impl Simulation {
             lacks_ca_keys: false,
             bootstraps_from_snapshot: false,
             is_k3s: false,
+            has_late_initial_member: false,
             ca_generation: 0,
             must_keep_three_voters: false,
             owners_not_recorded_in_etcd: Vec::new(),
@@ -383,6 +386,7 @@ impl Simulation {
                 self.cluster_histories[cluster_index].process_holding_lock = None;
             }
         }
+        self.take_due_raft_snapshots();
         self.check_version_skew()?;
         self.members_have_events_to_process = false;
         Ok(())

@@ -1,11 +1,13 @@
 //! One simulated server and its etcd: its disk, its starts, and its faults.
 
 use super::cluster_history::{MemberEntries, MemberId};
+use super::old_voters::RaftFiles;
 pub(super) use super::server_ids::{AddressesByServer, PeerPorts, ServerId, ServerSet};
 use crate::membership::data::damage::DataDamage;
 use crate::membership::member::ClusterAndMemberId;
 use crate::membership::member_state::{MemberObservation, MemberState, StartFailure};
 use crate::membership::recovery::snapshot_rollback::RollbackRecordOnServer;
+use crate::membership::settling::WrongVoters;
 use crate::membership::terraform::object_id::TerraformObjectId;
 
 /// The settings of a simulated member: its minor version, options and peer port.
@@ -36,6 +38,7 @@ pub(super) struct MemberData {
     pub storage_minor_version: u64,
     /// Whether the log has entries from etcd 3.5, which 3.7 can't read.
     pub has_etcd_3_5_log_entries: bool,
+    pub raft: RaftFiles,
 }
 
 /// Whether etcd can read the files of a member's data.
@@ -110,6 +113,7 @@ pub(super) struct Machine {
     pub peers_in_regular_config: PeerPorts,
     pub is_service_enabled: bool,
     pub restart_pending: bool,
+    pub wrong_voters_verdict: Option<WrongVoters>,
     /// The provider process that restarted the member, if the member did not come back from that restart.
     pub process_whose_restart_failed: Option<u32>,
     /// Whether a delete left the member running without an owning Terraform object, because the cluster may continue to
@@ -186,6 +190,7 @@ impl Machine {
             peers_in_regular_config: PeerPorts::new(),
             is_service_enabled: false,
             restart_pending: false,
+            wrong_voters_verdict: None,
             process_whose_restart_failed: None,
             left_running_by_delete: false,
             was_stopped_by_delete_with_data: false,
@@ -337,6 +342,7 @@ impl Machine {
         self.member_list_in_join_permit = None;
         self.is_service_enabled = false;
         self.restart_pending = false;
+        self.wrong_voters_verdict = None;
         self.was_stopped_by_delete_with_data = false;
     }
 

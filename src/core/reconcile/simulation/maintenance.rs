@@ -13,7 +13,7 @@ use super::provider_process::{ProviderProcess, parse_server_name, server_id_or_s
 use super::shared_simulation::SharedSimulation;
 use crate::membership::maintenance::{SurveyedMember, VersionAndProgress};
 use crate::membership::member_list::MemberList;
-use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin};
+use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::maintenance::{defragment, restart};
 use crate::reconcile::pauses::PauseWatch;
@@ -76,6 +76,14 @@ impl EtcdAdmin for MaintenanceActionBackend<'_> {
         limits: &DeadlineAndCancellation,
     ) -> Result<HeldClusterLock, CallError> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.simulation.raft_log(self.servers)
+    }
+
+    fn settles_members(&self) -> bool {
+        self.simulation.lock().has_late_initial_member
     }
 
     async fn find_voter_data_divergence(

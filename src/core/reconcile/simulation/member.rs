@@ -25,8 +25,9 @@ use crate::membership::member::{
     ReportedRole, StartMode,
 };
 use crate::membership::member_list::MemberList;
+use crate::membership::settling::Standing;
 use crate::membership::terraform::object_id::TerraformObjectId;
-use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember};
+use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::deadline::{Deadline, TimeLimit};
 use crate::reconcile::member::{self, Backend, DesiredMemberOnServer, PeerConnectivity, ReconcileMemberError};
@@ -93,6 +94,8 @@ impl MemberPlan {
             },
             last_member_survey: Mutex::new(None),
         };
+        let standing = simulation.lock().refreshed_standing(self.server);
+        let was_found_unsettled = matches!(standing, Some(Standing::Unsettled { .. }));
         let desired = DesiredMemberOnServer {
             server: server_name(self.server),
             member: DesiredMember {
@@ -101,6 +104,7 @@ impl MemberPlan {
                     .state_ids_of_members_without_token
                     .get(&self.server)
                     .copied(),
+                was_found_unsettled,
                 ..self.desired_member(cluster_token)
             },
         };
@@ -144,6 +148,9 @@ impl MemberPlan {
             verify_peer_connections: self.must_verify_peer_connections,
             minor_version: self.settings.minor_version,
             allows_downgrade: true,
+            snapshot_count: None,
+            heals_wrong_voters: self.settings.minor_version >= 7,
+            was_found_unsettled: false,
             peer_addresses_changed: self.peer_addresses_changed,
             listed_peer_url_may_differ: self.listed_peer_url_may_differ,
             expected_cluster_and_member_id: None,

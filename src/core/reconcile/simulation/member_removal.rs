@@ -15,7 +15,9 @@ use super::shared_simulation::SharedSimulation;
 use crate::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
 use crate::membership::member_list::{MemberList, MemberListEntry};
 use crate::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
-use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RemoveMember, ServersWithoutNeededMember};
+use crate::reconcile::backend_traits::{
+    ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember, ServersWithoutNeededMember,
+};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::cluster_change_turn::ClusterLock;
 use crate::reconcile::member_list_change_retry::{MemberListChangeUnconfirmed, retry_until_member_list_confirms};
@@ -207,6 +209,14 @@ impl EtcdAdmin for RemovalBackend<'_> {
         limits: &DeadlineAndCancellation,
     ) -> Result<HeldClusterLock, CallError> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
+    }
+
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.simulation.raft_log(self.cluster_servers)
+    }
+
+    fn settles_members(&self) -> bool {
+        self.simulation.lock().has_late_initial_member
     }
 
     async fn find_voter_data_divergence(

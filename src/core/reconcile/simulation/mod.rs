@@ -5,6 +5,7 @@
 //! * [`machine`], [`cluster_history`], [`etcd`]: the servers, the replicated log, and etcd's own behavior.
 //! * [`cluster`], [`member`], [`member_removal`], [`quorum_loss_recovery`], [`snapshot_rollback`], [`maintenance`]: the
 //!   backends that perform the steps of the loops.
+//! * [`old_voters`]: raft snapshots, and the voters that etcd 3.6 takes from them.
 //! * [`fixed_scenarios`]: scenarios that are spelled out instead of generated.
 //! * [`provider_process`]: processes of the provider.
 //! * [`terraform`]: refresh, plan, and the calls in any order.
@@ -25,6 +26,7 @@ mod machine;
 mod maintenance;
 mod member;
 mod member_removal;
+mod old_voters;
 mod provider_process;
 mod quorum_loss_recovery;
 mod rng;

@@ -174,6 +174,7 @@ impl Backend for RecoveryBackend<'_> {
                     cluster_index: simulation.cluster_histories.len(),
                     member_id: initial_member_id(survivor),
                     log_length: 1,
+                    raft: Default::default(),
                     ..data
                 });
                 machine.token = Some(self.new_token);

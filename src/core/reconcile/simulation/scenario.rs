@@ -171,6 +171,11 @@ impl ScenarioRunner {
         }
     }
 
+    pub(super) fn with_minor_version(mut self, minor_version: u64) -> Self {
+        self.config.member_settings.minor_version = minor_version;
+        self
+    }
+
     /// Runs all steps of the scenario, lets the cluster converge, and destroys it. Returns how it converged, or the
     /// first violated invariant.
     pub(super) fn run_scenario(&mut self, scenario: &Scenario) -> Result<ApplyOutcome, InvariantViolation> {

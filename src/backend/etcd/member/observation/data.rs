@@ -1,7 +1,8 @@
 //! A member's data directory.
 
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState};
-use crate::etcd::{restore, wal};
+use crate::core::membership::settling::ObservedSnapshots;
+use crate::etcd::{raft_snapshot, restore, wal};
 use crate::fleet::servers::mounts;
 use crate::host::ScriptOutput;
 use crate::host::file_system::missing_mount;
@@ -22,6 +23,8 @@ pub(crate) struct ObservedData {
     pub inner_mount: Option<String>,
     /// The data directory that the installed files name, if it is not the desired one and has member data.
     pub previous_dir: Option<String>,
+    /// Read only with `ObserveOptions::read_raft_snapshot`.
+    pub raft_snapshots: Option<ObservedSnapshots>,
 }
 
 impl ObservedData {
@@ -50,6 +53,7 @@ impl ObservedData {
             missing_mount: missing_mount::reported_missing_mount_point(output),
             inner_mount: mounts::mount_point_inside_data(output),
             previous_dir: text("elsewhere"),
+            raft_snapshots: raft_snapshot::reported_snapshots(output),
         }
     }
 }

@@ -88,7 +88,12 @@ mod tests {
             assert_eq!(upgrade_v0_state(state.clone()), state, "version 0 has codes too");
         }
         // These kinds have had a code from the start.
-        let later = [DriftKind::WrongPermissions, DriftKind::DataDiskNotMounted, DriftKind::DataWithoutClusterToken];
+        let later = [
+            DriftKind::WrongPermissions,
+            DriftKind::DataDiskNotMounted,
+            DriftKind::DataWithoutClusterToken,
+            DriftKind::Unsettled,
+        ];
         for kind in DriftKind::ALL.into_iter().filter(|kind| !later.contains(kind)) {
             assert!(observed.contains(&kind), "{kind:?} has no sentence in the fixture");
         }

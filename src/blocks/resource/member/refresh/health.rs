@@ -19,9 +19,13 @@ use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member::file_access::AccessFault;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
-use crate::etcd::api::Status;
+use crate::core::membership::settling::{AFFECTED_MINOR, CurrentMembers, RaftRole, Standing};
+use crate::etcd::api::{Member, Status};
 use crate::etcd::certificates;
+use crate::etcd::version::Version;
 use crate::fleet::members::preconnect::{FirstRefreshResponses, PreconnectedQueryOutcome};
+use crate::fleet::members::raft_log::warnings::count_too_high;
+use crate::fleet::members::raft_log::wrong_members;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -176,6 +180,7 @@ impl HealthRefresh<'_> {
 
         let checks = self.checks.cluster_health_checks();
         let mut warnings = Diagnostics::new();
+        warnings.extend(self.record_standing(state, &status, &members).await);
         warnings.extend(checks.split_brain_warning(&response.api, &members).await);
         warnings.extend(checks.stalled_writes_warning(response.write_probe, &status, &members).await);
         warnings.extend(checks.members_not_in_config_warning(&members));
@@ -187,6 +192,31 @@ impl HealthRefresh<'_> {
             warnings.push(warning);
         }
         warnings
+    }
+
+    /// Plans an update for a member of etcd 3.6 that is unsettled. Returns a warning if no update can settle it.
+    async fn record_standing(&self, state: &mut Value, status: &Status, members: &[Member]) -> Option<Diagnostic> {
+        let minor = Version::parse(&status.version).ok()?.major_minor().1;
+        if minor != AFFECTED_MINOR || !status.has_leader() || members.is_empty() {
+            return None;
+        }
+        let member = &self.checks.decoded_member.member;
+        let session = self.checks.connections.cluster_session(member.cluster.token());
+        let current = CurrentMembers {
+            roles: members.iter().map(|entry| (entry.id, RaftRole::new(entry.is_learner))).collect(),
+            cluster_id: status.cluster_id,
+            any_was_removed: session.cluster_observations.was_any_member_removed(),
+        };
+        let etcd_client = self.checks.etcd_client;
+        match self.observed.data.raft_snapshots.as_ref()?.standing(minor, &current) {
+            Standing::Settled => None,
+            Standing::Unsettled { .. } => {
+                drift::record_unsettled(state);
+                None
+            }
+            Standing::CountTooHigh(count) => count_too_high(etcd_client, &member.server, count),
+            Standing::Wrong => Box::pin(wrong_members::warning(etcd_client, [member.server.clone()].into())).await,
+        }
     }
 }
 

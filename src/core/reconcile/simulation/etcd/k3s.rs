@@ -37,6 +37,7 @@ impl Simulation {
             storage_minor_version: settings.minor_version,
             file_state: DataFileState::Readable,
             has_etcd_3_5_log_entries: false,
+            raft: Default::default(),
         });
         Ok(())
     }

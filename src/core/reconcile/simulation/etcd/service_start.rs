@@ -82,6 +82,7 @@ impl Simulation {
         }
         data.has_etcd_3_5_log_entries |= settings.minor_version <= 5;
         machine.set_process_state(ProcessState::Running(settings));
+        self.replay_log(server, settings.minor_version);
         Ok(())
     }
 
@@ -124,6 +125,7 @@ impl Simulation {
             log_length: 1,
             storage_minor_version: settings.minor_version,
             has_etcd_3_5_log_entries: false,
+            raft: Default::default(),
         });
         self.cluster_histories.push(ClusterHistory::new(token, &[(server, settings.peer_port)].into()));
         Ok(())
@@ -179,6 +181,7 @@ impl Simulation {
             log_length: 0,
             storage_minor_version: settings.minor_version,
             has_etcd_3_5_log_entries: false,
+            raft: Default::default(),
         })
     }
 
@@ -221,6 +224,7 @@ impl Simulation {
             log_length: 1,
             storage_minor_version: settings.minor_version,
             has_etcd_3_5_log_entries: settings.minor_version <= 5,
+            raft: Default::default(),
         }))
     }
 }

@@ -27,6 +27,14 @@ impl EtcdAdmin for SimulatedMemberBackend<'_> {
         self.simulation.acquire_cluster_lock(self.process, survey, limits).await
     }
 
+    async fn raft_log(&self) -> Option<impl RaftLog> {
+        self.simulation.raft_log(&self.plan.cluster_servers)
+    }
+
+    fn settles_members(&self) -> bool {
+        self.simulation.lock().has_late_initial_member
+    }
+
     async fn find_voter_data_divergence(
         &self,
         survey: &MemberSurvey,

@@ -33,6 +33,8 @@ pub(super) enum UserAction {
     StateRmMembersWithDeposedObject,
     /// Follows the advice about the data of the refused member.
     RepairRefusedMembersData,
+    /// Stops and replaces the members on these servers, as the plan's warning advises.
+    ReplaceWrongMembers(Vec<String>),
 }
 
 /// Returns the actions that a refused plan advises. The messages of these refusals are in `blocks`, so their text is
@@ -124,6 +126,9 @@ fn member_refusal_actions_by_excerpt(refusal: &MemberRefusal) -> ActionsByMessag
         }
         JoinVersionMismatch { other_members_minor, .. } => {
             vec![("et `version`", UserAction::SetVersion(*other_members_minor))]
+        }
+        OthersCountWrongVoters(servers) => {
+            vec![("follow its warning", UserAction::ReplaceWrongMembers(servers.clone()))]
         }
         RunningButNotInMemberList => vec![("Stop the member's service", UserAction::StopRefusedMember)],
         K3s(K3sChangeRefusal::SplitBrain | K3sChangeRefusal::ListedAtOtherAddress) => {

@@ -1,6 +1,7 @@
 //! The faults that hit servers and networks between and during Terraform runs.
 
 use super::*;
+use crate::reconcile::simulation::old_voters::RaftFiles;
 
 /// A failure that the scenario injects, or the end of such a failure.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +35,10 @@ pub(crate) enum Fault {
     ProviderPause(ServerId),
     /// From now on, the machine that runs Terraform pauses during each upload, restore and replay of a log.
     PauseInEveryLongStep,
+    /// An initial member starts after the others have elected a leader.
+    LateInitialMember,
+    /// The member on this server has been restarted twice under an earlier provider, and counts the initial voters.
+    CountInitialVoters(ServerId),
 }
 
 impl ScenarioRunner {
@@ -97,6 +102,12 @@ impl ScenarioRunner {
                 simulation.machines[server].set_process_state(ProcessState::Stopped);
             }
             Fault::PauseInEveryLongStep => simulation.pauses_in_long_steps = true,
+            Fault::LateInitialMember => simulation.has_late_initial_member = true,
+            Fault::CountInitialVoters(server) => {
+                if let Some(data) = &mut simulation.machines[server].data {
+                    data.raft = RaftFiles::COUNTING_INITIAL_VOTERS;
+                }
+            }
             Fault::EtcdCrash(_) => {}
         }
     }

@@ -26,6 +26,8 @@ pub(crate) enum SpecialEvent {
     /// Between two runs, the servers in this bit mask are reinstalled and lose their data volumes. This can happen at
     /// any stage of the cluster.
     ReinstallServers(u16),
+    /// The user restarts each member, one at a time, and without an apply.
+    RestartEachByHand,
     /// A disk incident hits the servers in this bit mask, but their data survives.
     DiskIncident(DiskIncidentWithIntactData, u16),
     /// One value in a member's database is corrupted, and the user applies the step's changes. The number selects the
@@ -66,6 +68,12 @@ impl ScenarioRunner {
                 replace_with_empty_machine(&mut self.simulation(), server);
             }
             return self.run_scenario_step(scenario_step).await;
+        }
+        if let SpecialEvent::RestartEachByHand = event {
+            return self.config.member_servers.iter().try_for_each(|server| {
+                self.simulation().restart_service(*server)?;
+                self.let_cluster_settle()
+            });
         }
 
         let outcome = self.remove_faults_and_converge().await?;
@@ -123,7 +131,7 @@ impl ScenarioRunner {
             SpecialEvent::ConcurrentRestarts | SpecialEvent::DefragmentDuringRestart => {
                 self.run_concurrent_maintenance_actions(event, faults).await
             }
-            SpecialEvent::ReinstallServers(_) => Ok(()),
+            SpecialEvent::ReinstallServers(_) | SpecialEvent::RestartEachByHand => Ok(()),
         }
     }
 

@@ -1,0 +1,92 @@
+use super::*;
+use crate::membership::member_list::MemberListEntry;
+
+const UNSETTLED: Standing = Standing::Unsettled { entries: 10_001 };
+
+fn voters(ids: &[u64]) -> RaftRoles {
+    ids.iter().map(|id| (*id, RaftRole::Voter)).collect()
+}
+
+/// The members of a cluster that 1, 2 and 3 have bootstrapped.
+fn members(ids: &[u64]) -> CurrentMembers {
+    let cluster_id = initial_cluster_id(&[1, 2, 3].map(MemberId)).0;
+    CurrentMembers { roles: voters(ids), cluster_id, any_was_removed: false }
+}
+
+fn with_snapshot(index: u64, ids: &[u64]) -> ObservedSnapshots {
+    ObservedSnapshots { newest: Some(RaftSnapshot { index, roles: voters(ids) }), ..ObservedSnapshots::default() }
+}
+
+#[test]
+fn without_a_snapshot_only_the_initial_members_are_settled() {
+    let standing = |members: &CurrentMembers| ObservedSnapshots::default().standing(6, members);
+    assert_eq!(standing(&members(&[3, 1, 2])), Standing::Settled);
+    assert_eq!(standing(&members(&[1, 2, 4])), UNSETTLED);
+    assert_eq!(standing(&CurrentMembers { any_was_removed: true, ..members(&[1, 2, 3]) }), UNSETTLED);
+}
+
+#[test]
+fn a_snapshot_needs_the_listed_voters_and_learners() {
+    let mut listed = CurrentMembers { any_was_removed: true, ..members(&[1, 2, 4]) };
+    assert_eq!(with_snapshot(9, &[1, 2, 4]).standing(6, &listed), Standing::Settled);
+    assert_eq!(with_snapshot(9, &[1, 2, 3]).standing(6, &listed), UNSETTLED);
+    listed.roles.insert(4, RaftRole::Learner);
+    assert_eq!(with_snapshot(9, &[1, 2, 4]).standing(6, &listed), UNSETTLED);
+}
+
+#[test]
+fn each_member_needs_its_own_count_up_to_the_limit() {
+    let standing = |configured_count, minor| {
+        ObservedSnapshots { configured_count, ..ObservedSnapshots::default() }.standing(minor, &members(&[1]))
+    };
+    assert_eq!(standing(None, 5), Standing::Unsettled { entries: 100_001 });
+    assert_eq!(standing(Some(0), 6), UNSETTLED);
+    assert_eq!(standing(Some(1), 6), Standing::Unsettled { entries: 2 });
+    assert_eq!(standing(Some(100_001), 6), Standing::CountTooHigh(100_001));
+}
+
+#[test]
+fn a_verdict_lasts_until_the_member_is_healed() {
+    let snapshot = RaftSnapshot { index: 50, roles: voters(&[1]) };
+    let verdict = WrongVoters::find(&snapshot, &voters(&[1, 2, 3]));
+    let standing = |index, in_snapshot: &[u64], listed: &[u64]| {
+        ObservedSnapshots { earlier_verdict: verdict.clone(), ..with_snapshot(index, in_snapshot) }
+            .standing(6, &members(listed))
+    };
+    assert_eq!(standing(50, &[1], &[1, 2, 3]), Standing::Wrong);
+    assert_eq!(standing(90, &[1, 4], &[1, 2, 4]), Standing::Wrong, "it follows later changes");
+    assert_eq!(standing(20, &[1], &[1, 2, 3]), UNSETTLED, "its bad snapshots were moved aside");
+    assert_eq!(standing(90, &[1, 2, 3], &[1, 2, 3]), Standing::Settled);
+    assert_eq!(standing(90, &[1, 2, 3], &[1, 2]), UNSETTLED, "a healed member lags behind a removal");
+    assert_eq!(standing(90, &[1], &[1, 5]), UNSETTLED, "the cluster has shrunk to it, and grows again");
+    let upgraded = ObservedSnapshots { earlier_verdict: verdict.clone(), ..with_snapshot(50, &[1]) };
+    assert_eq!(upgraded.standing(7, &members(&[1, 2, 3])), UNSETTLED);
+}
+
+#[test]
+fn a_stored_verdict_is_read() {
+    let stored: WrongVoters = serde_json::from_str(r#"{"index":50,"errors":{"2":null,"9":"voter"}}"#).unwrap();
+    let snapshot = RaftSnapshot { index: 50, roles: voters(&[1, 9]) };
+    assert_eq!(WrongVoters::find(&snapshot, &voters(&[1, 2])), Some(stored));
+}
+
+#[test]
+fn wrong_members_are_replaced_only_beside_a_quorum_and_the_leader_first() {
+    let entry = |(id, server): (u64, char)| MemberListEntry {
+        id,
+        server: Some(server.to_string()),
+        server_is_in_terraform_state: true,
+        has_peer_url_without_stable_name: false,
+        is_voter: true,
+        has_started: true,
+        is_healthy: true,
+        minor_version: Some(6),
+    };
+    let entries = (1..).zip("abcde".chars()).map(entry).collect();
+    let list = MemberList { entries, leader_id: Some(2), ..MemberList::default() };
+    let servers = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
+    let repair = |wrong, right| WrongMembersRepair::choose(&list, &servers(wrong), &servers(right));
+    assert_eq!(repair("ab", "cde"), WrongMembersRepair::Replace(vec!["b".to_owned(), "a".to_owned()]));
+    assert_eq!(repair("ab", "cd"), WrongMembersRepair::DropBadSnapshots);
+    assert_eq!(repair("abc", "cde"), WrongMembersRepair::DropBadSnapshots);
+}
