@@ -15,6 +15,7 @@ use etcd_lab::{FileSystem, HostSpec, Lab, LabSpec};
 
 use crate::harness::codes::CommandResult;
 use crate::harness::observe::{assert_one_cluster, debug_logs, wait_until};
+use crate::harness::old_voters;
 use crate::harness::rng::SeededRng;
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -39,6 +40,13 @@ const FALSE_ALARM_TEXTS: [&str; 2] = ["hold different data", "may be older than 
 fn a_short_life_converges_and_is_linearizable() -> Result<()> {
     // This seed sets and unsets `leader_networks`.
     run_random_life(SeededRng::with_seed(7), 4)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_life_that_begins_late_keeps_its_voters() -> Result<()> {
+    // This seed replaces a machine.
+    run_random_life(SeededRng::with_seed(432), 1)
 }
 
 #[test]
@@ -103,7 +111,13 @@ impl<'a> ClusterLife<'a> {
         HOSTS.iter().try_for_each(|host| fault::mount_data_volume(lab, host))?;
         let terraform = Terraform::new(lab, "1.15")?;
         terraform.checker.allow_degraded_on(CUT_OFF_CODE);
-        terraform.converge(&desired.render(lab)?)?;
+        if desired.begins_late {
+            let hosts = Vec::from_iter(desired.hosts.iter().copied());
+            old_voters::bootstrap_with_late_member(lab, &terraform, &desired.render(lab)?, &hosts)?;
+            old_voters::write_large_values(lab, hosts[0])?;
+        } else {
+            terraform.converge(&desired.render(lab)?)?;
+        }
         Ok(Self {
             history: History::start_recording(lab, dir, 0, &desired.hosts)?,
             lab,
@@ -229,6 +243,7 @@ impl<'a> ClusterLife<'a> {
     }
 
     fn check_history_and_destroy(&mut self) -> Result<()> {
+        old_voters::assert_voters_outlast_restarts(self.lab, &Vec::from_iter(self.desired.hosts.iter().copied()))?;
         self.history.stop_and_check()?;
         self.terraform.destroy().map(drop)
     }

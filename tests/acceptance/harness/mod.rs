@@ -14,6 +14,7 @@ pub(crate) mod fixture;
 pub(crate) mod hanging_mount;
 pub(crate) mod https_server;
 pub(crate) mod observe;
+pub(crate) mod old_voters;
 pub(crate) mod printed_output;
 pub(crate) mod reinstall;
 pub(crate) mod rng;

@@ -15,6 +15,7 @@ use crate::harness::observe::{
     assert_one_cluster, etcd_configuration, eventually, leader_host, leftovers, member_start_times, move_leader_to,
     run_etcdctl, run_on,
 };
+use crate::harness::old_voters;
 use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
 use crate::harness::writer::Writer;
@@ -142,6 +143,27 @@ fn the_copies_of_an_older_provider_keep_their_names() -> Result<()> {
     let third = take_and_copy_snapshot(&lab)?;
     ensure!(store.snapshot_names("etcd/a1") == [third]);
     Ok(())
+}
+
+/// The older provider has changed the members without settling them, or has settled them itself.
+#[test]
+#[ignore = "needs an older provider: tests/upgrade runs it"]
+fn a_shrunk_cluster_of_an_older_provider_outlasts_restarts() -> Result<()> {
+    let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
+    let lab = LabSpec::standard(&lab_prefix("upgrade-voters")).only_hosts(&HOSTS).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let text = |hosts| anyhow::Ok(Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?.render());
+    terraform.use_provider(&old)?;
+    old_voters::bootstrap_with_late_member(&lab, &terraform, &text(&HOSTS)?, &HOSTS)?;
+    old_voters::write_large_values(&lab, "a1")?;
+    terraform.converge(&text(&["a1"])?)?;
+    old_voters::restart_by_hand(&lab, "a1")?;
+
+    let start_times = member_start_times(&lab, &["a1"])?;
+    terraform.use_provider(PROVIDER_BINARY)?;
+    terraform.converge(&text(&["a1"])?)?;
+    ensure!(member_start_times(&lab, &["a1"])? == start_times);
+    old_voters::assert_voters_outlast_restarts(&lab, &["a1"])
 }
 
 /// A provider that synced nothing has left empty files after a power cut, and its own guard, which starts anything.

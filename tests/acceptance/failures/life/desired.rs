@@ -20,6 +20,8 @@ pub(super) type Hosts = BTreeSet<&'static str>;
 #[derive(Debug, Default)]
 pub(super) struct DesiredCluster {
     pub hosts: Hosts,
+    /// Whether one initial member starts late, and the log keeps that for as long as etcd 3.6 does by default.
+    pub begins_late: bool,
     /// The etcd version, as an index into [`VERSIONS`].
     pub version_index: usize,
     pub allow_downgrade: bool,
@@ -38,9 +40,12 @@ pub(super) struct DesiredCluster {
 
 impl DesiredCluster {
     pub(super) fn initial(rng: &mut SeededRng) -> Self {
+        let version_index = rng.choose(&[0, 1, 2, 3]).unwrap_or_default();
+        let begins_late = rng.seed().is_multiple_of(4);
         Self {
             hosts: ["a1", "b1", "c1"].into(),
-            version_index: rng.choose(&[0, 1, 2, 3]).unwrap_or_default(),
+            begins_late,
+            version_index: if begins_late { 2 } else { version_index },
             ..Self::default()
         }
     }
@@ -50,7 +55,8 @@ impl DesiredCluster {
         let lab = Lab::attach(lab.prefix())?;
         let hosts: Vec<&str> = self.hosts.iter().copied().collect();
         // With so few entries between raft snapshots, a member that was away gets a snapshot from the leader.
-        let options = format!("{{ \"snapshot-count\" = \"{}\" }}", 200 + self.option_changes);
+        let snapshot_count = if self.begins_late { 10_000 } else { 200 };
+        let options = format!("{{ \"snapshot-count\" = \"{}\" }}", snapshot_count + self.option_changes);
         let mut configuration = Configuration::new(&lab, &hosts, VERSIONS[self.version_index])?
             .with_member("config", options)
             .with_member("allow_downgrade", self.allow_downgrade.to_string())
