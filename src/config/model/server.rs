@@ -27,7 +27,7 @@ pub fn servers_with_changed_ssh_route(
     let route = |server: &ServerModel| {
         let ssh = server.ssh.clone().unwrap_or_default();
         let host = ssh.host.unwrap_or_else(|| server.default_ssh_address().to_owned());
-        (host, ssh.port, ssh.bastion.map(|bastion| bastion.host))
+        (host, ssh.port, ssh.bastion.map(|bastion| (bastion.host, bastion.port)))
     };
     let changed_servers =
         after.iter().filter(|(name, new)| before.get(*name).is_some_and(|old| route(old) != route(new)));

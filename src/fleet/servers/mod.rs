@@ -14,5 +14,6 @@ pub mod planned_routes;
 pub mod ports_in_use;
 pub mod public_address_check;
 pub mod round_trips;
+pub mod route_choice;
 pub mod unreachable;
 pub(crate) mod warnings;

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::connections::Connections;
-use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
+use super::route_choice::{changed_routes_with_stored_host_keys, rerouted_servers};
+use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::{SERVER, SshOverrides};
@@ -23,25 +22,10 @@ fn decode_servers(cluster: &Value) -> BTreeMap<String, ServerModel> {
     servers.filter_map(|(name, server)| Some((name.clone(), from_value(&server.unknown_as_null()).ok()?))).collect()
 }
 
-/// The changed routes. Each demands the host key of the state, so that it leads only to the same machine.
-fn changed_routes(prior: &Value, planned: &Value) -> BTreeMap<String, SshOverrides> {
-    let (prior, planned) = (decode_servers(prior), decode_servers(planned));
-    let routes = servers_with_changed_ssh_route(&prior, &planned).into_iter().filter_map(|name| {
-        let server = &planned[&name];
-        let mut route = server.ssh.clone().unwrap_or_default();
-        route.host.get_or_insert_with(|| server.default_ssh_address().to_owned());
-        route.host_key = Some(prior[&name].host_key.clone()?);
-        if let Some(bastion) = &mut route.bastion {
-            bastion.host_key = bastion.host_key.take().or_else(|| server.bastion_host_key.clone());
-        }
-        Some((name, route))
-    });
-    routes.collect()
-}
-
 /// Records the routes that the plan of the cluster with this token changes.
 pub fn record(connections: &Connections, token: &str, prior: &Value, planned: &Value) {
-    connections.with_cluster_shared_state(token, |cluster| cluster.planned_routes = changed_routes(prior, planned));
+    let routes = changed_routes_with_stored_host_keys(&decode_servers(prior), &decode_servers(planned));
+    connections.with_cluster_shared_state(token, |cluster| cluster.planned_routes = routes);
 }
 
 pub fn recorded(connections: &Connections, token: &str) -> BTreeMap<String, SshOverrides> {
@@ -54,26 +38,19 @@ pub async fn with_working_routes(
     member: &Value,
     routes: &BTreeMap<String, SshOverrides>,
 ) -> Value {
-    let mut servers = member.known(MEMBER.cluster().servers()).cloned().unwrap_or_default();
-    let leads_in = |server: Value| async move {
-        let Ok(server) = from_value::<ServerModel>(&server) else { return false };
-        connections.connect(&server, CONNECT_TIMEOUT).await.is_ok()
-    };
-    let choices =
-        routes.iter().filter_map(|(name, route)| {
-            let stored = servers.get(name)?.clone();
-            let mut planned = stored.clone();
-            planned.set(SERVER.ssh().untyped(), to_value(route).ok()?);
-            planned.set(SERVER.bastion_host_key(), Value::Null);
-            Some(async move {
-                (!leads_in(stored).await && leads_in(planned.clone()).await).then(|| (name.clone(), planned))
-            })
-        });
-    let rerouted = Vec::from_iter(join_all(choices).await.into_iter().flatten());
+    let stored = decode_servers(member.get(MEMBER.cluster()));
+    let rerouted = rerouted_servers(connections, &stored, routes, CONNECT_TIMEOUT).await;
     let mut member = member.clone();
-    if !rerouted.is_empty() {
-        servers.extend(rerouted);
-        member.set(MEMBER.cluster().servers(), servers);
+    if rerouted.is_empty() {
+        return member;
     }
+    let mut servers = member.known(MEMBER.cluster().servers()).cloned().unwrap_or_default();
+    for (name, server) in &mut servers {
+        if let Some(route) = rerouted.get(name).and_then(|rerouted| to_value(&rerouted.ssh).ok()) {
+            server.set(SERVER.ssh().untyped(), route);
+            server.set(SERVER.bastion_host_key(), Value::Null);
+        }
+    }
+    member.set(MEMBER.cluster().servers(), servers);
     member
 }

@@ -1,6 +1,7 @@
 //! Servers, networks and applies that fail.
 
 mod all_unreachable;
+pub(crate) mod dead_bastion;
 pub(crate) mod dead_server;
 mod faults;
 pub(crate) mod half_open;

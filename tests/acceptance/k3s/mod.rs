@@ -22,6 +22,7 @@ mod binary;
 mod certificates;
 mod data_volumes;
 mod datastore;
+mod dead_bastion;
 mod declared_files;
 mod drift;
 mod etcd_blocks;

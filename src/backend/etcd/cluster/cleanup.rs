@@ -8,6 +8,7 @@ use super::OBSERVE_CONNECT_TIMEOUT;
 use super::observation::ServerObservation;
 use super::server_scripts::{bootstrap_decision_input, clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::server::ServerModel;
 use crate::core::membership::bootstrap::is_bootstrapped;
 use crate::core::membership::bootstrap::phase::BootstrapPhase;
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
@@ -15,9 +16,11 @@ use crate::core::topology::Topology;
 use crate::core::topology::ssh_links::SshLinkTraffic;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{ResultsByServer, errors_to_server_failures, run_on_each_server};
+use crate::fleet::servers::route_choice::{changed_routes_with_stored_host_keys, rerouted_servers};
 use crate::fleet::ssh_links::SshLinkReconciler;
 
 /// A cluster as recorded in Terraform's prior state.
+#[derive(Clone)]
 pub(crate) struct PriorCluster {
     /// The cluster's model, including its CAs.
     pub cluster: ClusterModel,
@@ -27,6 +30,18 @@ pub(crate) struct PriorCluster {
 }
 
 impl PriorCluster {
+    /// Gives each server its `configured` route if only that one leads to its machine, as after the loss of a bastion.
+    pub(crate) async fn use_working_routes(
+        &mut self,
+        connections: &Connections,
+        configured: &BTreeMap<String, ServerModel>,
+        time_limit: Duration,
+    ) {
+        let routes = changed_routes_with_stored_host_keys(&self.cluster.servers, configured);
+        let rerouted = rerouted_servers(connections, &self.cluster.servers, &routes, time_limit).await;
+        self.cluster.servers.extend(rerouted);
+    }
+
     /// Returns whether the cluster was bootstrapped, or `None` if its servers give no evidence. Queries the servers
     /// unless it is known to be bootstrapped, since another run may have done that.
     pub(crate) async fn query_is_bootstrapped(&self, connections: &Connections) -> Option<bool> {

@@ -8,6 +8,7 @@ use super::{DecodedK3sCluster, OBSERVE_CONNECT_TIMEOUT};
 use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, warn_of_undeleted_data};
 use crate::config::model::k3s::K3sClusterModel;
+use crate::config::model::server::ServerModel;
 use crate::core::membership::k3s::{DatastoreState, is_bootstrapped};
 use crate::core::membership::servers::location::{MachineIdentity, ServerWithObservedMachine};
 use crate::core::reconcile::cleanup::{CleanupBackend, CleanupReport, LeftoverMemberPolicy, ServerFailure};
@@ -19,6 +20,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{
     ResultsByServer, errors_to_server_failures, file_name_timestamp, run_on_each_server,
 };
+use crate::fleet::servers::route_choice::{changed_routes_with_stored_host_keys, rerouted_servers};
 use crate::fleet::servers::{cleanup_report, machine_identity};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::host::file_system::missing_mount;
@@ -44,6 +46,24 @@ pub(crate) struct PriorK3sCluster {
 }
 
 impl PriorK3sCluster {
+    /// Gives each server its `configured` route if only that one leads to its machine, as after the loss of a bastion.
+    pub(crate) async fn use_working_routes(
+        &mut self,
+        connections: &Connections,
+        configured: &BTreeMap<String, ServerModel>,
+        time_limit: Duration,
+    ) {
+        let DecodedK3sCluster { cluster, embedded_etcd_as_cluster_model, .. } = &mut self.decoded_cluster;
+        let routes = changed_routes_with_stored_host_keys(&cluster.servers, configured);
+        for (name, server) in rerouted_servers(connections, &cluster.servers, &routes, time_limit).await {
+            if let Some(etcd_server) = embedded_etcd_as_cluster_model.servers.get_mut(&name) {
+                etcd_server.ssh.clone_from(&server.ssh);
+                etcd_server.bastion_host_key.clone_from(&server.bastion_host_key);
+            }
+            cluster.servers.insert(name, server);
+        }
+    }
+
     /// Returns the name of the server whose member runs on this machine. A machine that an earlier provider version set
     /// up records only its member address, which is looked up.
     fn server_name_of_machine(&self, machine: &MachineIdentity) -> Option<String> {

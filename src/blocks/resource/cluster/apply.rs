@@ -120,11 +120,16 @@ impl<'a> ClusterApply<'a> {
         mut state: Value,
         diagnostics: &mut Diagnostics,
     ) -> Result<(Value, ClusterPrivateState), Diagnostics> {
-        let backend = self.backend()?;
+        // A recovery and a rollback keep the stored routes, since each has its own proof that a machine is the same.
+        let mut rerouted_prior = self.prior_cluster.clone();
+        if let Some(prior) = &mut rerouted_prior {
+            prior.use_working_routes(self.connections, &self.cluster.servers, self.connect_timeout).await;
+        }
+        let backend = self.backend(rerouted_prior.as_ref())?;
 
         let mut bumped_revision = self.prior_private.revision_after_last_bump;
         if let (Some(recovery), Some(prior_cluster)) = (&self.recovery, &self.prior_cluster) {
-            self.preflight_before_recovery().await?;
+            self.preflight_before_recovery(rerouted_prior.as_ref()).await?;
             let (revision, recovery_diagnostics) = self.recover_or_roll_back(recovery, prior_cluster, &mut state).await;
             if recovery_diagnostics.has_errors() {
                 return Err(recovery_diagnostics);
@@ -160,8 +165,8 @@ impl<'a> ClusterApply<'a> {
         Ok((state, private))
     }
 
-    fn backend(&self) -> Result<ClusterBackend<'_>, Diagnostic> {
-        let cleanup = self.prior_cluster.as_ref().map(|prior_cluster| ClusterCleanup {
+    fn backend<'b>(&'b self, prior_cluster: Option<&'b PriorCluster>) -> Result<ClusterBackend<'b>, Diagnostic> {
+        let cleanup = prior_cluster.map(|prior_cluster| ClusterCleanup {
             connections: self.connections,
             prior_cluster,
             connect_timeout: self.connect_timeout,
@@ -182,12 +187,12 @@ impl<'a> ClusterApply<'a> {
     }
 
     /// A recovery can't be undone, so the servers that it adds get their preflight checks first.
-    async fn preflight_before_recovery(&self) -> Result<(), Diagnostics> {
+    async fn preflight_before_recovery(&self, prior_cluster: Option<&PriorCluster>) -> Result<(), Diagnostics> {
         if self.servers_needing_preflight.is_empty() {
             return Ok(());
         }
         // A backend serves one preflight, and the loop runs another one later.
-        let report = self.backend()?.preflight_new_servers().await;
+        let report = self.backend(prior_cluster)?.preflight_new_servers().await;
         if report.has_errors() {
             return Err(preflight_diagnostics::report_to_diagnostics(&self.cluster.name, &report));
         }

@@ -54,7 +54,10 @@ impl K3sClusterResource {
         let Some(planned_cluster) = decode_cluster(&state, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return Err(diagnostics);
         };
-        let prior_cluster = server_removal::decode_prior_state(prior);
+        let mut prior_cluster = server_removal::decode_prior_state(prior);
+        if let Some(prior_cluster) = &mut prior_cluster {
+            prior_cluster.use_working_routes(connections, &planned_cluster.cluster.servers, connect_timeout).await;
+        }
         let old_cluster = prior_cluster.as_ref().map(|prior| &prior.decoded_cluster);
 
         let (new_cluster, readdressed_servers) = match old_cluster {
