@@ -4,6 +4,7 @@
 #![doc = include_str!("recovery.md")]
 
 pub mod configured_route;
+pub mod listeners;
 pub mod snapshot_rollback;
 pub mod voters_without_leader;
 

@@ -1,9 +1,9 @@
-//! Recoveries and rollbacks of servers whose SSH routes have changed.
+//! Recoveries and rollbacks of servers whose SSH routes or private addresses have changed.
 
 use std::net::Ipv4Addr;
 
 use anyhow::{Result, ensure};
-use etcd_lab::LabSpec;
+use etcd_lab::{Lab, LabSpec};
 
 use crate::disasters::lost_quorum::recovery_hcl;
 use crate::disasters::rollback::{rollback_hcl, save_snapshot};
@@ -66,5 +66,78 @@ fn a_server_gets_a_bastion_in_a_rollback() -> Result<()> {
         base.with_server("a1", "ssh", ssh).with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?);
     terraform.converge(&rollback.render())?;
     ensure!(run_etcdctl(&lab, "a1", "get later")?.is_empty());
+    Ok(())
+}
+
+/// Bootstraps a cluster that listens on its private addresses, saves `good.db`, and gives a1 the private address
+/// 10.0.0.99 while its member runs. Its SSH route stays. `then` gets the state, the snapshot, and a1 at that address.
+fn after_new_private_address(
+    test: &str,
+    hosts: &[&str],
+    then: impl FnOnce(&Lab, &Terraform<'_>, Configuration) -> Result<()>,
+) -> Result<()> {
+    let mut lab = LabSpec::standard(&lab_prefix(test)).only_hosts(hosts).start()?;
+    let on = |lab: &Lab, hosts: &[&str]| {
+        let configuration = Configuration::new(lab, hosts, TESTED_ETCD_VERSION)?;
+        anyhow::Ok(configuration.with_member("metrics", "{ listen = \"private\" }"))
+    };
+    let first = Terraform::new(&lab, "1.15")?;
+    first.converge(&on(&lab, hosts)?.render())?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    save_snapshot(&lab, &first, "good.db")?;
+    let state = std::fs::read_to_string(first.work_dir().join("terraform.tfstate"))?;
+    let snapshot = std::fs::read(first.work_dir().join("good.db"))?;
+    drop(first);
+    lab.set_private_address("a1", Ipv4Addr::new(10, 0, 0, 99))?;
+
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write_file("terraform.tfstate", &state)?;
+    std::fs::write(terraform.work_dir().join("good.db"), snapshot)?;
+    terraform.write_config_and_init(&on(&lab, hosts)?.render())?;
+    then(&lab, &terraform, on(&lab, &["a1"])?)?;
+    ensure!(run_etcdctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
+    run_on(&lab, "a1", "curl -sf http://10.0.0.99:2381/health").map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_survivor_starts_at_its_new_private_address() -> Result<()> {
+    after_new_private_address("rec-private", &["a1", "b1"], |lab, terraform, survivor| {
+        lab.power_off("b1")?;
+        terraform.converge(&survivor.with_cluster("recovery", recovery_hcl("a1", &["b1"])).render()).map(drop)
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_rollback_starts_at_a_new_private_address_that_the_state_has_already() -> Result<()> {
+    after_new_private_address("rb-private", &["a1"], |_, terraform, server| {
+        terraform.run_with_codes("apply", &["-target=etcd_cluster.main"])?.expect_success()?;
+        let rollback = server.with_cluster("recovery", rollback_hcl(terraform, "good.db", &[])?);
+        terraform.converge(&rollback.render()).map(drop)
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_rollback_moves_to_a_new_machine_only_once_the_old_one_is_off() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("rb-old-machine")).only_hosts(&["a1", "a2"]).start()?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
+    let mut configuration = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
+    terraform.converge(&configuration.render())?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    save_snapshot(&lab, &terraform, "good.db")?;
+
+    let mut arguments = Configuration::new(&lab, &["a2"], TESTED_ETCD_VERSION)?.servers["a2"].clone();
+    arguments.insert("name".into(), hcl_string("a1"));
+    configuration.servers.insert("a1".into(), arguments);
+    let rollback = configuration.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render();
+    terraform.write_file("main.tf", &rollback)?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("recovery-old-machine-answers", &[])?;
+
+    lab.power_off("a1")?;
+    terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
+    terraform.converge(&rollback)?;
+    ensure!(run_etcdctl(&lab, "a2", "get kept --print-value-only")?.trim() == "yes");
     Ok(())
 }

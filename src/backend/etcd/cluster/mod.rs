@@ -6,6 +6,7 @@ pub(crate) mod observation;
 mod preflight;
 mod quorum_recovery;
 pub(crate) mod reconcile;
+mod recovery_listeners;
 pub(crate) mod recovery_routes;
 pub(crate) mod refresh;
 pub(crate) mod restore;

@@ -1,6 +1,8 @@
-# Has the survivor's member listen at its new private address, since it can't start with one that the machine has lost. Given: old_host (a pattern for sed),
-# new_host, and what survivor.sh gives.
-moved=$etc/etcd.yaml.new
-cp -p "$etc/etcd.yaml" "$moved"
-sed "/^listen-[a-z-]*urls: /s|//$old_host:|//$new_host:|g" "$etc/etcd.yaml" >"$moved"
-replace_file "$moved" "$etc/etcd.yaml"
+# Has the first member of the new cluster listen at its new private address. Given: edits (commands for sed), and what survivor.sh gives.
+# If an earlier attempt has started that member, nothing here restarts it. Its own update does, but only if the file still differs.
+if to_make || ! service_runs "$unit"; then
+  moved=$etc/etcd.yaml.new
+  cp -p "$etc/etcd.yaml" "$moved"
+  sed "$edits" "$etc/etcd.yaml" >"$moved"
+  replace_file "$moved" "$etc/etcd.yaml"
+fi

@@ -209,7 +209,11 @@ impl Backend for SnapshotRollbackBackend<'_> {
     async fn start_restored_member(&self, record: &RollbackRecordOnServer) -> Result<(), StepError> {
         let script = self
             .recovery_backend
-            .new_data_rebuild_script("starting the member with the snapshot's data", &record.new_cluster_token)
+            .new_data_rebuild_script("starting the member with the snapshot's data", &record.new_cluster_token);
+        let script = self
+            .recovery_backend
+            .add_steps_for_new_address(script, &record.restoring_server)
+            .await?
             .include(RESTORE_DATA_FUNCTION)
             .line("if [ ! -e \"$data/member\" ] && ! to_make; then put_restored; fi")
             .line("if to_make; then echo \"the restored data is no longer in $data\" >&2; exit 3; fi")

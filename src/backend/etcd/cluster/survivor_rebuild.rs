@@ -1,13 +1,15 @@
 //! Turns the survivor of a cluster that lost its quorum into a single-member cluster: it replays its raft log, its data
 //! is rebuilt, and it starts and becomes the leader.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::recovery_listeners::{PrivateAddresses, add_steps_to_move_listeners};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
+use crate::config::model::server::ServerModel;
 use crate::core::membership::member::start::{ObservedStart, ProcessWork};
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
 use crate::core::reconcile::backend_traits::Cause;
@@ -56,6 +58,8 @@ pub(crate) struct QuorumRecoveryBackend<'a> {
     /// The cluster that has lost its quorum, as the prior state has it, but with the routes that lead to its servers.
     pub prior_cluster: &'a ClusterModel,
     pub topology: &'a Topology,
+    /// The servers that the new cluster is to have.
+    pub configured_servers: &'a BTreeMap<String, ServerModel>,
     /// What earlier runs recorded about the cluster in Terraform's private state.
     pub private_state: &'a ClusterPrivateState,
     /// How long to wait for the connection to a server.
@@ -79,7 +83,7 @@ pub(super) async fn replay_raft_log(
     let name = &request.survivor;
     let host = backend.connect(name).await?;
     let script = backend.new_data_rebuild_script("replaying the survivor's raft log", &request.new_token);
-    let script = backend.add_steps_for_new_address(script, name).include(REPLAY_RAFT_LOG_SCRIPT);
+    let script = backend.add_steps_for_new_address(script, name).await?.include(REPLAY_RAFT_LOG_SCRIPT);
     let output = host.run_checked(&script).await.map_err(StepError::backend)?;
     wait_until_raft_log_is_applied(backend, &host, name, &output).await?;
     let pid = output.value("process").unwrap_or_default().to_owned();
@@ -115,18 +119,16 @@ impl QuorumRecoveryBackend<'_> {
     }
 
     /// Extends a script so that the member listens at the private address that its server has now.
-    fn add_steps_for_new_address(&self, script: Script, server: &str) -> Script {
-        let old = self.topology.find_server(server).ok().map(|(_, server)| server.private_address);
-        let new =
-            self.prior_cluster.server(server).ok().and_then(|server| server.private_address.parse::<IpAddr>().ok());
-        let Some((old, new)) = old.zip(new).filter(|(old, new)| old != new) else {
-            return script;
+    pub(super) async fn add_steps_for_new_address(&self, script: Script, server: &str) -> Result<Script, StepError> {
+        let configured = self.configured_servers.get(server).and_then(|server| server.private_address.parse().ok());
+        let Some(configured) = configured else {
+            return Ok(script);
         };
-        let host = |address: IpAddr| if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
-        script
-            .set("old_host", host(old).replace('.', r"\.").replace('[', r"\["))
-            .set("new_host", host(new))
-            .line(include_str!("move_listeners.sh"))
+        let stored = self.topology.find_server(server).ok().map(|(_, server)| server.private_address);
+        let host = self.connect(server).await?;
+        add_steps_to_move_listeners(script, &host, &self.prior_cluster.name, PrivateAddresses { stored, configured })
+            .await
+            .map_err(StepError::backend)
     }
 
     fn start_deadline(&self) -> Deadline {

@@ -212,6 +212,7 @@ impl<'a> ClusterApply<'a> {
             connections: self.connections,
             prior_cluster: &prior_cluster.cluster,
             topology: &prior_cluster.topology,
+            configured_servers: &self.cluster.servers,
             private_state: &self.prior_private,
             connect_timeout: self.connect_timeout,
             timeout_is_configured: self.request.planned.known(CLUSTER.timeouts().update()).is_some(),
