@@ -2,6 +2,7 @@
 //! run, and when.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 
 use super::observation::ServerObservation;
 use super::restore::{self, remote_snapshot_path};
@@ -27,6 +28,7 @@ use crate::fleet::members::cuts;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::machine_identity::{IDENTIFY_MACHINE_SCRIPT, parse_machine_identity};
 use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
+use crate::fleet::servers::route_choice::{RouteChoice, choose_routes};
 use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
 use crate::store::store_selection::VerifiedLocalSnapshot;
 
@@ -112,10 +114,18 @@ impl SnapshotRollbackBackend<'_> {
     /// Returns the servers whose old machines still have data of the cluster with this token, each with the ID of that
     /// machine's system.
     async fn old_machines_with_cluster_data(&self, token: &str) -> BTreeMap<String, Option<String>> {
-        let QuorumRecoveryBackend { connections, topology, connect_timeout, .. } = self.recovery_backend;
+        let QuorumRecoveryBackend { connections, topology, configured_servers, connect_timeout, .. } =
+            self.recovery_backend;
+        // A rollback needs no member's data, so a configured route may lead to a new machine. Only a machine that is
+        // still on the stored route needs a proof.
+        let stored = &self.servers_at_old_addresses;
+        let choices =
+            choose_routes(connections, stored, configured_servers, connect_timeout, |_, _| ready(Ok(()))).await;
+        let mut old_machines = stored.clone();
+        old_machines.retain(|name, _| matches!(choices.get(name), Some(RouteChoice::Stored)));
+
         let observe_server = |name, host: Host| async move { observe(&host, topology, name, None).await };
-        let observed =
-            run_on_each_server(connections, &self.servers_at_old_addresses, connect_timeout, observe_server).await;
+        let observed = run_on_each_server(connections, &old_machines, connect_timeout, observe_server).await;
         let with_data = observed.into_iter().filter_map(|(name, observed)| {
             let ServerObservation { cluster_files: files, machine_identity, .. } = observed.ok()?;
             let has_data = files.member_data_dir.is_some() && files.cluster_token.as_deref() == Some(token);

@@ -227,8 +227,7 @@ impl<'a> ClusterApply<'a> {
 
         match &recovery.source {
             RecoverySource::SurvivorServer(survivor) => {
-                let diagnostics =
-                    recovery::recover_from_survivor(&backend, recovery, survivor, &self.cluster.servers).await;
+                let diagnostics = recovery::recover_from_survivor(&backend, recovery, survivor).await;
                 (min_revision, diagnostics)
             }
             RecoverySource::SnapshotFile(file) => {

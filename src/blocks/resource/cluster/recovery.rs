@@ -11,7 +11,6 @@ use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
-use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::data::loss_acknowledgement::{
     is_recovery_acknowledged, required_recovery_acknowledgement, token_in_rollback_acknowledgement,
@@ -242,7 +241,6 @@ pub(super) async fn recover_from_survivor(
     backend: &QuorumRecoveryBackend<'_>,
     planned: &PlannedRecovery,
     survivor: &str,
-    configured_servers: &BTreeMap<String, ServerModel>,
 ) -> Diagnostics {
     let request = RecoveryRequest {
         old_token: planned.old_token.clone(),
@@ -252,7 +250,7 @@ pub(super) async fn recover_from_survivor(
         previously_removed_servers: backend.private_state.servers_removed_by_updates.clone(),
     };
     let failure = |error| errors(&backend.prior_cluster.name, planned, &error, Attempt::First);
-    let cluster = match backend.cluster_with_working_routes(&request, configured_servers).await {
+    let cluster = match backend.cluster_with_working_routes(&request).await {
         Ok(cluster) => cluster,
         Err(refusals) => return failure(RecoveryError::Refused(refusals)),
     };
