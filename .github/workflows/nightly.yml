@@ -46,6 +46,7 @@ jobs:
           - preflight
           - gibibyte
           - large-database
+          - settling
           - fast-line
           - thin-line
           - clean-line

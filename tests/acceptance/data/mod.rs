@@ -9,3 +9,4 @@ mod large_joins;
 pub(crate) mod low_resources;
 pub(crate) mod mounts;
 pub(crate) mod nospace;
+mod settling_costs;
