@@ -32,6 +32,7 @@ use crate::core::reconcile::backend_traits::{
     ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember, ServersWithoutNeededMember,
 };
 use crate::core::reconcile::call_limits::DeadlineAndCancellation;
+use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::member_removal::{self, Backend, RemovalRequest, RemoveMemberError};
 use crate::core::topology::Topology;
@@ -172,6 +173,9 @@ impl DeleteRequest {
                 .await
             }
         };
+        if self.reason == DeleteReason::PermanentRemoval {
+            backend.disconnect_from_vacated_servers().await;
+        }
         match outcome {
             Ok(RemovalOutcome::LeftRunning) => {
                 still_running_warning(&session, distribution.binary_name(), server, cluster_name).into_iter().collect()
@@ -352,6 +356,11 @@ impl<S: DistributionRemovalSteps> Backend for RemovalBackend<'_, S> {
             Some(Err(error)) => Ok(RemovalOutcome::server_unreachable(decision, error)),
             None => Ok(RemovalOutcome::Removed),
         };
+        let has_left =
+            matches!(decision, LeaveDecision::RemoveFromMemberListAndStop | LeaveDecision::StopAlreadyRemovedMember);
+        if has_left && self.host().is_some() && matches!(outcome, Ok(RemovalOutcome::Removed)) {
+            self.session().member_changes.record_vacated_server(self.member.server);
+        }
         self.distribution_steps.after_member_has_left(decision).await;
         outcome
     }
@@ -369,6 +378,21 @@ impl<S: DistributionRemovalSteps> Backend for RemovalBackend<'_, S> {
 impl<'a, S: DistributionRemovalSteps> RemovalBackend<'a, S> {
     fn host(&self) -> Option<&Host> {
         self.host_connection.get()?.as_ref().ok()
+    }
+
+    fn session(&self) -> Arc<ClusterSession> {
+        self.member.connections.cluster_session(self.member.cluster.token())
+    }
+
+    /// Terraform may delete these machines next. The cluster's update notices that by one attempt to connect, whereas an
+    /// open connection would stay silent for three `keep_alive` intervals. Each delete queries all servers, so it also
+    /// disconnects from those that other deletes have vacated.
+    async fn disconnect_from_vacated_servers(&self) {
+        for name in self.session().member_changes.vacated_servers() {
+            if let Some(server) = self.member.cluster.servers.get(&name) {
+                self.member.connections.disconnect(server).await;
+            }
+        }
     }
 
     /// The client for the members, cached once it exists. If no certificate can be borrowed, the next call tries again.

@@ -359,6 +359,11 @@ impl Host {
         Ok((self.reuse_or_reconnect().await?.ssh, self.target.sudo.clone()))
     }
 
+    /// Takes the connection out of the pool, so that the next call opens a new one. Scripts and tunnels that use it go on.
+    pub(crate) async fn release_connection(&self) {
+        *self.pool_entry.connection.lock().await = None;
+    }
+
     pub(crate) async fn wait_until_cancelled(&self) {
         self.pool.cancelled.cancelled().await;
     }

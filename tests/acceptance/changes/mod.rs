@@ -3,6 +3,7 @@
 mod changed_host_keys;
 mod clean_refresh;
 mod cluster_first;
+pub(crate) mod deleted_machines;
 pub(crate) mod deposed;
 mod drift;
 mod idle_joins;

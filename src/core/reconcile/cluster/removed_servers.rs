@@ -49,6 +49,10 @@ impl<B: Backend> ClusterReconciler<'_, B> {
                 outcomes.push((name, CleanupOutcome::Unreachable(reason)));
             }
         }
+        // Terraform deletes a machine before it updates the cluster. A vacated one has nothing that is worth a warning.
+        let vacated = self.session.member_changes.vacated_servers();
+        outcomes
+            .retain(|(name, outcome)| !(vacated.contains(name) && matches!(outcome, CleanupOutcome::Unreachable(_))));
         outcomes
     }
 

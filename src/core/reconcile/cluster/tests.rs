@@ -385,6 +385,26 @@ async fn a_removed_server_is_cleaned_up_after_peer_addresses_are_written() {
 }
 
 #[tokio::test]
+async fn an_unreachable_removed_server_is_reported_unless_this_run_has_vacated_it() {
+    let backend = FakeBackend {
+        observed_servers: ObservedClusterServers {
+            k3s_servers: BTreeMap::new(),
+            desired_servers: running_servers(&["a1"]),
+            removed_servers: ["b1", "c1"].map(|name| (name.to_owned(), Err("down".to_owned()))).into(),
+        },
+        is_bootstrapped: Some(true),
+        member_ids: Some(BTreeMap::from([("a1".to_owned(), 1)])),
+        ..FakeBackend::default()
+    };
+    let session = ClusterSession::default();
+    session.member_changes.record_vacated_server("b1");
+    let shrink = cluster_change(&["a1"], Some(&ALL_SERVERS));
+    let outcomes =
+        reconcile_cluster(&backend, &session, &shrink, Duration::from_secs(1)).await.removed_server_cleanup_outcomes;
+    assert!(matches!(outcomes.as_slice(), [(name, CleanupOutcome::Unreachable(_))] if name == "c1"), "{outcomes:?}");
+}
+
+#[tokio::test]
 async fn an_interrupted_bootstrap_is_resumed() {
     let mut backend = FakeBackend {
         observed_servers: ObservedClusterServers {

@@ -20,6 +20,8 @@ pub struct MemberChangesOfRun {
 struct MemberChangesOfRunState {
     /// The members that Terraform creates or updates in this run.
     created_or_updated_members: BTreeSet<String>,
+    /// The servers whose members have left the cluster in this run, and were removed from them.
+    vacated_servers: BTreeSet<String>,
     /// The member list that a quorum confirmed when this run began to stop all members with their data in place.
     member_list_before_teardown: Option<MemberList>,
 }
@@ -42,6 +44,7 @@ impl MemberChangesOfRun {
     pub fn announce_create_or_update(&self, member: &str) {
         let mut state = self.state.lock();
         state.created_or_updated_members.insert(member.to_owned());
+        state.vacated_servers.remove(member);
         state.member_list_before_teardown = None;
         drop(state);
         self.members_to_remove_permanently.send_modify(|names| {
@@ -57,6 +60,16 @@ impl MemberChangesOfRun {
     /// Returns the members whose creation or update Terraform has requested so far in this run.
     pub(crate) fn created_or_updated_members(&self) -> BTreeSet<String> {
         self.state.lock().created_or_updated_members.clone()
+    }
+
+    /// Records that a server's member has left the cluster, and that its service, keys and data were removed.
+    pub fn record_vacated_server(&self, server: &str) {
+        self.state.lock().vacated_servers.insert(server.to_owned());
+    }
+
+    /// Returns the servers that this run has vacated. Terraform may have deleted their machines since.
+    pub fn vacated_servers(&self) -> BTreeSet<String> {
+        self.state.lock().vacated_servers.clone()
     }
 
     /// Whether the permanent removal of all these members has been announced.

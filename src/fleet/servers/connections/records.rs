@@ -90,6 +90,13 @@ impl Connections {
         !reported.unwrap_or_else(|| configured.has_reported_invalid_ssh_config.swap(true, Ordering::Relaxed))
     }
 
+    /// Gives up the connection to a server, so that its next use opens a new one.
+    pub async fn disconnect(&self, server: &ServerModel) {
+        if let Some(host) = self.with_connection_record(server, |record| record.connected_host.take()).flatten() {
+            host.release_connection().await;
+        }
+    }
+
     /// Whether the server was unreachable a moment ago.
     pub fn was_recently_unreachable(&self, server: &ServerModel) -> bool {
         self.with_connection_record(server, |record| record.recent_unreachable_error().is_some()) == Some(true)
