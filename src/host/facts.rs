@@ -81,6 +81,12 @@ impl Host {
         Ok(facts)
     }
 
+    /// Queries only the addresses of the server's interfaces, without the other facts.
+    pub async fn interface_addresses(&self) -> Result<Vec<IpAddr>, RunError> {
+        let script = Script::new("asking the machine for its addresses").line(INTERFACE_ADDRESSES_SCRIPT);
+        Ok(interface_addresses(&self.run_checked(&script).await?))
+    }
+
     /// Queries only [`HostFacts::machine_identity_digest`], without the other facts.
     pub async fn query_machine_identity_digest(&self) -> Result<String, RunError> {
         let script = Script::new("asking the machine for its identity").line(MACHINE_IDENTITY_SCRIPT);

@@ -9,6 +9,7 @@ mod downgrade;
 pub mod file_access;
 pub mod join_and_restart_order;
 pub mod join_checks;
+pub mod lost_address;
 mod observation;
 mod peer_url_change;
 mod refusal;
@@ -284,6 +285,10 @@ fn next_restart_step(observed: &ObservedMember, memory: &MemberRunMemory, desire
 
     if let Some((port, process)) = &observed.port_in_use {
         return Step::Refuse(MemberRefusal::PortInUse(*port, process.clone()));
+    }
+
+    if lost_address::counts_as_stopped(observed, memory, desired) {
+        return Step::PerformOperation(Operation::StopForLostAddress);
     }
 
     step_before_restart(memory, desired)

@@ -10,6 +10,7 @@ mod idle_joins;
 mod imported_twice;
 pub(crate) mod instances;
 mod join_order;
+mod lost_addresses;
 pub(crate) mod moved_blocks;
 mod moves;
 pub(crate) mod names;

@@ -138,6 +138,7 @@ impl MemberApplyContext<'_> {
             topology: &self.decoded.topology,
             layout: &self.decoded.layout,
             etcd_client: self.etcd_client()?,
+            address_changes: &self.address_changes,
             is_new_member: !self.exists_in_terraform_state,
             is_new_to_cluster: !self.exists_in_terraform_state || !self.was_ever_in_quorum,
         })

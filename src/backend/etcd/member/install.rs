@@ -13,6 +13,7 @@ use super::apply_context::MemberApplyContext;
 use super::errors::MemberApplyError;
 use super::observation::{self, ObservedMemberServer};
 use super::observe::{self, ObserveOptions};
+use super::peers::lost_address::listens_on_lost_address;
 use super::{DecodedMember, binary, permissions};
 use crate::core::membership::member::StartMode;
 use crate::core::reconcile::pauses::PauseWatch;
@@ -26,7 +27,7 @@ use script::InstallScript;
 
 impl MemberApplyContext<'_> {
     pub(crate) async fn observe(&self, host: &Host) -> Result<ObservedMemberServer, RunError> {
-        let DecodedMember { member, layout, version, .. } = self.decoded;
+        let DecodedMember { member, topology, layout, version } = self.decoded;
         let options = ObserveOptions {
             binary_location: &binary::configured_binary_location(member, version),
             may_skip_binary_checksum: !self.expected_binary.has_checksum(),
@@ -45,6 +46,8 @@ impl MemberApplyContext<'_> {
             // stack.
             observed.binary.running_version = Box::pin(self.version_inspector(host).running_version()).await;
         }
+        observed.service.listens_on_lost_address =
+            Box::pin(listens_on_lost_address(host, topology, &member.server, &observed)).await?;
         Ok(observed)
     }
 

@@ -10,9 +10,11 @@ pub(crate) mod service;
 pub(crate) mod timers;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use super::drift_entry::DriftKind;
 use crate::core::membership::member::{DataDirState, MemberServiceState, is_empty_or_truncated_token};
+use crate::etcd::adoptable_member::ListenUrl;
 use crate::etcd::reconnect::ObservedReconnectService;
 use crate::etcd::version::Version;
 use crate::etcd::yaml;
@@ -75,6 +77,12 @@ impl ObservedMemberServer {
         let mut lines = self.config_file_contents.as_deref()?.lines();
         let url = lines.find_map(|line| line.strip_prefix("initial-advertise-peer-urls:"))?;
         Some(url.trim().trim_matches('"'))
+    }
+
+    /// Returns the address on which the member listens for peers, by its configuration file.
+    pub(super) fn configured_listen_address(&self) -> Option<IpAddr> {
+        let options = yaml::parse_options(self.config_file_contents.as_deref()?).ok()?;
+        ListenUrl::parse(options.get("listen-peer-urls")?.as_str()?)?.ip_address()
     }
 
     /// Returns the data directory in the member's configuration file.

@@ -235,6 +235,7 @@ impl Backend for MemberBackend<'_, '_> {
             restart_needed: !install_plan.restart_reasons.is_empty(),
             certificate_has_expired: install_plan.has_renewable_expired_certs(),
             ca_has_expired: install_plan.certificates.replaces_expired_ca,
+            listens_on_lost_address: observed.service.listens_on_lost_address,
             port_in_use: observed.service.port_conflict.clone(),
             last_run_minor_version: observed.last_run_minor_version(),
             adoption_stage: match self.adoption().stage(observed) {

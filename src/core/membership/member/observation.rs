@@ -60,6 +60,9 @@ pub struct ObservedMember {
     /// Whether the only CA that the member trusts has expired, and is being replaced. Members can't make new
     /// connections to each other then.
     pub ca_has_expired: bool,
+    /// Whether the member runs and listens for peers only on an address that its machine has lost, while it could listen
+    /// on the desired one.
+    pub listens_on_lost_address: bool,
     /// One of the member's ports that another process uses, with that process.
     pub port_in_use: Option<(u16, String)>,
     /// The minor version of etcd that a stopped member ran last, if it is known.
@@ -91,6 +94,7 @@ impl ObservedMember {
             restart_needed: true,
             certificate_has_expired: false,
             ca_has_expired: false,
+            listens_on_lost_address: false,
             port_in_use: None,
             last_run_minor_version: None,
             adoption_stage: None,

@@ -71,6 +71,8 @@ pub enum Operation {
     /// Stop the member, so that it is then started with its data. Its CA has expired, so members can't connect to each
     /// other.
     StopForExpiredCa,
+    /// Stop the member, so that it is then started with its data. No peer can dial it, and the cluster has no quorum.
+    StopForLostAddress,
     /// Add the member to the member list as a learner.
     AddLearner,
     /// Stop the member in its foreign service, and start it with its data under the provider's service.

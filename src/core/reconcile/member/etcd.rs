@@ -137,7 +137,10 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
     fn stops_member(operation: &Operation) -> bool {
         matches!(
             operation,
-            Operation::AdoptFromForeignService | Operation::RevertAdoption | Operation::StopForExpiredCa
+            Operation::AdoptFromForeignService
+                | Operation::RevertAdoption
+                | Operation::StopForExpiredCa
+                | Operation::StopForLostAddress
         )
     }
 
@@ -184,11 +187,8 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
                     Some(backend.query_data_ownership(&run.server_observation, run.member_survey.as_ref()).await?);
             }
             Operation::WriteClusterToken => run.write_cluster_token().await?,
-            Operation::StopForExpiredCa => {
-                backend.stop().await?;
-                run.server_observation = backend.observe_server().await?;
-                run.run_memory.observed_cluster = None;
-            }
+            Operation::StopForExpiredCa => run.stop("stopping, since the CA that it trusts has expired").await?,
+            Operation::StopForLostAddress => run.stop("stopping, since its machine has lost its address").await?,
             Operation::AdoptFromForeignService => run.adopt().await?,
             Operation::RevertAdoption => run.revert_adoption().await?,
             Operation::BeginDowngrade | Operation::CancelDowngrade => {
@@ -318,6 +318,16 @@ impl<B: Backend> MemberReconciler<'_, B> {
             }
             self.sleep(RETRY_INTERVAL).await?;
         }
+        Ok(())
+    }
+
+    /// Stops a member that is then started with its data. It needs no restart anymore, so no leader may wait for one.
+    async fn stop(&mut self, event: &str) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.log(event);
+        self.backend.stop().await?;
+        self.pending_restart_guard = None;
+        self.server_observation = self.backend.observe_server().await?;
+        self.run_memory.observed_cluster = None;
         Ok(())
     }
 

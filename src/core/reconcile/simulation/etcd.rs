@@ -285,6 +285,7 @@ impl Simulation {
         let is_cut = |from: ServerId, to: ServerId| {
             from != to
                 && (self.machines[from].peers_with_stale_connections.contains(&to)
+                    || self.machines[to].listens_on_lost_address
                     || self.cut_pair == Some((from, to))
                     || self.refuses_connection_from(to, from))
         };

@@ -56,6 +56,22 @@ fn stopped_members_start_at_their_previous_ports() {
     assert!(started || skips_coverage_checks(), "the story did not come to that");
 }
 
+/// Members on lost addresses are stopped only if the others have no quorum. Otherwise they restart in their turn.
+#[test]
+fn one_apply_brings_back_members_that_listen_on_lost_addresses() {
+    for seed in 0..10 {
+        for (member_count, mask) in [(3, 0b001), (3, 0b110), (3, 0b111), (5, 0b00011), (5, 0b10101), (5, 0b11111)] {
+            let bootstrap = ScenarioStep::with_parallelism(5);
+            let event = ScenarioStep { special_event: Some(SpecialEvent::LostAddresses(mask)), ..bootstrap.clone() };
+            let scenario = etcd_scenario(seed, member_count, vec![bootstrap, event]);
+            let mut runner = ScenarioRunner::new(&scenario);
+            assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged), "{scenario:?}");
+            let was_stopped = runner.simulation.lock().event_counts.contains_key("stopped at a lost address");
+            assert_eq!(was_stopped, mask.count_ones() as usize > member_count / 2, "{scenario:?}");
+        }
+    }
+}
+
 /// A recovery does not proceed while another member may still run. In this scenario three of five servers are lost, and
 /// the fourth goes down while the recovery stops its member.
 #[test]

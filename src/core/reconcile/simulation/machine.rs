@@ -123,6 +123,8 @@ pub(super) struct Machine {
     pub was_stopped_by_delete_with_data: bool,
     /// The machine's address, modeled as the number of times that it has changed.
     pub address_generation: u8,
+    /// Whether the running etcd listens on an address that the machine has lost, so that no peer reaches it.
+    pub listens_on_lost_address: bool,
     /// The cluster's entries in the machine's hosts file: the address at which it dials each other server.
     pub hosts_entries: AddressesByServer,
     /// The number of the CA that the member trusts. Each rotation increases the number.
@@ -195,6 +197,7 @@ impl Machine {
             left_running_by_delete: false,
             was_stopped_by_delete_with_data: false,
             address_generation: 0,
+            listens_on_lost_address: false,
             hosts_entries: AddressesByServer::new(),
             ca_generation: 0,
             peers_with_stale_connections: ServerSet::new(),
@@ -306,6 +309,7 @@ impl Machine {
             self.data = None;
         }
         self.process_state = process;
+        self.listens_on_lost_address = false;
         self.process_changed_at = (!self.start_duration.is_zero()).then(tokio::time::Instant::now);
         self.knows_leader = false;
     }

@@ -203,6 +203,7 @@ impl Backend for SimulatedMemberBackend<'_> {
                 || (self.is_k3s && !self.is_installed_as_planned(machine)),
             certificate_has_expired: false,
             ca_has_expired: false,
+            listens_on_lost_address: machine.listens_on_lost_address,
             port_in_use: (machine.is_peer_port_taken && !machine.is_running()).then(|| (2380, "nginx".to_owned())),
             last_run_minor_version: machine.last_run_minor_version(),
             adoption_stage: adoption_stage(machine),

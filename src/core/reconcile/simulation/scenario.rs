@@ -10,6 +10,7 @@ mod dead_ends;
 mod disk_incidents;
 mod faults;
 mod follow_remedies;
+mod lost_addresses;
 mod machine_faults;
 mod rollback;
 mod special_events;

@@ -28,6 +28,8 @@ pub(crate) struct ObservedService {
     /// Whether the member runs, and no connection to its peer port is open. Checked only with
     /// `ObserveOptions::check_incoming_peer_connections`.
     pub has_no_incoming_peer_connections: bool,
+    /// Whether the member listens on an address that its machine has lost. Only an apply checks that.
+    pub listens_on_lost_address: bool,
 }
 
 impl ObservedService {
@@ -49,6 +51,7 @@ impl ObservedService {
             lacks_etcdctl_wrapper: output.value("lacks-command").is_some(),
             port_conflict: ports_in_use::parse_ports_in_use(output).into_iter().next(),
             has_no_incoming_peer_connections: output.value("undialled").is_some(),
+            listens_on_lost_address: false,
         }
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod address_changes;
 pub(super) mod dead_connections;
 pub(crate) mod join_preconditions;
+pub(super) mod lost_address;
 pub(super) mod member_list;
 pub(super) mod reachability;
 pub(super) mod redial;

@@ -5,6 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::timeout;
 
+use super::address_changes::AddressChanges;
+use super::reachability::PeerDialer;
 use crate::ambient::clock;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::core::membership::health::{FsyncStats, HealthWarning, health_warnings};
@@ -54,6 +56,7 @@ pub(crate) struct PeerVerifier<'a> {
     pub topology: &'a Topology,
     pub layout: &'a Layout,
     pub etcd_client: &'a EtcdClient<'a>,
+    pub address_changes: &'a AddressChanges,
     pub is_new_member: bool,
     /// Whether the member is new, or its cluster is: a rollback and a recovery change the token.
     pub is_new_to_cluster: bool,
@@ -107,8 +110,10 @@ impl PeerVerifier<'_> {
         let (to_verify, unverified_members): (Vec<String>, Vec<String>) =
             names.values().cloned().partition(|name| in_scope(name) && !self.was_server_recently_unreachable(name));
         let connected = connectivity::peer_names(&active_peers_by_member(&metrics), &names);
-        let at_old_port = self.servers_listed_at_old_port(&members, &names);
-        let problems = self.describe_missing_connections(&to_verify, &connected, &at_old_port).await;
+        let dialer = PeerDialer { connections: self.connections, member: self.member, topology: self.topology };
+        let mut yet_to_move = self.servers_listed_at_old_port(&members, &names);
+        yet_to_move.extend(dialer.peers_on_lost_addresses(self.layout, self.address_changes).await);
+        let problems = self.describe_missing_connections(&to_verify, &connected, &yet_to_move).await;
         if !problems.is_empty() {
             return unconfirmed(to_verify, UnconfirmedConnectionsCause::DisconnectedPairs(problems));
         }
@@ -123,18 +128,18 @@ impl PeerVerifier<'_> {
         }))
     }
 
-    /// One line for each pair of `servers` that is not connected. The members `at_old_port` need not be reached yet.
+    /// One line for each pair of `servers` that is not connected. The members `yet_to_move` need not be reached yet.
     async fn describe_missing_connections(
         &self,
         servers: &[String],
         connected: &BTreeMap<String, ConnectedPeers>,
-        at_old_port: &BTreeSet<String>,
+        yet_to_move: &BTreeSet<String>,
     ) -> Vec<String> {
         let mut pairs = connectivity::disconnected_pairs(servers, connected);
-        pairs.retain(|(from, to)| !at_old_port.contains(to) || !connected.contains_key(from));
+        pairs.retain(|(from, to)| !yet_to_move.contains(to) || !connected.contains_key(from));
         if pairs.is_empty() && !self.is_new_member {
             let own_server = &self.member.server;
-            let peers = &servers.iter().cloned().collect::<BTreeSet<_>>() - at_old_port;
+            let peers = &servers.iter().cloned().collect::<BTreeSet<_>>() - yet_to_move;
             for port in closed_peer_ports::find_closed_ports_of_member(self.etcd_client, own_server, &peers).await {
                 // Another member may listen at its new address only after its own restart, which checks that.
                 if port.target.server_name == *own_server || port.dial_result != DialResult::Refused {

@@ -84,7 +84,7 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
     }
 
     async fn stop(&self) -> Result<(), MemberApplyError> {
-        Ok(stop(self.host, &self.context.decoded.layout, &self.context.decoded.member.server).await?)
+        Ok(stop(self.host, &self.context.decoded.layout).await?)
     }
 
     async fn redial_peers_at_new_addresses(&self) -> Result<(), MemberApplyError> {

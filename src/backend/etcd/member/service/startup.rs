@@ -43,12 +43,15 @@ impl MemberApplyContext<'_> {
     }
 
     /// Counts the initial members that have started, including this one. Members on unreachable servers are not
-    /// counted.
+    /// counted, nor those on a lost address: with `-parallelism=1`, these restart only after this call has ended.
     pub(crate) async fn count_started_initial_members(&self) -> usize {
         let DecodedMember { member, layout, .. } = self.decoded;
         let initial_members = member.remaining_initial_members();
+        let on_lost_address = self.peer_dialer().peers_on_lost_addresses(layout, &self.address_changes).await;
         let mut others = member.cluster.servers.clone();
-        others.retain(|name, _| initial_members.contains(name) && *name != member.server);
+        others.retain(|name, _| {
+            initial_members.contains(name) && *name != member.server && !on_lost_address.contains(name)
+        });
         let started = run_on_each_server(self.connections, &others, HEALTH_CHECK_TIMEOUT, |_, host| async move {
             let script = Script::new("checking whether the initial member has started")
                 .set("cluster", &member.cluster.name)

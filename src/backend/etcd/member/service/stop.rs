@@ -6,8 +6,7 @@ use crate::fleet::shell_fragments::MOVE_DATA_ASIDE_FUNCTION;
 use crate::host::{Host, RunError, Script};
 
 /// Stops the member. systemd starts it again after a reboot.
-pub(crate) async fn stop(host: &Host, layout: &Layout, server: &str) -> Result<(), RunError> {
-    tracing::info!(server, "stopping the member: the certificate authority that it trusts has expired");
+pub(crate) async fn stop(host: &Host, layout: &Layout) -> Result<(), RunError> {
     let script = Script::new("stopping the member").set("unit", layout.unit_name()).line("service_do stop \"$unit\"");
     host.run_checked(&script).await.map(drop)
 }

@@ -117,6 +117,7 @@ impl MemberSimulation {
                 prop_assert!(observed.service_state == MemberServiceState::Running && observed.restart_needed);
                 observed.certificate_has_expired = false;
             }
+            Step::PerformOperation(Operation::StopForLostAddress) => unreachable!("no address is lost here"),
             Step::PerformOperation(Operation::StopForExpiredCa) => {
                 prop_assert!(observed.ca_has_expired && observed.service_state == MemberServiceState::Running);
                 observed.service_state = MemberServiceState::Stopped;

@@ -74,7 +74,16 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     }
 
     async fn stop(&self) -> Result<(), CallError> {
-        unreachable!("no authority ends here")
+        let server = self.plan.server;
+        self.run_script(|simulation| {
+            if !simulation.machines[server].listens_on_lost_address {
+                simulation.record_violation(format!("s{server} is stopped, although its peers can dial it"));
+            }
+            simulation.count_event("stopped at a lost address");
+            simulation.machines[server].set_process_state(ProcessState::Stopped);
+            Ok(())
+        })
+        .await
     }
 
     async fn redial_peers_at_new_addresses(&self) -> Result<(), CallError> {

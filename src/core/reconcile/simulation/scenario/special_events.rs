@@ -40,6 +40,8 @@ pub(crate) enum SpecialEvent {
     BlockedJoin(blocked_joins::JoinBlocker),
     /// The servers in this bit mask get new addresses that would break the quorum.
     BadAddressChange(bad_address_changes::BadAddressChange, u16),
+    /// The servers in this bit mask get new addresses, while their members listen on the previous ones.
+    LostAddresses(u16),
     /// The WAL of every running member is deleted, and the user changes an option.
     WalDeleted,
     /// The first server's disk turns read-only, and the user removes that server.
@@ -113,6 +115,7 @@ impl ScenarioRunner {
                 self.run_disk_incident_event(cluster_index, incident, servers(mask), faults).await
             }
             SpecialEvent::BadAddressChange(kind, mask) => self.run_bad_address_change(kind, servers(mask)).await,
+            SpecialEvent::LostAddresses(mask) => self.run_lost_addresses_event(servers(mask)).await,
             SpecialEvent::SlowStarts(seconds) => self.run_slow_starts_event(Duration::from_secs(seconds)).await,
             SpecialEvent::LateFirewall(seconds) => {
                 self.simulation().machines[0].ports_closed_until =
