@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::extent::TestExtent;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{member_list, member_start_times, run_etcdctl};
@@ -140,7 +141,7 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
     let aside = lab.exec("a1", "ls -d /var/lib/etcd/main.removed-* | head -n 1")?.ok()?;
     let commands = commands
         .replace("/var/lib/etcd/main.removed-20260101T000000Z", aside.trim())
-        .replace("/usr/local/lib/etcd/3.6.16", &format!("/opt/etcd/{ETCD_VERSION}"));
+        .replace(&format!("/usr/local/lib/etcd/{README_ETCD_VERSION}"), &format!("/opt/etcd/{ETCD_VERSION}"));
     let output = lab.exec("a1", &format!("set -eu\n{commands}"))?.ok()?;
     ensure!(output.to_lowercase().contains("revision"), "{output}");
     let snapshot = lab.exec("a1", "base64 -w0 /root/main.db")?.ok()?;

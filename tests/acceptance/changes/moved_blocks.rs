@@ -5,7 +5,7 @@ use etcd_lab::LabSpec;
 
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::member_start_times;
 use crate::harness::terraform::Terraform;
@@ -23,7 +23,7 @@ fn the_readmes_cluster_moves_into_the_module() -> Result<()> {
     let terraform = module_work_dir(&lab)?;
     let readme = PageSection::of_page("README.md", "First cluster")?.next_block("hcl")?;
     let server = "server   = each.key\n";
-    let binary = format!("{server}binary = {{ host_path = \"/opt/etcd/{DEFAULT_ETCD_VERSION}\" }}\n");
+    let binary = format!("{server}binary = {{ host_path = \"/opt/etcd/{README_ETCD_VERSION}\" }}\n");
     terraform.converge(&readme.replace(server, &binary))?;
     let before = member_start_times(&lab, &HOSTS)?;
 

@@ -5,6 +5,7 @@ use etcd_lab::{Lab, LabSpec, cache_dir};
 
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ETCD_VERSION;
 use crate::harness::observe::{
     assert_no_leftovers, assert_one_cluster, etcd_configuration, eventually, member_start_times, run_etcdctl, run_on,
@@ -50,16 +51,14 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
     readme.assert_all_blocks_used()?;
     let [begin, end] = ["provider \"etcd\"", "locals {"].map(|part| text.find(part).context(part));
     let text = format!("{}{}{}", &text[..begin?], provider_hcl(&lab)?, &text[end?..]);
-    let member = format!("server   = each.key\nbinary = {{ host_path = \"/opt/etcd/{ETCD_VERSION}\" }}\n");
-    let text = text
-        .replace("server   = each.key\n", &member)
-        .replace(crate::harness::etcd_version::DEFAULT_ETCD_VERSION, ETCD_VERSION);
+    let member = format!("server   = each.key\nbinary = {{ host_path = \"/opt/etcd/{README_ETCD_VERSION}\" }}\n");
+    let text = text.replace("server   = each.key\n", &member);
     terraform
         .write_config_and_init(&(text.clone() + "output \"hosts\" { value = etcd_cluster.main.endpoints.hosts }\n"))?;
     let applied = terraform.apply()?;
     ensure!(shown.lines().all(|line| applied.contains(line.split(" after ").next().unwrap_or(line))), "{applied}");
 
-    let path = format!("PATH=$PATH:{}\n", cache_dir().join("etcd").join(ETCD_VERSION).display());
+    let path = format!("PATH=$PATH:{}\n", cache_dir().join("etcd").join(README_ETCD_VERSION).display());
     terraform.run_shell(&format!("{path}{connect}"))?.ok()?;
     let as_admin = run_on(&lab, "b1", "su admin -c 'sudo -n etcdctl-main get --print-value-only greeting'")?;
     ensure!(as_admin.trim() == "hello", "{as_admin}");

@@ -12,6 +12,7 @@ use etcd_lab::{Lab, LabSpec, System, cache_dir, private_key_file};
 
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ETCD_VERSION;
 use crate::harness::https_server::serve_as;
 use crate::harness::observe::{assert_no_leftovers, assert_one_cluster, eventually, member_status, run_on};
@@ -107,7 +108,9 @@ fn the_first_cluster_runs_on_servers_like_ubuntu() -> Result<()> {
     let key = private_key_file().display().to_string();
     let mut terraform = Terraform::new(&lab, "1.15")?;
     terraform.set_environment("ETCD_SSH_KNOWN_HOSTS_FILE", &lab.known_hosts_file().display().to_string());
-    terraform.write_config_and_init(&readme.replace("~/.ssh/id_ed25519", &key).replace("3.6.16", MADE_UP_VERSION))?;
+    terraform.write_config_and_init(
+        &readme.replace("~/.ssh/id_ed25519", &key).replace(README_ETCD_VERSION, MADE_UP_VERSION),
+    )?;
     let commands = open_firewalls_as_advised(&lab, &terraform)?;
     ensure!(
         HOSTS.iter().all(|host| commands.get(*host).is_some_and(|text| text.contains("ufw allow"))),

@@ -6,7 +6,7 @@ use etcd_lab::{Lab, LabSpec, cache_dir};
 use crate::disasters::rollback::{rollback_hcl, save_snapshot};
 use crate::harness::codes::CommandResult;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, member_start_times, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -38,7 +38,7 @@ fn rotate_and_connect(terraform: &Terraform) -> Result<()> {
     let mut section = request_rotation(terraform)?;
     let mut readme = PageSection::of_page("README.md", "First cluster")?;
     let (_, connect) = (readme.next_block("hcl")?, readme.next_block("shell")?);
-    let connect = format!("PATH=$PATH:{}/etcd/{DEFAULT_ETCD_VERSION}\n{connect}", cache_dir().display());
+    let connect = format!("PATH=$PATH:{}/etcd/{README_ETCD_VERSION}\n{connect}", cache_dir().display());
     let apply = section.next_block("shell")?;
     for _ in 0..3 {
         terraform.run_shell(&apply)?.ok()?;

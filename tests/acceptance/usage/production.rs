@@ -7,7 +7,7 @@ use etcd_lab::{Lab, LabSpec, cache_dir, private_key_file};
 use crate::changes::instances::{with_fake_cloud, write_instances};
 use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, generate_age_key};
@@ -66,7 +66,7 @@ pub(crate) fn module_work_dir(lab: &Lab) -> Result<Terraform<'_>> {
 /// The README's first cluster, with the lab's etcd.
 pub(crate) fn first_cluster_hcl() -> Result<String> {
     let server = "server   = each.key\n";
-    let binary = format!("{server}binary = {{ host_path = \"/opt/etcd/{DEFAULT_ETCD_VERSION}\" }}\n");
+    let binary = format!("{server}binary = {{ host_path = \"/opt/etcd/{README_ETCD_VERSION}\" }}\n");
     Ok(PageSection::of_page("README.md", "First cluster")?.next_block("hcl")?.replace(server, &binary))
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn readme_usage_hcl(more: &str) -> Result<String> {
     let text = PageSection::of_page("examples/modules/cluster/README.md", "Usage")?.next_block("hcl")?;
     Ok(text.replace(
         "  servers = {",
-        &format!("etcd_binary = {{ host_path = \"/opt/etcd/{DEFAULT_ETCD_VERSION}\" }}\n{more}\nservers = {{"),
+        &format!("etcd_binary = {{ host_path = \"/opt/etcd/{README_ETCD_VERSION}\" }}\n{more}\nservers = {{"),
     ))
 }
 
@@ -96,7 +96,7 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     let mut readme = PageSection::of_page("README.md", "First cluster")?;
     let (_, connect) = (readme.next_block("hcl")?, readme.next_block("shell")?);
     terraform
-        .run_shell(&format!("PATH=$PATH:{}/etcd/{DEFAULT_ETCD_VERSION}\n{connect}", cache_dir().display()))?
+        .run_shell(&format!("PATH=$PATH:{}/etcd/{README_ETCD_VERSION}\n{connect}", cache_dir().display()))?
         .ok()?;
 
     let (identity, recipient) = generate_age_key()?;

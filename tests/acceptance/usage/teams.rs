@@ -9,7 +9,7 @@ use etcd_lab::{LabSpec, private_key_file};
 use crate::harness::background_server::BackgroundServer;
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::{DEFAULT_ETCD_VERSION, README_ETCD_VERSION};
 use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl, run_on};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
 use crate::harness::user::{FreshUser, stdout_of};
@@ -27,7 +27,7 @@ fn the_readme_applies_with_a_locked_key_in_an_agent() -> Result<()> {
         run_on(
             &lab,
             host,
-            &format!("mkdir -p /usr/local/lib/etcd; cp -r /opt/etcd/{DEFAULT_ETCD_VERSION} /usr/local/lib/etcd"),
+            &format!("mkdir -p /usr/local/lib/etcd; cp -r /opt/etcd/{README_ETCD_VERSION} /usr/local/lib/etcd"),
         )?;
     }
     let mut terraform = Terraform::new(&lab, "1.15")?;
