@@ -45,6 +45,7 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     let snapshot = data_encoding::BASE64.decode(run_on(&lab, "a1", "base64 -w 0 /root/main.db")?.trim().as_bytes())?;
 
     follow(PageSection::of_page(GUIDE_PATH, "Rejoin a member")?, &[&["c1"], &["a1"], &["c1"], &["b1"]])?;
+    terraform.apply()?;
     has("one")?;
 
     follow(PageSection::of_page(GUIDE_PATH, "Regain a quorum from one survivor")?, &[&["b1", "c1"], &["a1"]])?;
