@@ -175,7 +175,10 @@ impl<B: Backend> MemberRemover<'_, B> {
         let outcome = remove_from_server(self.backend, &decision).await;
         if let Some(turn) = turn {
             if self.must_settle.load(Ordering::Relaxed) {
-                Box::pin(Settler { admin: self.backend, session: self.session, limits: self.limits }.settle()).await;
+                Box::pin(
+                    Settler { admin: self.backend, session: self.session, limits: self.limits }.settle_after_removal(),
+                )
+                .await;
             }
             turn.release().await;
         }

@@ -43,6 +43,8 @@ pub(crate) struct Settler<'a, A> {
 pub(crate) struct Standings {
     list: MemberList,
     by_server: BTreeMap<String, Standing>,
+    /// The standings of the settled members, if their snapshots prove nothing.
+    settled_if_doubted: BTreeMap<String, Standing>,
     /// The server of a member that is to restart, and whose snapshots can't be read, as before its adoption.
     unobserved_server: Option<String>,
 }
@@ -74,6 +76,15 @@ impl<A: EtcdAdmin> Settler<'_, A> {
     /// Settles the members after a start, or a change of the member list.
     pub(crate) async fn settle(&self) {
         if let Some(standings) = self.survey_standings().await {
+            self.append_and_verify(&standings).await;
+        }
+    }
+
+    /// Settles the members after a removal, whatever their snapshots have. A snapshot from before the removed member's
+    /// join has the right voters too, and two changes follow it.
+    pub(crate) async fn settle_after_removal(&self) {
+        if let Some(mut standings) = self.survey_standings().await {
+            standings.by_server.append(&mut standings.settled_if_doubted);
             self.append_and_verify(&standings).await;
         }
     }
@@ -119,7 +130,12 @@ impl<A: EtcdAdmin> Settler<'_, A> {
         let log = self.admin.raft_log().await?;
         let servers: Vec<String> = minors.keys().cloned().collect();
         let (snapshots, positions) = tokio::join!(log.observe_snapshots(&servers), log.positions(&servers));
-        let mut standings = Standings { list: list.clone(), by_server: BTreeMap::new(), unobserved_server: None };
+        let mut standings = Standings {
+            list: list.clone(),
+            by_server: BTreeMap::new(),
+            settled_if_doubted: BTreeMap::new(),
+            unobserved_server: None,
+        };
         for (server, position) in positions {
             let minor = minors[&server];
             let members = CurrentMembers {
@@ -141,6 +157,10 @@ impl<A: EtcdAdmin> Settler<'_, A> {
             };
             if let Standing::CountTooHigh(count) = standing {
                 log.record(SettlingFinding::CountTooHigh { server: server.clone(), count }).await;
+            }
+            if let (Standing::Settled, Some(snapshots)) = (standing, snapshots.get(&server)) {
+                let count = effective_snapshot_count(snapshots.configured_count, minor);
+                standings.settled_if_doubted.insert(server.clone(), Standing::unsettled(count));
             }
             standings.by_server.insert(server, standing);
         }

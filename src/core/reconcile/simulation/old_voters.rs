@@ -53,13 +53,25 @@ impl Simulation {
         }
     }
 
+    pub(super) fn lose_snapshots_since_last_join(&mut self) {
+        for server in 0..self.machines.len() {
+            let Some(mut data) = self.machines[server].data else { continue };
+            let count_at = |log_length| self.roles_at(data.cluster_index, log_length).len();
+            let before_join = (0..data.log_length).rev().find(|at| count_at(*at) < count_at(data.log_length)).unwrap();
+            // A recent index keeps the next regular snapshot away.
+            (data.raft.snapshot_index, data.raft.snapshot_voters_at) = (data.log_length, before_join);
+            self.machines[server].data = Some(data);
+        }
+    }
+
     /// Simulates the replay of the log when the member on `server` starts with this minor version.
     pub(super) fn replay_log(&mut self, server: ServerId, minor_version: u64) {
         let Some(mut data) = self.machines[server].data.filter(|_| self.has_late_initial_member) else {
             return;
         };
         let roles_at = |log_length| self.roles_at(data.cluster_index, log_length);
-        let has_old_voters = data.log_length > 0 && roles_at(data.raft.snapshot_voters_at) != roles_at(data.log_length);
+        let has_old_voters = data.log_length > 0
+            && (data.raft.snapshot_voters_at..data.log_length).any(|at| roles_at(at) != roles_at(data.log_length));
         match minor_version {
             AFFECTED_MINOR if data.raft.is_snapshot_bad => {
                 data.raft.is_wrong = true;
@@ -220,6 +232,18 @@ fn no_restart_after_a_change_of_the_members_brings_old_voters() {
             assert!(events.contains_key("entries appended"), "{events:?}");
             assert!(!events.contains_key("started with old voters"), "{seed} {minor_version}: {events:?}");
         }
+    }
+}
+
+#[test]
+fn a_snapshot_from_before_a_removed_members_join_does_not_settle() {
+    let toggle_fourth = ScenarioStep { add_or_remove_server_mask: 0b1000, ..step() };
+    let removal =
+        ScenarioStep { add_or_remove_server_mask: 0b1000, ..with_faults(&[Fault::LoseSnapshotsSinceLastJoin]) };
+    let reboots = ScenarioStep { special_event: Some(SpecialEvent::RestartEachByHand), ..step() };
+    for seed in 0..8 {
+        let (_, events) = run(seed, 6, &[toggle_fourth.clone(), removal.clone(), reboots.clone(), reboots.clone()]);
+        assert!(!events.contains_key("started with old voters"), "{seed}: {events:?}");
     }
 }
 

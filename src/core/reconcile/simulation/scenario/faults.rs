@@ -39,6 +39,8 @@ pub(crate) enum Fault {
     LateInitialMember,
     /// The member on this server has been restarted twice under an earlier provider, and counts the initial voters.
     CountInitialVoters(ServerId),
+    /// The settling after the last join has not finished, so all raft snapshots are from before that join.
+    LoseSnapshotsSinceLastJoin,
 }
 
 impl ScenarioRunner {
@@ -108,6 +110,7 @@ impl ScenarioRunner {
                     data.raft = RaftFiles::COUNTING_INITIAL_VOTERS;
                 }
             }
+            Fault::LoseSnapshotsSinceLastJoin => simulation.lose_snapshots_since_last_join(),
             Fault::EtcdCrash(_) => {}
         }
     }
