@@ -9,11 +9,21 @@ use parking_lot::Mutex;
 pub struct PendingJoins {
     /// The joining members that are not waiting for the restart of another member.
     joins_not_waiting_for_restarts: Mutex<BTreeSet<String>>,
+    /// Whether a call has changed the members, and has left their settling to a join that follows.
+    is_settling_owed: Mutex<bool>,
 }
 
 impl PendingJoins {
     pub(crate) fn is_any_in_progress(&self) -> bool {
         !self.joins_not_waiting_for_restarts.lock().is_empty()
+    }
+
+    /// Whether a call that ends now has to settle the members, after its own change or an earlier one. The last join
+    /// does that for all, since each one would undo it. The caller must no longer be marked as joining.
+    pub(crate) fn take_turn_to_settle(&self, has_changed_members: bool) -> bool {
+        let mut is_owed = self.is_settling_owed.lock();
+        *is_owed |= has_changed_members;
+        !self.is_any_in_progress() && std::mem::take(&mut is_owed)
     }
 
     /// Marks a member as joining until the returned guard is dropped.

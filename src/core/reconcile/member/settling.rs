@@ -61,12 +61,13 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
     }
 
     /// Settles the members at the end of the call. A changed member list needs that even after an error. A removal and the
-    /// join that follows it in the same call share their entries.
+    /// joins that follow it share their entries.
     pub(super) async fn settle_after_changes(&mut self, has_succeeded: bool) {
         let desired = &self.desired.member;
         let has_restarted = self.settling.has_started_with_data && desired.minor_version == AFFECTED_MINOR;
-        let is_due =
-            self.settling.has_changed_members || (has_succeeded && (has_restarted || desired.was_found_unsettled));
+        self.pending_join_guard = None;
+        let is_due = self.session.pending_joins.take_turn_to_settle(self.settling.has_changed_members)
+            || (has_succeeded && (has_restarted || desired.was_found_unsettled));
         if !is_due || !self.backend.settles_members() || self.limits.is_interrupted() {
             return;
         }

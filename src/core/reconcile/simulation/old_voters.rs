@@ -248,6 +248,18 @@ fn a_snapshot_from_before_a_removed_members_join_does_not_settle() {
 }
 
 #[test]
+fn two_joins_share_their_entries() {
+    let growth = ScenarioStep { add_or_remove_server_mask: 0b11000, ..step() };
+    let reboots = ScenarioStep { special_event: Some(SpecialEvent::RestartEachByHand), ..step() };
+    for seed in 0..8 {
+        let (_, events) = run(seed, 6, &[growth.clone(), reboots.clone(), reboots.clone()]);
+        // A delete that can't know of the destroy has to settle the others.
+        assert!(events["entries appended"] == 1 || events.contains_key("left running"), "{seed}: {events:?}");
+        assert!(!events.contains_key("started with old voters"), "{seed}: {events:?}");
+    }
+}
+
+#[test]
 fn a_bootstrap_restarts_and_a_destroy_append_no_entries() {
     let runs = (0..8).flat_map(|seed| [run(seed, 6, &[]).1, run(seed, 6, &[rolling_restart()]).1]);
     // A delete that can't know of the destroy has to settle the others.
