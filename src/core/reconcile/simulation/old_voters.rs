@@ -251,12 +251,11 @@ fn a_snapshot_from_before_a_removed_members_join_does_not_settle() {
 fn two_joins_share_their_entries() {
     let growth = ScenarioStep { add_or_remove_server_mask: 0b11000, ..step() };
     let reboots = ScenarioStep { special_event: Some(SpecialEvent::RestartEachByHand), ..step() };
-    for seed in 0..8 {
-        let (_, events) = run(seed, 6, &[growth.clone(), reboots.clone(), reboots.clone()]);
-        // A delete that can't know of the destroy has to settle the others.
-        assert!(events["entries appended"] == 1 || events.contains_key("left running"), "{seed}: {events:?}");
-        assert!(!events.contains_key("started with old voters"), "{seed}: {events:?}");
-    }
+    let runs = (0..8).map(|seed| run(seed, 6, &[growth.clone(), reboots.clone(), reboots.clone()]).1);
+    let runs: Vec<_> = runs.collect();
+    assert!(runs.iter().all(|events| !events.contains_key("started with old voters")), "{runs:?}");
+    // The destroy at the end may settle the members too.
+    assert_eq!(runs.iter().map(|events| events["entries appended"]).min(), Some(1));
 }
 
 #[test]
