@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
+use crate::config::schema::warnings::ValueWarning;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -20,8 +21,7 @@ enum Choice {
     Bucket,
 }
 
-const CHOICES: [(&str, Choice); 12] = [
-    ("bucket-has-second-writer", Choice::Bucket),
+const CHOICES: [(&str, Choice); 11] = [
     ("even-servers", Choice::Layout),
     ("key-shared", Choice::FileAccess),
     ("layout-critical-network", Choice::Layout),
@@ -61,11 +61,9 @@ fn codes(attribute: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn check(attribute: &Value) -> Option<Diagnostic> {
-    let invalid_code = codes(attribute).find(|code| Choice::of(code).is_none())?;
-    let allowed_codes = CHOICES.map(|(code, _)| code).join(", ");
-    let detail =
-        format!("{invalid_code:?} can't be accepted. Only these warnings describe a lasting choice: {allowed_codes}.");
-    Some(Diagnostic::error("Invalid accepted_warnings", detail))
+    let unknown_code = codes(attribute).find(|code| Choice::of(code).is_none())?;
+    let acceptable_codes = CHOICES.map(|(code, _)| code).join(", ");
+    Some(ValueWarning::WarningNotAcceptable { unknown_code, acceptable_codes }.into())
 }
 
 #[derive(Default)]

@@ -27,7 +27,7 @@ attributes! {
         allow_unreachable: bool,
         /// The codes of warnings that a plan shows only if it changes their cause: `layout-critical-network`,
         /// `layout-even-voters`, `layout-few-relays`, `even-servers`, `network-names-similar`, `key-shared`,
-        /// `snapshot-not-copied`, `old-copies-not-deleted`, `bucket-has-second-writer`,
+        /// `snapshot-not-copied`, `old-copies-not-deleted`,
         /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. `etcd_cluster_status` is not affected.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of your own CAs, by cluster name. The CA certificates go into `tls` of the `etcd_cluster`:

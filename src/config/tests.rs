@@ -84,7 +84,7 @@ fn warnings() {
     let error = std::io::Error::other("<error>");
     let mut warnings = vec![
         DirectoryOfOtherUser { server, directory: "/etc/etcd", advice: "<owner and advice>" },
-        BucketSnapshotsNotEncrypted { bucket_location },
+        BucketSnapshotsNotEncrypted { bucket_location, severity: Severity::Error },
         UnencryptedSnapshotsRemain { bucket_location },
         CertificateLifetimeIsInMinutes { lifetime: "12m" },
         NetworkNamesSimilar { names: ["Home", "home"].into() },
@@ -140,7 +140,8 @@ fn warnings() {
             relay_server: server,
             advice: given("advice"),
         },
-        EarlierClusterSnapshotsKept { new_snapshot_file, kept_count: 3 },
+        FileAtPathKept { new_snapshot_file, kept_file: "<kept file>" },
+        SnapshotsOfSeveralClusters { directory: "<directory>", series_lines: vec![given("one"), given("other")] },
         PruningOldSnapshotsFailed { new_snapshot_file, error: &error },
     ];
     for choice in [false, true] {
@@ -160,11 +161,6 @@ fn warnings() {
                 attribute_path: &ca_path,
                 is_user_supplied: choice,
                 days_left: 20,
-            },
-            NewestSnapshotHasLowerRevision {
-                newest_snapshot: "main-r1.db",
-                older_snapshot: "main-r4711.db",
-                newest_is_still_selected: choice,
             },
         ]);
     }

@@ -26,10 +26,11 @@ pub(crate) enum SharedWarning<'a> {
         directory: &'a str,
         advice: &'a str,
     },
-    /// Snapshots go to a bucket without encryption. `location` is the bucket, or a path in it.
+    /// Snapshots go to a bucket without encryption. `bucket_location` is the bucket, or a path in it.
     #[strum(serialize = "bucket-not-encrypted")]
     BucketSnapshotsNotEncrypted {
         bucket_location: &'a str,
+        severity: Severity,
     },
     #[strum(serialize = "plaintext-copies-stay")]
     UnencryptedSnapshotsRemain {
@@ -198,18 +199,15 @@ pub(crate) enum SharedWarning<'a> {
         relay_server: &'a str,
         advice: String,
     },
-    #[strum(serialize = "earlier-snapshots-stay")]
-    EarlierClusterSnapshotsKept {
+    #[strum(serialize = "snapshot-file-kept")]
+    FileAtPathKept {
         new_snapshot_file: &'a str,
-        kept_count: usize,
+        kept_file: &'a str,
     },
-    /// The snapshot `newest` has a lower revision than the snapshot `older`. `newest_is_still_selected` is true if the data source
-    /// still returns the newest one.
-    #[strum(serialize = "snapshot-revision-dropped")]
-    NewestSnapshotHasLowerRevision {
-        newest_snapshot: &'a str,
-        older_snapshot: &'a str,
-        newest_is_still_selected: bool,
+    /// Each line describes one series.
+    SnapshotsOfSeveralClusters {
+        directory: &'a str,
+        series_lines: Vec<String>,
     },
     #[strum(serialize = "old-snapshots-not-deleted")]
     PruningOldSnapshotsFailed {
@@ -222,11 +220,13 @@ impl From<SharedWarning<'_>> for Diagnostic {
     fn from(warning: SharedWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            SharedWarning::BucketSnapshotsNotEncrypted { bucket_location } => {
+            SharedWarning::BucketSnapshotsNotEncrypted { bucket_location, severity } => {
                 let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
                     `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
                     unencrypted, set `plaintext = true`.";
-                Diagnostic::warning(code, format!("Snapshots in {bucket_location} are not encrypted"), detail)
+                let diagnostic =
+                    Diagnostic::warning(code, format!("Snapshots in {bucket_location} are not encrypted"), detail);
+                Diagnostic { severity, ..diagnostic }
             }
             SharedWarning::UnencryptedSnapshotsRemain { bucket_location } => {
                 let detail = "Only new snapshots are encrypted. The earlier ones stay readable until `keep` or `max_age` deletes them. Once an encrypted \
@@ -568,37 +568,21 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     detail,
                 )
             }
-            SharedWarning::EarlierClusterSnapshotsKept { new_snapshot_file, kept_count } => {
+            SharedWarning::FileAtPathKept { new_snapshot_file, kept_file } => {
                 let detail = format!(
-                    "The directory of {new_snapshot_file} has {kept_count} snapshots from before this cluster was bootstrapped empty. They belong to an earlier \
-                     cluster with the same name, so `keep` and `max_age` do not apply to them. Move or delete them when you no longer need them."
+                    "Nothing showed that the file at {new_snapshot_file} was a snapshot of this cluster. So it was kept as {kept_file}. Delete that \
+                     copy when you no longer need it."
                 );
-                Diagnostic::warning(code, "Snapshots of an earlier cluster are kept", detail)
+                Diagnostic::warning(code, format!("The earlier file at {new_snapshot_file} was kept"), detail)
             }
-            SharedWarning::NewestSnapshotHasLowerRevision {
-                newest_snapshot,
-                older_snapshot,
-                newest_is_still_selected,
-            } => {
-                let choice = match newest_is_still_selected {
-                    true => {
-                        "The attribute `newest` of this data source is the latest snapshot, with the lower revision. If you need the earlier data, \
-                         write the path of the older snapshot into `restore.snapshot_file`."
-                    }
-                    false => {
-                        "The latest snapshot is of an empty cluster, so this data source skips it: the attribute `newest` is the most recent snapshot \
-                         that has data. No action is needed to restore that data."
-                    }
-                };
+            SharedWarning::SnapshotsOfSeveralClusters { directory, series_lines } => {
                 let detail = format!(
-                    "The latest snapshot, {newest_snapshot}, has a lower revision than the older snapshot {older_snapshot}. So the cluster was bootstrapped again or \
-                     restored between the two. {choice}"
+                    "So `newest` is null. Each bootstrap and each restore begins a series:\n\n  {}\n\nSet `series` of this data source to the one \
+                     that you need, for this apply only: the restored cluster gets a new series. With the example of the manual, add \
+                     `-var series=<series>`. To finish an interrupted restore, choose the series that it began with.",
+                    series_lines.join("\n  ")
                 );
-                Diagnostic::warning(
-                    code,
-                    "The latest snapshot is from a different cluster than older snapshots",
-                    detail,
-                )
+                Diagnostic::warning(code, format!("{directory} has the snapshots of several clusters"), detail)
             }
             SharedWarning::PruningOldSnapshotsFailed { new_snapshot_file, error } => {
                 let detail = format!(

@@ -248,11 +248,23 @@ impl Layout {
         self.etc_dir.join("founding.yaml")
     }
 
-    /// The file that records when the cluster was bootstrapped without data, in RFC 3339. Older snapshots belong to an
-    /// earlier cluster. `root:<group>`, 0644.
+    /// The file that records when the cluster was bootstrapped without data, in RFC 3339. Older snapshots without a
+    /// series belong to an earlier cluster. `root:<group>`, 0644.
     #[must_use]
     pub fn empty_bootstrap_time_file(&self) -> ServerPath {
         self.etc_dir.join("founded-empty")
+    }
+
+    /// The file with the cluster's `snapshot_series`, for an import. `root:<group>`, 0644.
+    #[must_use]
+    pub fn snapshot_series_file(&self) -> ServerPath {
+        self.etc_dir.join("snapshot-series")
+    }
+
+    /// The file with the leases of a restored snapshot that are still to be revoked. `root:root`, 0600.
+    #[must_use]
+    pub fn restored_leases_file(&self) -> ServerPath {
+        self.etc_dir.join("restored-leases")
     }
 
     /// The configuration for a joining member's first start: the current members, and the state `existing`.

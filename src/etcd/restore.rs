@@ -31,6 +31,22 @@ pub struct RestoreInstructions {
     pub starts_as_only_member: bool,
 }
 
+/// How many bytes each lease takes in the file `restored-leases`: its ID in hexadecimal, without a separator.
+pub const BYTES_PER_LISTED_LEASE: usize = 16;
+
+#[must_use]
+pub fn render_lease_list(lease_ids: &[i64]) -> String {
+    data_encoding::HEXLOWER.encode(&Vec::from_iter(lease_ids.iter().flat_map(|id| id.to_be_bytes())))
+}
+
+/// `None` if the text is damaged.
+#[must_use]
+pub fn parse_lease_list(text: &str) -> Option<Vec<i64>> {
+    let bytes = data_encoding::HEXLOWER.decode(text.as_bytes()).ok()?;
+    let (ids, rest) = bytes.as_chunks();
+    rest.is_empty().then(|| ids.iter().copied().map(i64::from_be_bytes).collect())
+}
+
 impl RestoreInstructions {
     #[must_use]
     pub fn render(&self) -> String {
@@ -97,6 +113,14 @@ pub const RESTORE_DATA_FUNCTION: ShellFragment =
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_of_leases_survives_a_round_trip() {
+        let ids = [1, i64::MAX, -5];
+        let text = render_lease_list(&ids);
+        assert_eq!((text.len(), parse_lease_list(&text)), (3 * BYTES_PER_LISTED_LEASE, Some(ids.to_vec())));
+        assert_eq!(parse_lease_list(&text[2..]), None);
+    }
 
     #[test]
     fn restore_instructions_survive_a_round_trip() {

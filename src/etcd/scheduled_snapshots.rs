@@ -2,14 +2,14 @@
 //! happens to the machine that runs Terraform.
 //!
 //! The script uses `etcdctl` on the server. It takes no snapshot of a member that may be behind the cluster or whose
-//! data differs, keeps no incomplete one, deletes none before the next one is in place, and leaves free space on the
-//! disk.
+//! data differs, keeps no incomplete one, never deletes the newest one, and leaves free space on the disk.
 
 pub mod bucket;
 pub mod copy_marks;
 
 use super::layout::{Layout, PathError, ServerPath};
 use super::snapshot::name;
+use super::snapshot::series::Series;
 use super::version::Version;
 use super::{binary_version, restore, textfile_metrics};
 use crate::core::topology::ClusterName;
@@ -19,7 +19,7 @@ use crate::host::{DISK_SYNC_FUNCTIONS, PRIVILEGE_FUNCTIONS, SERVICE_STATE_FUNCTI
 use bucket::Bucket;
 
 /// How many mebibytes a snapshot must leave free on the disk.
-pub(crate) const MIN_FREE_MIB_AFTER_SNAPSHOT: u32 = 512;
+const MIN_FREE_MIB_AFTER_SNAPSHOT: u32 = 512;
 /// Directories whose files the provider deletes with the member, so that they can't hold snapshots.
 const DIRS_DELETED_WITH_MEMBER: [&str; 5] =
     [textfile_metrics::METRICS_DIR, "/etc/etcd", "/usr/local/lib/etcd", "/opt/etcd-releases", "/var/lib/etcd-restore"];
@@ -29,8 +29,11 @@ const DIRS_DELETED_WITH_MEMBER: [&str; 5] =
 pub struct ScheduledSnapshotSettings {
     /// When snapshots are taken, as a systemd calendar expression.
     pub calendar_expression: String,
-    /// How many snapshots are kept on the server.
+    /// How many snapshots are kept on the server at most.
     pub keep: u32,
+    pub series: Option<Series>,
+    /// The member's quota, which is how far its data may grow.
+    pub quota_bytes: u64,
     pub directory: ServerPath,
     /// The path of the member's etcd binary; etcdctl is next to it.
     pub etcd_binary: ServerPath,
@@ -46,6 +49,11 @@ pub struct ScheduledSnapshotSettings {
 }
 
 impl ScheduledSnapshotSettings {
+    /// The series for a script, which is empty without one.
+    fn series_variable(&self) -> String {
+        self.series.map(|series| series.to_string()).unwrap_or_default()
+    }
+
     /// The directories that the snapshot services write to.
     fn writable_dirs(&self) -> Vec<&str> {
         let metrics = self.publishes_metrics.then_some(textfile_metrics::METRICS_DIR);
@@ -188,6 +196,12 @@ pub fn render_script(layout: &Layout, settings: &ScheduledSnapshotSettings) -> S
         }
         epilogue += "publish_time server \"$(date +%s)\"\n";
     }
+    let series = settings.series_variable();
+    let founded_empty = layout.empty_bootstrap_time_file();
+    let (data, quota) = (layout.data_dir(), settings.quota_bytes);
+    // A compressed or encrypted copy is made next to the snapshot.
+    let is_sealed = |bucket: &Bucket| bucket.compresses || !bucket.age_recipients.is_empty();
+    let copies = 1 + u8::from(settings.bucket.as_ref().is_some_and(is_sealed));
     format!(
         "#!/bin/sh
 {MANAGED_BY_TERRAFORM_HEADER}
@@ -195,6 +209,11 @@ cluster={}
 unit={}
 directory={}
 keep={}
+series={series}
+founded_empty={founded_empty}
+data={data}
+quota={quota}
+copies={copies}
 reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 endpoint={}
 pki={pki}

@@ -4,6 +4,7 @@ mod bbolt_reader;
 pub mod compression;
 pub mod encryption;
 pub mod name;
+pub mod series;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -21,6 +22,7 @@ const CHECKSUM_LEN: usize = 32;
 const DATABASE_SIZE_MULTIPLE: u64 = 512;
 /// How many bytes of a snapshot file are read at once.
 const READ_BUFFER_SIZE: usize = 256 * 1024;
+const MAX_SHORT_LEASE_SECONDS: i64 = 3600;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
@@ -182,6 +184,28 @@ pub fn read_metadata(path: &Path) -> Result<DatabaseMetadata, SnapshotError> {
     let mut file = open_regular_file(path)?;
     let metadata = bbolt_reader::Database::open(&mut file).and_then(|database| database.read_metadata(&mut file));
     metadata.map_err(|error| to_snapshot_error(&name, error))
+}
+
+/// A lease as etcd's database stores it.
+#[derive(Clone, PartialEq, prost::Message)]
+struct StoredLease {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(int64, tag = "2")]
+    granted_seconds: i64,
+}
+
+/// The IDs of the snapshot's leases that were granted for an hour or less. Locks and elections use such leases, and
+/// what they say is outdated. Errors call the file `name`.
+pub(crate) fn read_short_leases(file: &mut File, name: &str) -> Result<Vec<i64>, SnapshotError> {
+    let values = bbolt_reader::Database::open(file).and_then(|database| database.read_values(file, b"lease"));
+    let mut ids = Vec::new();
+    for value in values.map_err(|error| to_snapshot_error(name, error))? {
+        let invalid = |_| SnapshotError::NotASnapshot { path: name.to_owned(), reason: "one of its leases is invalid" };
+        let lease = <StoredLease as prost::Message>::decode(value.as_slice()).map_err(invalid)?;
+        ids.extend((lease.granted_seconds <= MAX_SHORT_LEASE_SECONDS).then_some(lease.id));
+    }
+    Ok(ids)
 }
 
 pub(crate) fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {

@@ -3,6 +3,7 @@
 pub(crate) mod checksum;
 pub mod destination;
 pub mod file;
+pub mod fixed_path;
 pub mod s3;
 pub mod store_selection;
 
@@ -17,6 +18,7 @@ use crate::ambient::clock;
 use crate::core::membership::maintenance::snapshot::Retention;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::snapshot::name::SnapshotName;
+use crate::etcd::snapshot::series::Series;
 use crate::store::destination::SnapshotDestination;
 use crate::store::file::DraftFile;
 
@@ -40,16 +42,8 @@ pub struct ListedSnapshot {
     pub path: String,
     /// The snapshot's size in bytes.
     pub size: u64,
-    /// Whether the snapshot is in a subdirectory of the listed directory.
-    is_in_subdirectory: bool,
-}
-
-#[derive(Debug, Default)]
-pub struct PruneResult {
-    /// The paths of the snapshots that were deleted.
-    pub deleted_paths: Vec<String>,
-    /// The number of snapshots that were kept because they predate the cluster's bootstrap without data.
-    pub earlier_cluster_snapshots_kept: usize,
+    /// The directory below the listed one that has the snapshot. A server's copies are in one with its name.
+    pub subdirectory: Option<String>,
 }
 
 /// Called with the bytes of an upload that have been sent, and their total.
@@ -122,7 +116,7 @@ impl dyn Store {
                     .filter(|name| name.taken_at <= now + MAX_CLOCK_SKEW)?,
                 path: join(folder, &path),
                 size,
-                is_in_subdirectory: path.contains('/'),
+                subdirectory: path.rsplit('/').nth(1).map(str::to_owned),
             })
         });
         let mut snapshots: Vec<ListedSnapshot> = snapshots.collect();
@@ -130,32 +124,30 @@ impl dyn Store {
         Ok(snapshots)
     }
 
-    /// Deletes the cluster's snapshots that exceed `retention`, but never `new_snapshot`, those in subdirectories,
-    /// or compressed ones, which a user may have made. Snapshots from before `since` belong to an earlier cluster, and stay.
+    /// Deletes the snapshots of this series that exceed `retention`, but never `new_snapshot`, those in subdirectories,
+    /// or compressed ones, which a user may have made. Returns the deleted paths.
     pub async fn prune(
         &self,
         destination: &SnapshotDestination,
         cluster: &str,
-        since: Option<OffsetDateTime>,
+        series: Option<Series>,
         retention: Retention,
         new_snapshot: &str,
-    ) -> io::Result<PruneResult> {
+    ) -> io::Result<Vec<String>> {
         let SnapshotDestination::Directory(folder) = destination else {
-            return Ok(PruneResult::default());
+            return Ok(Vec::new());
         };
-        if retention == Retention::default() {
-            return Ok(PruneResult::default());
+        if series.is_none() || retention == Retention::default() {
+            return Ok(Vec::new());
         }
 
         let now = clock::now();
-        let (earlier_snapshots, snapshots): (Vec<ListedSnapshot>, Vec<ListedSnapshot>) = self
+        let ages_and_paths = self
             .list_snapshots(folder, cluster, now)
             .await?
             .into_iter()
-            .filter(|snapshot| !snapshot.is_in_subdirectory && !snapshot.name.is_compressed)
-            .partition(|snapshot| since.is_some_and(|since| snapshot.name.taken_at < since));
-        let ages_and_paths = snapshots
-            .into_iter()
+            .filter(|snapshot| snapshot.name.series == series)
+            .filter(|snapshot| snapshot.subdirectory.is_none() && !snapshot.name.is_compressed)
             .map(|snapshot| ((now - snapshot.name.taken_at).try_into().unwrap_or_default(), snapshot.path));
 
         let mut deleted_paths = Vec::new();
@@ -165,7 +157,6 @@ impl dyn Store {
                 deleted_paths.push(file);
             }
         }
-
-        Ok(PruneResult { deleted_paths, earlier_cluster_snapshots_kept: earlier_snapshots.len() })
+        Ok(deleted_paths)
     }
 }

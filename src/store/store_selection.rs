@@ -39,6 +39,8 @@ pub struct VerifiedLocalSnapshot {
     /// A downloaded or decrypted copy has no name, so it disappears even if this process is killed.
     pub contents: Arc<Mutex<tokio::fs::File>>,
     pub snapshot_info: SnapshotInfo,
+    /// The IDs of the leases that no restore may bring back.
+    pub short_leases: Arc<[i64]>,
 }
 
 impl Stores {
@@ -115,5 +117,6 @@ fn decrypt_and_verify(
         contents = unpacked.map_err(|cause| SnapshotError::NotUnpacked { path: path.clone(), cause })?;
     }
     let snapshot_info = snapshot::verify(&mut contents, &path)?;
-    Ok(VerifiedLocalSnapshot { path, contents: Arc::new(Mutex::new(contents.into())), snapshot_info })
+    let short_leases = snapshot::read_short_leases(&mut contents, &path)?.into();
+    Ok(VerifiedLocalSnapshot { path, contents: Arc::new(Mutex::new(contents.into())), snapshot_info, short_leases })
 }

@@ -59,9 +59,6 @@ impl ScheduledSnapshotsStatus {
         let delete_error = marks
             .delete_failure
             .map(|failure| format!("old snapshots could not be deleted from the bucket: {}", failure.cause));
-        let second_writer = marks.foreign_copy.map(|name| {
-            format!("no old snapshots are deleted from the bucket, since another writer has put {name} into this server's folder")
-        });
         let copied = marks.last_copied.and_then(|name| SnapshotName::parse(cluster.as_str(), &name));
         let timer = UnitProperties::for_snapshot_timer(output);
         let timer_error = (!timer.is_active()).then(|| "the snapshot timer is not running".to_owned());
@@ -71,7 +68,7 @@ impl ScheduledSnapshotsStatus {
             snapshot_count,
             newest_snapshot: newest,
             newest_in_bucket_taken_at: copied.map(|name| name.taken_at_rfc3339()),
-            error: silence.or(timer_error).or(run_error).or(copy_error).or(delete_error).or(second_writer),
+            error: silence.or(timer_error).or(run_error).or(copy_error).or(delete_error),
         })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
-use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
+use crate::blocks::snapshot::encryption_check::check_snapshot_encryption;
 use crate::blocks::snapshot::schema::{self, SnapshotModel};
 use crate::blocks::snapshot::take::SnapshotJob;
 use crate::config::schema::snapshot::SNAPSHOT;
@@ -30,6 +30,11 @@ impl SnapshotAction {
         config: &Value,
         progress: &ProgressReporter,
     ) -> Result<Diagnostics, Diagnostics> {
+        // The plan may not have known the path.
+        let encryption = Diagnostics::from_iter(check_snapshot_encryption(&Value::Null, config, config));
+        if encryption.has_errors() {
+            return Err(encryption);
+        }
         let invocation = ActionInvocation::from_config(&self.connections, config)?;
         let unreadable_error = |detail: String| Diagnostic::error("The snapshot's configuration can't be read", detail);
         let model = from_value::<SnapshotModel>(config).map_err(|error| unreadable_error(error.to_string()))?;
@@ -62,12 +67,12 @@ impl SnapshotAction {
             .prune(
                 &destination,
                 &invocation.cluster.name,
-                invocation.cluster.empty_bootstrap_time(),
+                invocation.cluster.series(),
                 model.retention(),
                 &snapshot.file,
             )
             .await;
-        for file in prune_result.iter().flat_map(|prune_result| &prune_result.deleted_paths) {
+        for file in prune_result.iter().flatten() {
             progress.report(format!("deleted the old snapshot {file}"));
         }
         Ok(stored_snapshot_warnings(&snapshot, &prune_result))
@@ -99,7 +104,6 @@ impl Action for SnapshotAction {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = invocation::validate(config);
         schema::validate_destination(config, &mut diagnostics);
-        diagnostics.extend(snapshot_encryption_warning(&Value::Null, config));
         if let (Some(servers), Some(member)) =
             (config.known(COMMON.cluster().servers()), config.known(SNAPSHOT.member()))
             && !servers.contains_key(member)
@@ -108,6 +112,10 @@ impl Action for SnapshotAction {
             diagnostics.push(Diagnostic::error("No such server in the cluster", detail).at(SNAPSHOT.member()));
         }
         diagnostics
+    }
+
+    async fn plan(&self, _context: &Context, config: Value) -> Diagnostics {
+        check_snapshot_encryption(&Value::Null, &config, &config).into_iter().collect()
     }
 
     async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {

@@ -1,25 +1,28 @@
 //! `etcd_snapshots`: the snapshots in a bucket or directory. It needs no server and no state.
 
+mod selection;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::ambient::clock;
 use crate::config::declare::{attributes, object};
 use crate::config::schema::snapshot::check_directory;
 use crate::config::warnings::SharedWarning;
+use crate::etcd::snapshot::series::{NO_SERIES, Series, series_text};
 use crate::fleet::servers::connections::Connections;
+use crate::host::server_text_sanitizing::to_single_line;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
 use crate::store::ListedSnapshot;
+use selection::{Selection, SnapshotsBySeries};
 
 /// The maximum length of the attribute `snapshots`, since the state stores every element.
 const MAX_LISTED_SNAPSHOTS: usize = 1000;
-/// The revision of a cluster that was never written to.
-const EMPTY_CLUSTER_REVISION: i64 = 1;
-/// Two snapshots of one cluster that are less than this time apart may have their revisions out of order. Servers name
-/// a snapshot when it begins, by their own clocks.
-const REVISION_ORDER_TIME_TOLERANCE: time::Duration = time::Duration::minutes(15);
+/// How many series, and how many servers of each, a warning names.
+const MAX_NAMED: usize = 20;
 
 attributes! {
     /// The attributes of the data source `etcd_snapshots`.
@@ -29,10 +32,12 @@ attributes! {
         directory: String [required, nullable, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required, nullable],
+        /// Lists only the snapshots of the cluster with this `snapshot_series`. `none` selects those that belong to no
+        /// series. Default: all.
+        series: String [check(check_series)],
         /// Up to 1000 snapshots, newest first.
         snapshots: Vec<StoredSnapshot> [computed],
-        /// The newest of `snapshots`. Snapshots of an empty cluster (revision 1) are skipped if an older snapshot has
-        /// data. Null if there is no snapshot.
+        /// The snapshot to restore. Null if there is none, or if `snapshots` are those of several clusters.
         newest: StoredSnapshot [computed],
     }
 
@@ -44,6 +49,8 @@ attributes! {
         taken_at: String [computed],
         /// The revision of the newest change in the snapshot.
         revision: i64 [computed],
+        /// The `snapshot_series` of the snapshot's cluster, or `none`.
+        series: String [computed],
         /// The size of the file in bytes.
         size: i64 [computed],
         /// Whether the snapshot is encrypted, so that a restore needs the provider's `age_identity`.
@@ -61,38 +68,44 @@ impl SnapshotsDataSource {
     }
 }
 
-fn snapshot_value(snapshot: &ListedSnapshot) -> Value {
+fn check_series(value: &Value) -> Option<Diagnostic> {
+    let text = value.as_str().filter(|text| *text != NO_SERIES && Series::parse(text).is_none())?;
+    let detail = format!(
+        "{text:?} is no series. Write the eight hexadecimal digits of a cluster's `snapshot_series` in lowercase, or {NO_SERIES:?}."
+    );
+    Some(Diagnostic::error("Invalid series", detail))
+}
+
+fn snapshot_value(series: Option<Series>, snapshot: &ListedSnapshot) -> Value {
     object!(STORED {
         file: snapshot.path.as_str(),
         taken_at: snapshot.name.taken_at_rfc3339(),
         revision: snapshot.name.revision,
+        series: series_text(series),
         size: i64::try_from(snapshot.size).ok(),
         encrypted: snapshot.name.is_encrypted
     })
 }
 
-/// A warning if the newest snapshot has a lower revision than an older one, so that it can't come from the same cluster
-/// history.
-fn revision_decreased_warning(oldest_first: &[ListedSnapshot]) -> Option<Diagnostic> {
-    let latest = oldest_first.last()?;
-    let directory =
-        |snapshot: &'_ ListedSnapshot| snapshot.path.rsplit_once('/').map(|(directory, _)| directory.to_owned());
-    let is_certainly_older = |snapshot: &&ListedSnapshot| {
-        latest.name.revision == EMPTY_CLUSTER_REVISION
-            || directory(snapshot) == directory(latest)
-            || snapshot.name.taken_at + REVISION_ORDER_TIME_TOLERANCE < latest.name.taken_at
+/// One line for each series, the one with the latest snapshot first.
+fn describe_series(snapshots: &SnapshotsBySeries<'_>) -> Vec<String> {
+    let mut all = Vec::from_iter(snapshots);
+    all.sort_by_key(|(_, snapshots)| std::cmp::Reverse(snapshots.last()));
+    let describe = |(series, snapshots): (&Option<Series>, &Vec<&ListedSnapshot>)| {
+        let (first, last) = (&snapshots.first()?.name, &snapshots.last()?.name);
+        let servers = BTreeSet::from_iter(snapshots.iter().filter_map(|snapshot| snapshot.subdirectory.as_deref()));
+        let servers = to_single_line(&Vec::from_iter(servers.into_iter().take(MAX_NAMED)).join(", "));
+        Some(format!(
+            "{}: {} to {}, last revision {}{}{servers}",
+            series_text(*series),
+            first.taken_at_rfc3339(),
+            last.taken_at_rfc3339(),
+            last.revision,
+            if servers.is_empty() { "" } else { ", from " }
+        ))
     };
-    let older_snapshot = oldest_first
-        .iter()
-        .filter(is_certainly_older)
-        .rfind(|snapshot| snapshot.name.revision > latest.name.revision)?;
-
-    let warning = SharedWarning::NewestSnapshotHasLowerRevision {
-        newest_snapshot: &latest.path,
-        older_snapshot: &older_snapshot.path,
-        newest_is_still_selected: latest.name.revision > EMPTY_CLUSTER_REVISION,
-    };
-    Some(Diagnostic::from(warning).at(SNAPSHOTS.directory()))
+    let others = (all.len() > MAX_NAMED).then(|| format!("and {} older ones", all.len() - MAX_NAMED));
+    all.into_iter().take(MAX_NAMED).filter_map(describe).chain(others).collect()
 }
 
 impl DataSource for SnapshotsDataSource {
@@ -116,16 +129,18 @@ impl DataSource for SnapshotsDataSource {
         let mut diagnostics = Diagnostics::new();
         match store.list_snapshots(directory, cluster, clock::now()).await {
             Ok(snapshots) => {
-                let newest = snapshots
-                    .iter()
-                    .rfind(|snapshot| snapshot.name.revision > EMPTY_CLUSTER_REVISION)
-                    .or(snapshots.last());
-                state.set(SNAPSHOTS.newest(), newest.map(snapshot_value));
-                diagnostics.extend(revision_decreased_warning(&snapshots));
+                let selection = Selection::new(&snapshots, config.known(SNAPSHOTS.series()).map(Series::parse));
+                state.set(SNAPSHOTS.newest(), selection.newest().map(|(series, one)| snapshot_value(series, one)));
+                let listed = selection.newest_first().into_iter().take(MAX_LISTED_SNAPSHOTS);
                 state.set(
                     SNAPSHOTS.snapshots(),
-                    snapshots.iter().rev().take(MAX_LISTED_SNAPSHOTS).map(snapshot_value).collect::<Vec<_>>(),
+                    Vec::from_iter(listed.map(|(series, one)| snapshot_value(series, one))),
                 );
+                if selection.by_series.len() > 1 {
+                    let series_lines = describe_series(&selection.by_series);
+                    let warning = SharedWarning::SnapshotsOfSeveralClusters { directory, series_lines };
+                    diagnostics.push(Diagnostic::from(warning).at(SNAPSHOTS.directory()));
+                }
             }
             Err(error) => {
                 let detail = format!(

@@ -22,6 +22,7 @@ use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
+use crate::etcd::snapshot::series::Series;
 use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
@@ -75,7 +76,8 @@ pub(crate) struct ImportedMember {
     pub owning_terraform_object: Option<TerraformObjectId>,
     pub config_file_contents: Option<String>,
     bootstrap_config_file_contents: Option<String>,
-    pub empty_bootstrap_time: Option<String>,
+    empty_bootstrap_time: Option<String>,
+    snapshot_series: Option<Series>,
     preferred_leader_networks: Option<BTreeSet<String>>,
     ca_pems: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
@@ -232,6 +234,7 @@ async fn read_provider_made_cluster(
                 .and_then(|text| Some(parse_options(&text).get("advertise-client-urls")?.as_str()?.to_owned())),
             bootstrap_config_file_contents: file_contents("founding"),
             empty_bootstrap_time: text("founded-empty").filter(|time| parse_rfc3339(time).is_some()),
+            snapshot_series: output.value("series").and_then(Series::parse),
             ca_pems: ["peer-ca", "client-ca"].into_iter().filter_map(ca).collect(),
             preferred_leader_networks: text("leader-networks").and_then(|json| serde_json::from_str(&json).ok()),
             executable_path: text("binary"),
@@ -308,6 +311,7 @@ fn merge_into_cluster_attributes(
         election_timeout: number("election-timeout", raft_timing::ETCD_DEFAULT_TIMING.election_timeout_ms),
         founders,
         founded_empty_at: members.values().filter_map(|member| member.empty_bootstrap_time.clone()).max(),
+        snapshot_series: members.values().find_map(|member| Some(member.snapshot_series?.to_string())),
         certificate_authorities: cas,
         adopted_from
     }))

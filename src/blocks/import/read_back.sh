@@ -4,6 +4,7 @@ tell_first_line token "$etc/token"
 tell_first_line object "$etc/object"
 if [ -f "$etc/adopted-from" ]; then tell adopted-from "$(file_setting service "$etc/adopted-from")"; fi
 tell_first_line founded-empty "$etc/founded-empty"
+tell_first_line series "$etc/snapshot-series"
 tell_file config "$etc/etcd.yaml"
 tell_file founding "$etc/founding.yaml"
 tell_file peer-ca "$etc/pki/peer-ca.crt"

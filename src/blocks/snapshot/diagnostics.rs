@@ -7,7 +7,6 @@ use crate::config::schema::snapshot::SNAPSHOT;
 use crate::config::warnings::SharedWarning;
 use crate::core::membership::maintenance::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
-use crate::store::PruneResult;
 use crate::store::destination::SnapshotDestination;
 use crate::store::store_selection::Stores;
 
@@ -52,9 +51,9 @@ fn capitalize(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().collect::<String>() + letters.as_str())
 }
 
-/// The warnings after a snapshot was stored: that it may be stale or was streamed, and that old ones were not deleted.
-/// `prune_result` is the outcome of the retention.
-pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io::Result<PruneResult>) -> Diagnostics {
+/// The warnings after a snapshot was stored: that it may be stale or was streamed, that another file was kept, and that
+/// old ones were not deleted. `prune_result` is the outcome of the retention.
+pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io::Result<Vec<String>>) -> Diagnostics {
     let stale_warning = snapshot.member_had_no_leader.then_some(SharedWarning::SnapshotFromMemberWithoutLeader {
         member: &snapshot.source_server,
         revision: snapshot.snapshot_info.revision,
@@ -64,14 +63,13 @@ pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io
         .as_deref()
         .map(|why_not_saved| SharedWarning::SnapshotStreamed { member: &snapshot.source_server, why_not_saved });
     let new_snapshot_file = &snapshot.file;
-    let retention_warning = match prune_result {
-        Ok(prune_result) => {
-            (prune_result.earlier_cluster_snapshots_kept > 0).then_some(SharedWarning::EarlierClusterSnapshotsKept {
-                new_snapshot_file,
-                kept_count: prune_result.earlier_cluster_snapshots_kept,
-            })
-        }
-        Err(error) => Some(SharedWarning::PruningOldSnapshotsFailed { new_snapshot_file, error }),
-    };
-    stale_warning.into_iter().chain(stream_warning).chain(retention_warning).map(Diagnostic::from).collect()
+    let kept_warning =
+        snapshot.kept_file.as_deref().map(|kept_file| SharedWarning::FileAtPathKept { new_snapshot_file, kept_file });
+    let retention_warning =
+        prune_result.as_ref().err().map(|error| SharedWarning::PruningOldSnapshotsFailed { new_snapshot_file, error });
+    [stale_warning, stream_warning, kept_warning, retention_warning]
+        .into_iter()
+        .flatten()
+        .map(Diagnostic::from)
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! Takes snapshots, for the resource and for the action.
 
 pub mod diagnostics;
-pub mod encryption_warning;
+pub mod encryption_check;
 pub mod errors;
 pub mod planned_restore;
 pub mod progress;

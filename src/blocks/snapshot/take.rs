@@ -26,6 +26,7 @@ use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::file_name_timestamp;
 use crate::store::destination::SnapshotDestination;
 use crate::store::join;
 
@@ -68,6 +69,8 @@ pub struct TakenSnapshot {
     pub member_had_no_leader: bool,
     /// Why the server could not save the snapshot, if it was streamed instead.
     pub why_not_saved: Option<String>,
+    /// Where the file was kept that another cluster may have had at the same path.
+    pub kept_file: Option<String>,
 }
 
 impl SnapshotJob<'_> {
@@ -163,6 +166,7 @@ impl SnapshotJob<'_> {
             taken_at,
             revision: metadata.revision,
             cluster: self.cluster.name.clone(),
+            series: self.cluster.series(),
             is_encrypted: self.age_recipients.is_some(),
             is_compressed: false,
         };
@@ -176,10 +180,16 @@ impl SnapshotJob<'_> {
             outcome.unwrap_or_else(|error| Err(error.into())).map_err(|source| write_error(&file, source))?;
         }
 
-        let unique_write_id = store
-            .store_atomically(draft, &file, &|bytes, total| progress.advance(Stage::Uploading { bytes, total }))
-            .await
-            .map_err(|source| write_error(&file, source))?;
+        let on_progress = &|bytes, total| progress.advance(Stage::Uploading { bytes, total });
+        let kept_file = match self.destination {
+            SnapshotDestination::File(_) => store
+                .claim_path(&file, name.series, &file_name_timestamp(), on_progress)
+                .await
+                .map_err(|source| write_error(&file, source))?,
+            SnapshotDestination::Directory(_) => None,
+        };
+        let unique_write_id =
+            store.store_atomically(draft, &file, on_progress).await.map_err(|source| write_error(&file, source))?;
         Ok(TakenSnapshot {
             file,
             unique_write_id,
@@ -198,6 +208,7 @@ impl SnapshotJob<'_> {
             taken_at,
             member_had_no_leader: !status.has_leader(),
             why_not_saved,
+            kept_file,
         })
     }
 }

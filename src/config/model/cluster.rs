@@ -8,6 +8,7 @@ use crate::core::topology::{
     ClusterName, Domain, PeerAddressError, Scheme, Server, Topology, TopologyError, raft_timing,
 };
 use crate::etcd::certificates::Serial;
+use crate::etcd::snapshot::series::Series;
 
 use super::server::{self, ServerModel};
 use crate::config::field::Field;
@@ -21,6 +22,15 @@ use crate::plugin::value::Value;
 /// member's.
 pub fn unwritten_server_warning_dedup_key(server: &str) -> String {
     format!("{server} was not written to")
+}
+
+/// The `bump_revision` of a restore that sets none.
+const DEFAULT_REVISION_BUMP: u64 = 1_000_000_000;
+
+impl RestoreModel {
+    pub fn revision_bump(&self) -> u64 {
+        self.bump_revision.unwrap_or(DEFAULT_REVISION_BUMP)
+    }
 }
 
 impl CaModel {
@@ -48,9 +58,9 @@ pub fn parse_certificate_lifetime(text: &str) -> Option<time::Duration> {
 }
 
 impl ClusterModel {
-    /// When the cluster was bootstrapped empty. Older snapshots with its name belong to an earlier cluster.
-    pub fn empty_bootstrap_time(&self) -> Option<time::OffsetDateTime> {
-        self.founded_empty_at.as_deref().and_then(parse_rfc3339)
+    /// `None` if a `cluster` argument lacks it.
+    pub fn series(&self) -> Option<Series> {
+        Series::parse(self.snapshot_series.as_deref()?)
     }
 
     /// How long the members' certificates are valid. `None` if they last as long as their CA.

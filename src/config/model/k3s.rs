@@ -84,6 +84,7 @@ impl K3sClusterModel {
     pub fn embedded_etcd_as_cluster_model(&self) -> ClusterModel {
         ClusterModel {
             founded_empty_at: None,
+            snapshot_series: None,
             leader_networks: None,
             close_silent_connections: self.close_silent_connections,
             measured: None,

@@ -1,10 +1,16 @@
-//! Random text for tokens and object IDs.
+//! Random text for tokens, object IDs and series.
 
 use data_encoding::HEXLOWER;
 
 use crate::ambient::random;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
+use crate::etcd::snapshot::series::Series;
 use crate::plugin::diagnostics::Diagnostic;
+
+fn random_bytes() -> Result<[u8; 16], Diagnostic> {
+    random::bytes()
+        .map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))
+}
 
 /// 128 random bits in hexadecimal.
 ///
@@ -12,9 +18,16 @@ use crate::plugin::diagnostics::Diagnostic;
 ///
 /// If the operating system returns no random numbers.
 pub fn random_hex_token() -> Result<String, Diagnostic> {
-    let bytes = random::bytes()
-        .map_err(|error| Diagnostic::error("The operating system returned no random numbers", error.to_string()))?;
-    Ok(HEXLOWER.encode(&bytes))
+    Ok(HEXLOWER.encode(&random_bytes()?))
+}
+
+/// The series of a new cluster's snapshots.
+///
+/// # Errors
+///
+/// If the operating system returns no random numbers.
+pub fn random_series() -> Result<Series, Diagnostic> {
+    random_bytes().map(Series::from_random_bytes)
 }
 
 /// A new random ID for a Terraform object.

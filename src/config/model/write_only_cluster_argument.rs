@@ -31,7 +31,7 @@ const CLUSTER_ARGUMENT_COMPANION_NAMES: CompanionAttributeNames = CompanionAttri
 pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
     let mark_cluster = |attribute: Attribute| {
         if attribute.name == MEMBER.cluster().attribute_name() {
-            without_stored_k3s_marks(attribute).write_only_kept_in_private_state(CLUSTER_ARGUMENT_COMPANION_NAMES)
+            without_stored_marks(attribute).write_only_kept_in_private_state(CLUSTER_ARGUMENT_COMPANION_NAMES)
         } else {
             attribute
         }
@@ -40,14 +40,16 @@ pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Att
     attributes.into_iter().map(mark_cluster).chain(companions).collect()
 }
 
-/// Only the validation of an etcd resource reads the marks of a k3s cluster, so they are no part of its revision.
-fn without_stored_k3s_marks(mut cluster: Attribute) -> Attribute {
+/// Only the checks of an etcd resource's configuration read `recovery` and the marks of a k3s cluster, so they are no
+/// part of its revision.
+fn without_stored_marks(mut cluster: Attribute) -> Attribute {
     if let AttributeKind::SingleNested(nested) = &mut cluster.kind
         && nested.iter().any(|attribute| attribute.name == CLUSTER.tls().attribute_name())
     {
         let marks = K3S_MARKS.attributes();
         for attribute in nested {
-            attribute.write_only |= marks.iter().any(|mark| mark.name == attribute.name);
+            attribute.write_only |= marks.iter().any(|mark| mark.name == attribute.name)
+                || attribute.name == CLUSTER.recovery().attribute_name();
         }
     }
     cluster

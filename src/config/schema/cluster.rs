@@ -71,12 +71,12 @@ attributes! {
         recovery: RecoveryModel,
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
         pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
-        /// When the cluster was bootstrapped without data, in RFC 3339 format. Older snapshots belong to an earlier
-        /// cluster, and no retention deletes them. The members of such a cluster
-        /// [keep 8 hours of history](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/full-database.md#how-to-prevent-it),
-        /// unless their `config` has a compaction option. Null for a cluster that was restored, created by other means,
-        /// or bootstrapped by an earlier provider version.
+        /// When the cluster was bootstrapped without data, in RFC 3339 format. Null if it was restored or adopted, or
+        /// if the time is not known.
         pub founded_empty_at: Option<String> [computed],
+        /// Eight hexadecimal digits in the name of each snapshot, which tell this cluster from others of the same name.
+        /// A bootstrap or a restore draws new ones. A recovery, a rollback and a CA rotation keep them.
+        pub snapshot_series: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by server name.
@@ -213,8 +213,8 @@ attributes! {
         pub snapshot_file: String [required, check(checks::check_local_path)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
         /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
-        /// revisions, such as `1000000000`, and at most `1000000000000000`. Requires etcd 3.4.27, 3.5.10 or later. `0`
-        /// keeps the snapshot's revision. Default: `0`, with a warning.
+        /// revisions, and at most `1000000000000000`. `0` keeps the snapshot's revision, and is the only value for etcd
+        /// before 3.4.27 and 3.5.10. Default: `1000000000`.
         pub bump_revision: Option<u64> [check(check_bump_revision)],
     }
 
@@ -401,6 +401,17 @@ pub fn leader_choice_attributes() -> Vec<Attribute> {
     let networks = CLUSTER.leader_networks().described_input_schema("The networks in which the leader should be.");
     let measured = CLUSTER.measured().described_input_schema("The network measurements of the cluster.");
     vec![networks, measured.nested(vec![MEASURED.majority_round_trip_ms().optional_input_schema()])]
+}
+
+/// The cluster attributes that a block needs to store snapshots. `recovery` only says that no refusal may be in the way.
+pub fn snapshot_writer_attributes() -> Vec<Attribute> {
+    let series =
+        CLUSTER.snapshot_series().described_input_schema("The series in the names of the cluster's snapshots.");
+    let survivor = RECOVERY.survivor().described_input_schema("The surviving server.");
+    vec![
+        series,
+        CLUSTER.recovery().described_input_schema("The cluster's recovery or rollback.").nested(vec![survivor]),
+    ]
 }
 
 /// The nested attributes of the `cluster` argument of a block that only reads the cluster, with the given attributes

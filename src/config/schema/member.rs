@@ -176,8 +176,8 @@ attributes! {
         /// are in the server's time zone, unless the expression ends with a time zone. Each snapshot starts after a
         /// random delay of up to a minute, so that the members don't all take theirs at once.
         pub schedule: String [required, check(check_schedule)],
-        /// How many snapshots are kept on the server. The oldest are deleted after a new snapshot is stored. Default:
-        /// 24.
+        /// How many snapshots are kept on the server at most. Fewer are kept if the disk lacks room for them and for
+        /// the member's data. Default: 24.
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
         /// The directory for the snapshots on the server, which only root can access. Default:
         /// `/var/lib/etcd-snapshots/<cluster>`.
@@ -205,7 +205,7 @@ attributes! {
         /// only root can read it.
         secret_key_wo: String [sensitive, write_only],
         /// The version of `secret_key_wo`. Increment it when the key changes, since Terraform can't detect that change.
-        /// Default: 1.
+        /// A server keeps its key until `s3` changes. Default: 1.
         secret_key_wo_version: i64 [default(1)],
         /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key
         /// needs permission to list and delete objects. Default: all.
@@ -214,13 +214,12 @@ attributes! {
         /// duration such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
         /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age`
-        /// binary. Copies that are already in the bucket stay as they are. Default: not encrypted, with a warning.
+        /// binary. Copies that are already in the bucket stay as they are. Required unless `plaintext` is true.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
         /// Whether the server compresses each copy with gzip, before it encrypts it. Local snapshots stay as they are.
-        /// Without it, `keep` and `max_age` leave compressed copies alone. Default: false.
-        pub compress: Option<bool>,
-        /// Confirms that copies without `age_recipients` are meant to be unencrypted, which silences the warning.
         /// Default: false.
+        pub compress: Option<bool>,
+        /// Confirms that copies without `age_recipients` are meant to be unencrypted. Default: false.
         plaintext: bool,
         /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
         pub ca_certificate: Option<String> [check(checks::check_key_or_certificate)],
@@ -228,6 +227,9 @@ attributes! {
         /// The key: while a change is made only, as neither plan nor state has it.
         #[serde(skip)]
         pub secret_key: Option<Secret>,
+        /// Whether that key replaces one that the server has.
+        #[serde(skip)]
+        pub replaces_secret_key: bool,
     }
 }
 
@@ -296,7 +298,7 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(cas.into())
             .check(cluster::check_has_both_cas),
-    ].into_iter().chain(cluster::leader_choice_attributes()))
+    ].into_iter().chain(cluster::leader_choice_attributes()).chain(cluster::snapshot_writer_attributes()))
 }
 
 fn check_tcp_retries2(value: &Value) -> Option<Diagnostic> {

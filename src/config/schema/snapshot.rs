@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::checks;
-use super::cluster::{ClusterModel, cluster_argument_without_ca_keys};
+use super::cluster::{ClusterModel, cluster_argument_without_ca_keys, snapshot_writer_attributes};
 use crate::config::declare::attributes;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::plugin::diagnostics::Diagnostic;
@@ -20,13 +20,14 @@ attributes! {
     pub struct SnapshotModel as SNAPSHOT {
         /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
         /// block.
-        pub cluster: ClusterModel [required, nested(cluster_argument_without_ca_keys())],
+        pub cluster: ClusterModel [required, nested([cluster_argument_without_ca_keys(), snapshot_writer_attributes()].concat())],
         /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new
-        /// snapshot replaces the whole file.
+        /// snapshot replaces the whole file, and `<path>.series` names its cluster. A file of another cluster is kept
+        /// as `<path>.before-<time>`.
         pub path: Option<String> [check(check_file)],
         /// The directory for snapshots, instead of `path`: a directory on the machine that runs Terraform, or
-        /// `s3://bucket/prefix`. Each file is named after the cluster, time and revision, such as
-        /// `main-20260131T235959Z-r4711.db`.
+        /// `s3://bucket/prefix`. Each file is named after the cluster, time, revision and series, such as
+        /// `main-20260131T235959Z-r4711-3fa9c2d1.db`.
         pub directory: Option<String> [check(check_directory)],
         /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted.
         /// Default: all.
@@ -35,11 +36,10 @@ attributes! {
         /// duration such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
         /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for
-        /// these keys before the upload. Snapshots that are already in the bucket stay as they are. Default: not
-        /// encrypted, with a warning.
+        /// these keys before the upload. Snapshots that are already in the bucket stay as they are. Required for a
+        /// bucket, unless `plaintext` is true.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted, which silences the
-        /// warning. Default: false.
+        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted. Default: false.
         plaintext: bool,
         /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum
         /// loss. Default: a healthy voting member that has caught up and is not the leader. Removing it takes no new

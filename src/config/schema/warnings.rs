@@ -15,6 +15,10 @@ pub(crate) enum ValueWarning<'a> {
     },
     #[strum(serialize = "k3s-token-empty")]
     EmptyK3sToken,
+    WarningNotAcceptable {
+        unknown_code: &'a str,
+        acceptable_codes: String,
+    },
 }
 
 impl From<ValueWarning<'_>> for Diagnostic {
@@ -36,6 +40,12 @@ impl From<ValueWarning<'_>> for Diagnostic {
                      set the attribute to `null`."
                 );
                 Diagnostic::warning(code, "The path on the server is not absolute", detail)
+            }
+            ValueWarning::WarningNotAcceptable { unknown_code, acceptable_codes } => {
+                let detail = format!(
+                    "Remove {unknown_code:?} from `accepted_warnings`. Only these warnings describe a lasting choice: {acceptable_codes}."
+                );
+                Diagnostic::warning(code, "An accepted warning has no effect", detail)
             }
             ValueWarning::EmptyK3sToken => {
                 let detail = "With an empty token, the provider gives the servers no secret to join with. For a new cluster, set a secret, or set the \

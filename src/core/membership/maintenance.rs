@@ -2,7 +2,6 @@
 
 pub mod reboot;
 pub mod snapshot;
-pub mod snapshot_room;
 pub mod stream_growth;
 
 use std::collections::BTreeSet;

@@ -45,6 +45,7 @@ pub struct DesiredMember {
     pub minor_version: u64,
     /// Whether the user allows a downgrade of the cluster, if the older version needs one.
     pub allows_downgrade: bool,
+    pub has_scheduled_snapshots: bool,
     /// The `snapshot-count` in the member's options.
     pub snapshot_count: Option<u64>,
     /// Whether the version takes its voters from the database, and so heals a wrong member.
@@ -293,6 +294,7 @@ fn next_restart_step(observed: &ObservedMember, memory: &MemberRunMemory, desire
 
     step_before_restart(memory, desired)
         .or_else(|| step_before_version_change(memory, desired))
+        .or_else(|| snapshot_step_before_upgrade(memory, desired))
         .or_else(|| peer_url_change::peer_url_step_before_restart(memory))
         .unwrap_or_else(|| Step::InstallAndStart(choose_restart_mode(memory)))
 }
@@ -320,6 +322,20 @@ fn step_before_version_change(memory: &MemberRunMemory, desired: &DesiredMember)
             last_run_minor: desired_minor + 1,
         })),
     }
+}
+
+/// The first member of an upgrade takes a snapshot, since the old version can't read the converted data.
+fn snapshot_step_before_upgrade(memory: &MemberRunMemory, desired: &DesiredMember) -> Option<Step> {
+    let is_old = |minor: u64| minor < desired.minor_version;
+    let is_first = memory.minor_version_before_change.is_some_and(is_old)
+        && memory.reported_versions.as_ref()?.reports.iter().all(|report| is_old(report.running_minor));
+    // A learner can't take one.
+    let is_voter = matches!(
+        memory.observed_cluster,
+        Some(ObservedCluster::HasLeader(ClusterWithLeader { own_member_list_status: MemberListStatus::Voter, .. }))
+    );
+    (is_first && is_voter && desired.has_scheduled_snapshots && !memory.took_snapshot_before_upgrade)
+        .then_some(Step::PerformOperation(Operation::TakeSnapshotBeforeUpgrade))
 }
 
 /// The step that must come before a running member is restarted; `None` if it may restart now.

@@ -16,7 +16,7 @@ pub trait Backend: Sync {
     fn observe(&self, rollback: &RollbackRequest) -> impl Future<Output = ObservedServers> + Send;
     /// Uploads the snapshot to the first server of the new cluster.
     fn upload_snapshot(&self, record: &RollbackRecordOnServer) -> impl Future<Output = Result<(), StepError>> + Send;
-    /// Restores the snapshot next to the data of the first member, which keeps running.
+    /// Restores the snapshot next to the data of the first member, which keeps running, and revokes its short leases.
     fn restore_snapshot(&self, record: &RollbackRecordOnServer) -> impl Future<Output = Result<(), StepError>> + Send;
     /// Writes the rollback's record on the servers, permanently stops their members, and renames their data. Returns
     /// the servers on which that failed.

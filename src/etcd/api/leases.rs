@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, Error, PutOptions, Txn, TxnOp, TxnOpResponse};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::rejection_reason::RejectionReason;
 use super::{ApiError, MemberApi};
+
+const MAX_CONCURRENT_REVOCATIONS: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreateKeyOutcome {
@@ -44,6 +48,17 @@ impl MemberApi {
         let mut client = self.raw_client();
         let request = client.lease_revoke(lease_id);
         self.call_with_timeout("lease revoke", timeout, request).await.map(drop)
+    }
+
+    /// Revokes those of the leases that still exist.
+    pub async fn revoke_leases(&self, lease_ids: &[i64], timeout_for_each: Duration) -> Result<(), ApiError> {
+        let revoke = |lease_id| async move {
+            match self.lease_revoke(lease_id, timeout_for_each).await {
+                Err(error) if error.is_rejected_for(RejectionReason::NoSuchLease) => Ok(()),
+                outcome => outcome,
+            }
+        };
+        stream::iter(lease_ids.to_vec()).map(Ok).try_for_each_concurrent(MAX_CONCURRENT_REVOCATIONS, revoke).await
     }
 
     /// Creates a key that is attached to a lease, unless the key exists.

@@ -61,6 +61,21 @@ impl MemberApi {
 
     /// Disarms an alarm of the member with this ID.
     pub async fn disarm_alarm(&self, member_id: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
+        self.change_alarm("alarm disarm", AlarmAction::Deactivate, (member_id, alarm), timeout).await
+    }
+
+    /// Raises an alarm for the member with this ID, which need not exist.
+    pub async fn raise_alarm(&self, member_id: u64, alarm: Alarm, timeout: Duration) -> Result<(), ApiError> {
+        self.change_alarm("alarm raise", AlarmAction::Activate, (member_id, alarm), timeout).await
+    }
+
+    async fn change_alarm(
+        &self,
+        call: &str,
+        action: AlarmAction,
+        (member_id, alarm): (u64, Alarm),
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
         let kind = match alarm {
             Alarm::NoSpace => AlarmType::Nospace,
             Alarm::Corrupt => AlarmType::Corrupt,
@@ -68,7 +83,7 @@ impl MemberApi {
         let mut options = AlarmOptions::new();
         options.with_member(member_id);
         let mut client = self.raw_client();
-        let request = client.alarm(AlarmAction::Deactivate, kind, Some(options));
-        self.call_with_timeout("alarm disarm", timeout, request).await.map(drop)
+        let request = client.alarm(action, kind, Some(options));
+        self.call_with_timeout(call, timeout, request).await.map(drop)
     }
 }

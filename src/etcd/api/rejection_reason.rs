@@ -12,6 +12,7 @@ pub(super) enum RejectionReason {
     InvalidToken,
     AuthenticationNotEnabled,
     OldAuthRevision,
+    NoSuchLease,
     NoSuchRole,
     NoSuchUser,
     RevisionCompacted,
@@ -31,6 +32,7 @@ impl RejectionReason {
             _ if has("invalid auth token") => Self::InvalidToken,
             _ if has("authentication is not enabled") => Self::AuthenticationNotEnabled,
             _ if has("revision of auth store is old") => Self::OldAuthRevision,
+            _ if has("requested lease not found") => Self::NoSuchLease,
             _ if has("role name not found") => Self::NoSuchRole,
             _ if has("user name not found") => Self::NoSuchUser,
             _ if has("has been compacted") => Self::RevisionCompacted,
@@ -55,6 +57,7 @@ mod tests {
     #[test]
     fn each_message_of_etcd_has_its_reason() {
         for (message, reason) in [
+            ("requested lease not found", RejectionReason::NoSuchLease),
             ("no leader", RejectionReason::NoLeader),
             ("request timed out, possibly due to connection lost", RejectionReason::TimedOut),
             ("permission denied", RejectionReason::PermissionDenied),

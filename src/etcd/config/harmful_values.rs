@@ -2,10 +2,11 @@
 //!
 //! `tests/etcd_configuration/option_sweep.rs` compares [`harm_of_option`] with real etcd.
 
-use super::typed_values::parse_go_duration_nanos;
+use super::{COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, FEATURE_GATES_OPTION};
 
 pub const MAX_TXN_OPS_OPTION: &str = "max-txn-ops";
 pub const MAX_REQUEST_BYTES_OPTION: &str = "max-request-bytes";
+const MAX_LEARNERS_OPTION: &str = "max-learners";
 
 /// Up to this size, the request for the lock does not fit, whatever the names of the cluster and of its holder.
 const BYTES_THAT_FIT_NO_LOCK: u64 = 128;
@@ -34,21 +35,44 @@ pub fn harm_of_option(key: &str, value: &str) -> Option<Harm> {
         (MAX_TXN_OPS_OPTION, 0) => (BlockedStep::Lock, "128"),
         (MAX_REQUEST_BYTES_OPTION, ..=BYTES_THAT_FIT_NO_LOCK) => (BlockedStep::Lock, "1572864"),
         (MAX_REQUEST_BYTES_OPTION, ..BYTES_THAT_FIT_EVERY_LOCK) => (BlockedStep::LockWithLongNames, "1572864"),
-        ("max-learners", 0) => (BlockedStep::Join, "1"),
+        (MAX_LEARNERS_OPTION, 0) => (BlockedStep::Join, "1"),
         _ => return None,
     };
     Some(Harm { blocked_step, etcd_default })
 }
 
-/// How many revisions etcd keeps in the mode `revision`, if the retention has a unit: its nanoseconds. `None` for a
-/// plain number, and for zero.
-#[must_use]
-pub fn revisions_kept_for_duration(retention: &str) -> Option<u64> {
-    parse_go_duration_nanos(retention).filter(|nanoseconds| *nanoseconds > 0)
+/// A mistake in options that etcd would run with.
+pub struct Mistake {
+    /// The options that make it.
+    pub options: &'static [&'static str],
+    /// Gets the value of each of them, which is empty if it is not set.
+    pub is_made_by: fn(&[&str]) -> bool,
+    /// Whether the configuration file shows the mistake. It lacks what has no effect.
+    pub is_in_file: bool,
+    pub effect: &'static str,
+    pub edit: &'static str,
 }
 
-/// The entries of `feature-gates` that have no `=`, and that the configuration file therefore lacks.
-#[must_use]
-pub fn gates_without_setting(gates: &str) -> Vec<&str> {
-    gates.split(',').map(str::trim).filter(|entry| !entry.is_empty() && !entry.contains('=')).collect()
-}
+pub static MISTAKES: [Mistake; 3] = [
+    Mistake {
+        options: &[COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION],
+        is_made_by: |values| values[0] == "revision" && values[1].parse::<u64>().is_err(),
+        is_in_file: true,
+        effect: "etcd never compacts, and the database grows until it is full",
+        edit: "Give `auto-compaction-retention` a number of revisions without a unit, such as \"10000\", or remove `auto-compaction-mode`",
+    },
+    Mistake {
+        options: &[MAX_LEARNERS_OPTION],
+        is_made_by: |values| harm_of_option(MAX_LEARNERS_OPTION, values[0]).is_some(),
+        is_in_file: true,
+        effect: "no member can join, so you could neither add nor replace one",
+        edit: "Remove `max-learners`, or set it to 1 or more",
+    },
+    Mistake {
+        options: &[FEATURE_GATES_OPTION],
+        is_made_by: |values| values[0].split(',').any(|entry| !entry.trim().is_empty() && !entry.contains('=')),
+        is_in_file: false,
+        effect: "a gate without a setting has no effect",
+        edit: "Add `=true` or `=false` to each gate, or remove it",
+    },
+];

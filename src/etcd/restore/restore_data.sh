@@ -15,7 +15,7 @@ restore_data() {
   as_user "$user" 300 rm -rf "$work"
   if [ -n "$bump" ]; then
     if ! can_bump; then
-      echo "$tool can't raise revisions: remove bump_revision, or use etcd 3.4.27, 3.5.10 or later" >&2
+      echo "$tool can't raise revisions: set bump_revision = 0, or use etcd 3.4.27, 3.5.10 or later" >&2
       exit 4
     fi
     set -- "$@" --bump-revision "$bump" --mark-compacted

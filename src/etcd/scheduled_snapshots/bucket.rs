@@ -31,7 +31,7 @@ pub struct Bucket {
     pub endpoint: String,
     pub region: String,
     pub name: String,
-    /// The directory (key prefix) in the bucket that only this server writes to.
+    /// The directory (key prefix) in the bucket that this server writes to.
     pub directory: String,
     /// The S3 access key ID. Without one, the server uses its instance profile.
     pub access_key: Option<String>,
@@ -185,6 +185,7 @@ impl Bucket {
 cluster={}
 taker={}
 directory={}
+series={}
 reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 {assignments}s3_secret_key={}
 s3_authority={}
@@ -192,6 +193,7 @@ s3_authority={}
             layout.cluster(),
             super::service_name(layout.cluster()),
             settings.directory,
+            settings.series_variable(),
             read_secret.unwrap_or_default(),
             ca_path.unwrap_or_default(),
         )

@@ -109,7 +109,14 @@ why_not() {
 }
 
 # Whether another try of the last request may succeed.
-may_pass() { case $status in 000 | 408 | 429 | 5?? | keyless | lost) ;; *) return 1 ;; esac }
+may_pass() {
+  case $status in
+    000 | 408 | 429 | 5?? | keyless | lost) ;;
+    # Amazon's answer to an upload that stalls.
+    400) grep -qF '<Code>RequestTimeout</Code>' "$answer" ;;
+    *) return 1 ;;
+  esac
+}
 
 # Prints a text for a query: all but letters, digits and `-._~` as %XX.
 # shellcheck disable=SC2059 # the format is the bytes
@@ -155,28 +162,16 @@ put_object() { # FILE NAME SECONDS
   return 1
 }
 
-# Writes the names of the snapshots of $cluster in the folder into the file $listing.
-list_copies() {
-  list_keys "$s3_folder/$cluster-" >"$keys" || return 1
-  while IFS= read -r listed; do
-    listed=${listed#"$s3_folder/"}
-    if is_copy "$cluster" "$listed"; then echo "$listed"; fi
-  done <"$keys" >"$listing"
-}
-
-# Deletes the snapshots in $listing that are too many or too old. Only those before NEWEST count, so that one always stays.
-# Those of an earlier cluster stay too.
+# Deletes the snapshots of $cluster and $series that are too many or too old. Only those before NEWEST count, so that one always stays. Uses the file $keys.
 delete_objects() { # NEWEST
-  since=$(snapshots_since "$cluster")
+  if [ -z "$series" ] || ! is_copy "$cluster" "$1" || [ "$name_series" != "$series" ]; then return 0; fi
+  list_keys "$s3_folder/$cluster-" >"$keys" || return 1
   earlier=$({
     echo "$1"
-    others=0
     while IFS= read -r listed; do
-      # A user may have compressed it.
-      if [ -z "$s3_gzip" ] && ! is_snapshot "$cluster" "$listed"; then continue; fi
-      if is_earlier "$cluster" "$listed" "$since"; then others=$((others + 1)); else echo "$listed"; fi
-    done <"$listing"
-    if [ $others != 0 ]; then echo "$others snapshots in the bucket belong to an earlier cluster, and are never deleted" >&2; fi
+      listed=${listed#"$s3_folder/"}
+      if is_copy "$cluster" "$listed" && [ "$name_series" = "$series" ]; then echo "$listed"; fi
+    done <"$keys"
   } | sort -u | sed "/^$1\$/,\$d")
   beyond=0 limit=0
   if [ -n "$s3_keep" ]; then beyond=$(($(printf '%s\n' "$earlier" | grep -c .) + 1 - s3_keep)); fi

@@ -4,17 +4,14 @@ umask 077
 export LC_ALL=C
 marks=$directory/.$cluster
 sealed=$marks.copying
-# The copies that this server knows in its folder, after a line that names the folder. Any other one is of a second writer.
-known=$marks.known
-place=$s3_endpoint/$s3_bucket/$s3_folder
 patience=600
 
-# note MARK TEXT: for the next run, and for `etcd_cluster_status`.
-note() { printf '%s\n' "$2" >"$sealed.note" && mv -T "$sealed.note" "$marks.$1"; }
+# note MARK TEXT [STATUS]: for the next run, and for the provider. The status of a request that has failed is the second line.
+note() { printf '%s\n' "$2" ${3:+"$3"} >"$sealed.note" && mv -T "$sealed.note" "$marks.$1"; }
 noted() { head -n 1 "$marks.$1" 2>/dev/null; }
-uncopied() {
+uncopied() { # TEXT [STATUS]
   echo "the snapshot is not in the bucket: $1" >&2
-  note uncopied "$1"
+  note uncopied "$@"
 }
 
 # Compresses and encrypts $file into $sealed, as far as the settings ask for each.
@@ -38,48 +35,20 @@ seal() {
   return 1
 }
 
-# Replaces the list of known copies with its input. A list that lacks an own copy would be a false alarm, so a failure leaves none.
-write_known() {
-  if cat >"$sealed.note" && replace_file "$sealed.note" "$known"; then return 0; fi
-  rm -f "$sealed.note" "$known"
-  return 1
-}
-
-# Applies `keep` and `max_age`, unless the folder may have a second writer. Fails if a request does.
-prune() { # NEWEST
-  list_copies || return 1
-  if [ ! -f "$known" ]; then
-    rm -f "$marks.foreign"
-    { echo "$place"; echo "$1"; cat "$listing"; } | write_known || note undeleted "$known can't be written"
-    return 0
-  fi
-  foreign=$(awk 'NR == FNR { known[$0]; next } !($0 in known) { print; exit }' "$known" "$listing")
-  if [ -n "$foreign" ]; then
-    echo "old snapshots stay in the bucket: this server did not write $foreign" >&2
-    note foreign "$foreign"
-    return 0
-  fi
-  rm -f "$marks.foreign"
-  { echo "$place"; echo "$1"; cat "$listing"; } | write_known
-  delete_objects "$1"
-}
-
 loose=$(others_write "$directory")
 if [ -n "$loose" ]; then
   echo "a user other than root can change the files in $directory ($loose)" >&2
   exit 1
 fi
-errors=$(mktemp) answer=$(mktemp) keys=$(mktemp) listing=$(mktemp)
-trap 'rm -f "$errors" "$answer" "$keys" "$listing" "$sealed" "$sealed.packed"' EXIT
+errors=$(mktemp) answer=$(mktemp) keys=$(mktemp)
+trap 'rm -f "$errors" "$answer" "$keys" "$sealed" "$sealed.packed"' EXIT
 trap 'exit 0' TERM INT
 # A copy in another place, for other keys, or in another format does not count.
-goal="$place $s3_recipients${s3_gzip:+ gzip}"
+goal="$s3_endpoint/$s3_bucket/$s3_folder $s3_recipients${s3_gzip:+ gzip}"
 if [ "$(noted goal)" != "$goal" ]; then
   rm -f "$marks.copied" "$marks.uncopied" "$marks.undeleted" "/var/lib/etcd-metrics/$cluster.bucket.prom"
   note goal "$goal" || exit 1
 fi
-# Without a retention nothing is listed, so the list would fall behind.
-if [ "$(noted known)" != "$place" ] || [ -z "$s3_keep$s3_max_age" ]; then rm -f "$known" "$marks.foreign"; fi
 if [ -z "$s3_keep$s3_max_age" ]; then rm -f "$marks.undeleted"; fi
 pause=2
 while true; do
@@ -98,10 +67,8 @@ while true; do
     seal || exit 74
     file=$sealed name=$newest${s3_gzip:+.gz}${s3_recipients:+.age}
   fi
-  # The store may keep an upload whose confirmation is lost.
-  if [ -f "$known" ] && ! grep -qxF "$name" "$known"; then { cat "$known"; echo "$name"; } | write_known; fi
   if ! put_object "$file" "$name" 10800; then
-    uncopied "$(why_not)"
+    uncopied "$(why_not)" "$status"
     if [ "$newest" = "$(noted newest)" ]; then
       may_pass && [ $pause -lt $((patience / 2)) ] || exit 74
       rm -f "$sealed"
@@ -115,8 +82,8 @@ while true; do
   rm -f "$marks.uncopied" "$marks.undeleted"
   publish_time bucket "$taken_at"
   pause=2
-  if [ -n "$s3_keep$s3_max_age" ] && ! prune "$name"; then
+  if [ -n "$s3_keep$s3_max_age" ] && ! { delete_objects "$name" || { may_pass && sleep $pause && delete_objects "$name"; }; }; then
     echo "old snapshots stay in the bucket: $(why_not)" >&2
-    note undeleted "$(why_not)"
+    note undeleted "$(why_not)" "$status"
   fi
 done

@@ -12,22 +12,33 @@ pub struct CopyMarks {
     pub last_copied: Option<String>,
     pub upload_failure: Option<RequestFailure>,
     pub delete_failure: Option<RequestFailure>,
-    /// A snapshot in the server's folder that the server did not write. It deletes nothing while there is one.
-    pub foreign_copy: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestFailure {
     pub cause: String,
-    /// Whether the store has refused the server's credentials.
-    pub is_refusal: bool,
+    pub kind: FailureKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The store has refused the server's credentials, or their permissions.
+    Refused,
+    /// The store was not reached, or is overloaded or broken.
+    StoreUnavailable,
+    /// Also a failure whose mark has no status.
+    Other,
 }
 
 impl RequestFailure {
-    /// The marks of earlier builds have no code beside their text, which `why_not` of `bucket.sh` writes.
-    fn from_mark(text: &str) -> Self {
-        let is_refusal = text.starts_with("the store answers 401") || text.starts_with("the store answers 403");
-        Self { cause: to_single_line(text), is_refusal }
+    /// Reads a mark, whose status is HTTP's, or 0 if the store did not answer.
+    fn from_mark(output: &ScriptOutput, key: &str) -> Option<Self> {
+        let kind = match output.value(&format!("{key}.status")).and_then(|status| status.parse::<u16>().ok()) {
+            Some(401 | 403) => FailureKind::Refused,
+            Some(0 | 408 | 429 | 500..600) => FailureKind::StoreUnavailable,
+            _ => FailureKind::Other,
+        };
+        Some(Self { cause: to_single_line(output.value(key)?), kind })
     }
 }
 
@@ -35,19 +46,14 @@ impl CopyMarks {
     #[must_use]
     pub fn from_output(output: &ScriptOutput) -> Self {
         let service_failure = output.value("snapshots.copier").filter(|result| !["", "success"].contains(result));
-        let upload_failure =
-            output.value("snapshots.uncopied").or(service_failure.map(|_| "the log of etcd-snapshot-copy says why"));
+        let service_failure = service_failure.map(|_| RequestFailure {
+            cause: "the log of etcd-snapshot-copy says why".to_owned(),
+            kind: FailureKind::Other,
+        });
         Self {
             last_copied: output.value("snapshots.copied").map(to_single_line),
-            upload_failure: upload_failure.map(RequestFailure::from_mark),
-            delete_failure: output.value("snapshots.undeleted").map(RequestFailure::from_mark),
-            foreign_copy: output.value("snapshots.foreign").map(to_single_line),
+            upload_failure: RequestFailure::from_mark(output, "snapshots.uncopied").or(service_failure),
+            delete_failure: RequestFailure::from_mark(output, "snapshots.undeleted"),
         }
     }
-}
-
-/// The path of a server's list of the copies that it knows.
-#[must_use]
-pub fn known_copies_file(directory: &str, cluster: &str) -> String {
-    format!("{directory}/.{cluster}.known")
 }

@@ -1,4 +1,4 @@
-# Takes a snapshot of this server's member into $directory, for root alone to read, and deletes the oldest ones beyond $keep.
+# Takes a snapshot of this server's member into $directory, for root alone to read, and deletes the oldest ones beyond $keep, or for room.
 set -u
 umask 077
 export LC_ALL=C
@@ -7,7 +7,7 @@ if [ "$reader" = etcdctl ]; then export ETCDCTL_API=3; fi
 draft=$directory/.$cluster.scheduled.partial
 patience=30
 
-# Earlier ones stay, whatever happens. 75 (EX_TEMPFAIL): not now. 1: it was tried, and came to nothing.
+# 75 (EX_TEMPFAIL): not now. 1: it was tried, and came to nothing.
 none() {
   rm -f "$draft" "$draft".*
   echo "no snapshot was taken: $2" >&2
@@ -58,6 +58,49 @@ is_fit() {
   fi
 }
 
+# The snapshots that retention may delete, the oldest first. Names without a series are the cluster's own if it is older than its series, unless they are
+# from before it was founded empty.
+own_files() {
+  since=$(head -c 100 "$founded_empty" 2>/dev/null | tr -cd 0-9)
+  for old in "$directory/$cluster"-*.db; do
+    is_snapshot "$cluster" "${old##*/}" || continue
+    case $name_series.$series in
+      . | .0*) [ "$(snapshot_time "$cluster" "${old##*/}")" -ge "${since:-0}" ] || continue ;;
+      "$series.$series") ;;
+      *) continue ;;
+    esac
+    printf '%s\n' "$old"
+  done
+}
+
+# Deletes the oldest snapshots, but never the newest, until one of $size MiB fits and leaves room for the data. It counts in KiB, by the files' sizes:
+# some file systems free space only later.
+make_room() {
+  # shellcheck disable=SC2046 # two numbers
+  set -- $(stat -f -c '%a %S' "$directory")
+  free=$(($1 * $2 / 1024)) needed=$(((size * copies + reserve) * 1024)) total=$((size * 1024)) deletable=0 last=0
+  # shellcheck disable=SC2046 # These paths have no spaces.
+  set -- $(own_files)
+  for old in "$@"; do
+    deletable=$((deletable + last)) last=$(($(stat -c %s "$old") / 1024))
+    total=$((total + last))
+  done
+  if [ $((free + deletable)) -lt $needed ]; then
+    none 75 "$((free / 1024)) MiB are free in $directory, and old snapshots could free $((deletable / 1024)). The new one needs $((size * copies)); $reserve more have to stay free"
+  fi
+  for_data=$((quota / 1024))
+  if device=$(stat -L -c %d "$data" 2>/dev/null) && [ "$device" != "$(stat -L -c %d "$directory")" ]; then for_data=0; fi
+  while [ $# -gt 1 ]; do
+    stays_free=$((free - size * 1024))
+    if [ $free -ge $needed ] && { [ $stays_free -ge $for_data ] || [ $stays_free -ge $total ]; }; then break; fi
+    last=$(($(stat -c %s "$1") / 1024))
+    rm -f "$1" || none 1 "$1 can't be deleted"
+    echo "deleted $1 for room"
+    free=$((free + last)) total=$((total - last))
+    shift
+  done
+}
+
 errors=$(mktemp)
 trap 'rm -f "$errors" "$draft" "$draft".*' EXIT
 trap 'exit 1' TERM INT
@@ -90,13 +133,8 @@ until is_fit; do
   sleep 1
 done
 
-# shellcheck disable=SC2046 # two numbers
-set -- $(stat -f -c '%a %S' "$directory")
-free=$(($1 * $2 / 1048576))
 size=$(($(number "$status" dbSize) / 1048576 + 1))
-if [ $free -lt $((size + reserve)) ]; then
-  none 75 "$free MiB are free in $directory, and the database takes $size; $reserve more have to stay free"
-fi
+make_room
 
 stamp=$(snapshot_stamp)
 # The member may send more than it said. The limit is in blocks of 512 bytes.
@@ -110,20 +148,12 @@ if [ "$(head -c $((size - 32)) "$draft" | sha256sum | cut -d ' ' -f 1)" != "$(ta
   none 1 "the member sent a snapshot whose checksum differs"
 fi
 [ -n "$revision" ] || none 1 "the member sent a snapshot without a revision"
-file=$directory/$(snapshot_name "$cluster" "$stamp" "$revision")
+file=$directory/$(snapshot_name "$cluster" "$stamp" "$revision" "$series")
 replace_file "$draft" "$file" || none 1 "$file can't be written"
 
 # The one that was just taken counts as the newest, whatever the clock said before.
-since=$(snapshots_since "$cluster")
-own_files() {
-  snapshot_files "$cluster" "$directory" | grep -vxF "$file" | while read -r old; do
-    is_earlier "$cluster" "${old##*/}" "$since" || printf '%s\n' "$old"
-  done
-}
-others=$(own_files | grep -c .)
-earlier=$(($(snapshot_files "$cluster" "$directory" | grep -cvxF "$file") - others))
-if [ $earlier != 0 ]; then echo "$earlier snapshots in $directory belong to an earlier cluster, and are never deleted"; fi
-own_files | while read -r old; do
+others=$(own_files | grep -cvxF "$file")
+own_files | grep -vxF "$file" | while read -r old; do
   if [ "$others" -lt "$keep" ]; then break; fi
   rm -f "$old" && echo "deleted $old"
   others=$((others - 1))

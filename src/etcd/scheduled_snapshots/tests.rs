@@ -14,6 +14,8 @@ fn hourly_schedule(keep: u32) -> (Layout, ScheduledSnapshotSettings) {
     let what = ScheduledSnapshotSettings {
         calendar_expression: "hourly".into(),
         keep,
+        series: Series::parse("3fa9c2d1"),
+        quota_bytes: 2 << 30,
         directory: ServerPath::parse("/snapshots").unwrap(),
         etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),
@@ -134,6 +136,13 @@ impl FakeServer {
         fs::write(self.path("snapshots").join(name), "").unwrap();
     }
 
+    /// Changes variables of the script.
+    fn set(&self, assignments: &str) {
+        let text = fs::read_to_string(self.path("script")).unwrap();
+        let first_line = include_str!("snapshot.sh").lines().next().unwrap();
+        fs::write(self.path("script"), text.replace(first_line, &format!("{assignments}\n{first_line}"))).unwrap();
+    }
+
     fn run_script(&self) -> Output {
         let path = format!("{}:{}", self.path("tools").display(), std::env::var("PATH").unwrap());
         Command::new("sh").arg(self.path("script")).env("PATH", path).output().unwrap()
@@ -169,8 +178,8 @@ fn a_snapshot_has_the_expected_name_mode_and_contents() {
     let server = FakeServer::new(3);
     server.add_snapshot_file(".main.scheduled.partial.part");
     let reported = server.run_expecting_snapshot();
-    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
-    let file = server.path("snapshots/main-20260101T000000Z-r42.db");
+    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42-3fa9c2d1.db"]);
+    let file = server.path("snapshots/main-20260101T000000Z-r42-3fa9c2d1.db");
     assert!(reported.contains(&format!("took {} of 1056 bytes", file.display())), "{reported}");
     assert_eq!(fs::read(&file).unwrap(), fs::read(server.path("sent")).unwrap());
     assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -179,30 +188,36 @@ fn a_snapshot_has_the_expected_name_mode_and_contents() {
 #[test]
 fn a_new_snapshot_prunes_the_oldest_of_this_cluster() {
     let server = FakeServer::new(2);
-    let others =
-        ["main-2-20250101T000000Z-r5.db", "main-20250101T000000Z-r.db", "main-20250101T000000Z-r5x.db", "notes"];
+    let others = [
+        "main-2-20250101T000000Z-r5.db",
+        "main-20250101T000000Z-r.db",
+        "main-20250101T000000Z-r5x.db",
+        "main-20250101T000000Z-r5.db",
+        "main-20250101T000000Z-r5-3fa9c2d2.db",
+        "notes",
+    ];
     others.iter().for_each(|name| server.add_snapshot_file(name));
     for day in 1..=4 {
         server.set_fake_current_time(&format!("2026010{day}T000000Z"));
         server.run_expecting_snapshot();
     }
     // A clock that was ahead does not have the new ones deleted.
-    server.add_snapshot_file("main-20990101T000000Z-r1.db");
+    server.add_snapshot_file("main-20990101T000000Z-r1-3fa9c2d1.db");
     server.set_fake_current_time("20260105T000000Z");
     let reported = server.run_expecting_snapshot();
     assert!(
-        reported.contains("main-20260103T000000Z-r42.db") && reported.matches("deleted").count() == 2,
+        reported.contains("main-20260103T000000Z-r42-3fa9c2d1.db") && reported.matches("deleted").count() == 2,
         "{reported}"
     );
     let mut left = server.snapshot_file_names();
     left.retain(|name| !others.contains(&name.as_str()));
-    assert_eq!(left, ["main-20260105T000000Z-r42.db", "main-20990101T000000Z-r1.db"]);
+    assert_eq!(left, ["main-20260105T000000Z-r42-3fa9c2d1.db", "main-20990101T000000Z-r1-3fa9c2d1.db"]);
     assert_eq!(server.snapshot_file_names().len(), 2 + others.len());
     let one = FakeServer::new(1);
     one.run_expecting_snapshot();
     one.set_fake_current_time("20260102T000000Z");
     one.run_expecting_snapshot();
-    assert_eq!(one.snapshot_file_names(), ["main-20260102T000000Z-r42.db"]);
+    assert_eq!(one.snapshot_file_names(), ["main-20260102T000000Z-r42-3fa9c2d1.db"]);
 }
 
 #[test]
@@ -211,13 +226,13 @@ fn the_members_certificate_is_used_when_roots_has_expired() {
     server.create_marker_file("ended");
     let reported = server.run_expecting_snapshot();
     assert!(reported.contains("certificate has expired"), "{reported}");
-    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42.db"]);
+    assert_eq!(server.snapshot_file_names(), ["main-20260101T000000Z-r42-3fa9c2d1.db"]);
 }
 
 #[test]
 fn no_snapshot_is_taken_of_data_that_may_be_stale() {
     let server = FakeServer::new(1);
-    server.add_snapshot_file("main-20250101T000000Z-r5.db");
+    server.add_snapshot_file("main-20250101T000000Z-r5-3fa9c2d1.db");
     let refused = |status: &str, words: &str| {
         server.set_endpoint_status(status);
         let (code, reported) = server.run_expecting_refusal();
@@ -239,7 +254,7 @@ fn no_snapshot_is_taken_of_data_that_may_be_stale() {
 #[test]
 fn an_incomplete_snapshot_leaves_nothing_and_deletes_nothing() {
     let server = FakeServer::new(1);
-    server.add_snapshot_file("main-20250101T000000Z-r5.db");
+    server.add_snapshot_file("main-20250101T000000Z-r5-3fa9c2d1.db");
     let failed = |words: &str| {
         let (code, reported) = server.run_expecting_refusal();
         assert!(code == 1 && reported.contains(words), "{code}: {reported}");
@@ -264,6 +279,61 @@ fn the_disk_is_not_filled() {
     let (code, reported) = server.run_expecting_refusal();
     assert!(code == 75 && reported.contains("999999999999 more have to stay free"), "{code}: {reported}");
     assert!(!server.path("snapshots/.main.scheduled.partial").exists());
+}
+
+#[test]
+fn names_without_a_series_age_out_only_in_a_cluster_that_is_older_than_its_series() {
+    for (series, stay) in [("03fa9c2d", 1), ("", 1), ("3fa9c2d1", 2)] {
+        let server = FakeServer::new(1);
+        let old = ["main-20240101T000000Z-r9.db", "main-20250101T000000Z-r5.db"];
+        old.iter().for_each(|name| server.add_snapshot_file(name));
+        fs::write(server.path("founded-empty"), "2024-06-01T00:00:00Z\n").unwrap();
+        server.set(&format!("series={series} founded_empty={}", server.path("founded-empty").display()));
+        server.run_expecting_snapshot();
+        let mut names = server.snapshot_file_names();
+        assert!(names.pop().unwrap().contains(series));
+        assert_eq!(names, old[..stay], "{series}");
+    }
+}
+
+/// How many of five snapshots of 100 MiB stay, or `None` if no further one of that size is taken.
+fn old_snapshots_that_stay(free_mib: u64, assignments: &str) -> Option<usize> {
+    let server = FakeServer::new(24);
+    server.set_endpoint_status(&HEALTHY_STATUS_JSON.replace("1024", &((100 << 20) - 1).to_string()));
+    let names = [1, 2, 3, 4, 5].map(|day| format!("main-2025010{day}T000000Z-r5-3fa9c2d1.db"));
+    let other = "main-20240101T000000Z-r5-3fa9c2d2.db";
+    for name in names.iter().map(String::as_str).chain([other]) {
+        fs::File::create(server.path("snapshots").join(name)).unwrap().set_len(100 << 20).unwrap();
+    }
+    let stat = format!("case $1 in -f) echo {free_mib} 1048576 ;; *) PATH=/usr/bin:/bin exec stat \"$@\" ;; esac");
+    server.install_fake_tool("stat", &stat);
+    server.set(&format!("reserve=50 data={} {assignments}", server.root.path().display()));
+
+    let output = server.run_script();
+    let left = server.snapshot_file_names();
+    let stay = names.iter().filter(|name| left.contains(name)).count();
+    assert!(left[0] == other && left[1..=stay] == names[5 - stay..], "{left:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).matches(" for room").count(), 5 - stay);
+    assert!(output.status.success() || stay == 5, "{output:?}");
+    output.status.success().then_some(stay)
+}
+
+#[test]
+fn the_oldest_snapshots_make_room_for_the_next_one() {
+    let on_other_disk = |free, more: &str| old_snapshots_that_stay(free, &format!("data=/proc {more}"));
+    assert_eq!(on_other_disk(150, ""), Some(5));
+    assert_eq!(on_other_disk(149, ""), Some(4));
+    assert_eq!(on_other_disk(149, "copies=2"), Some(3));
+    assert_eq!(on_other_disk(0, "reserve=300"), Some(1));
+    assert_eq!(on_other_disk(0, "reserve=301"), None, "only the newest one would make room");
+}
+
+#[test]
+fn snapshots_leave_room_for_the_data() {
+    assert_eq!(old_snapshots_that_stay(700, ""), Some(5), "as much stays free as they take");
+    assert_eq!(old_snapshots_that_stay(699, ""), Some(4));
+    assert_eq!(old_snapshots_that_stay(300, ""), Some(3));
+    assert_eq!(old_snapshots_that_stay(300, &format!("quota={}", 200 << 20)), Some(5), "the quota stays free");
 }
 
 #[test]
@@ -295,6 +365,8 @@ fn systemd_accepts_the_unit_files() {
     let what = ScheduledSnapshotSettings {
         calendar_expression: "*-*-* 03:30 UTC".into(),
         keep: 3,
+        series: Series::parse("3fa9c2d1"),
+        quota_bytes: 2 << 30,
         directory: ServerPath::parse("/var/lib/etcd-snapshots/main").unwrap(),
         etcd_binary: ServerPath::parse("/usr/local/lib/etcd/3.6.16/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),

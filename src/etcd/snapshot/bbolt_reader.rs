@@ -138,6 +138,37 @@ impl Database {
         Ok(page.leaf_elements()?.iter().any(|alarm| alarm.key.ends_with(&TYPE_IS_CORRUPT)))
     }
 
+    /// The values of a whole bucket, in no order.
+    pub(super) fn read_values(&self, file: &mut File, bucket: &[u8]) -> Result<Vec<Vec<u8>>, DatabaseError> {
+        let mut pending = Vec::from_iter(self.find_bucket(file, bucket)?);
+        let mut values = Vec::new();
+        // A tree has no page twice, so it is no larger than its file.
+        let mut bytes_left = file.metadata()?.len();
+        let mut spend = |bytes: usize| {
+            bytes_left = bytes_left.checked_sub(bytes as u64).ok_or(INVALID_PAGE_ERROR)?;
+            Ok::<_, DatabaseError>(())
+        };
+        while let Some(next) = pending.pop() {
+            let page = match next {
+                BboltBucket::RootPage(number) => self.read_page(file, number)?,
+                BboltBucket::Inline(page) => page,
+            };
+            if page.has_flag(LEAF_PAGE_FLAG) {
+                let elements = page.leaf_elements()?;
+                spend(page.0.len().max(elements.iter().map(|element| element.value.len()).sum()))?;
+                values.extend(elements.iter().map(|element| element.value.to_vec()));
+            } else if page.has_flag(BRANCH_PAGE_FLAG) {
+                spend(page.0.len())?;
+                for index in 0..page.element_count() {
+                    pending.push(BboltBucket::RootPage(page.child_page(index).ok_or(INVALID_PAGE_ERROR)?));
+                }
+            } else {
+                return Err(INVALID_PAGE_ERROR);
+            }
+        }
+        Ok(values)
+    }
+
     fn get_value(&self, file: &mut File, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {
         let Some(bucket) = self.find_bucket(file, bucket)? else {
             return Ok(None);
@@ -185,9 +216,7 @@ impl Database {
                 return Err(INVALID_PAGE_ERROR);
             }
             let index = choose(&page).ok_or(INVALID_PAGE_ERROR)?;
-            let child_page = read_u64_le(&page.0, PAGE_HEADER_LEN + index * ELEMENT_LEN + offset::BRANCH_CHILD_PAGE)
-                .ok_or(INVALID_PAGE_ERROR)?;
-            page = self.read_page(file, child_page)?;
+            page = self.read_page(file, page.child_page(index).ok_or(INVALID_PAGE_ERROR)?)?;
         }
         Err(INVALID_PAGE_ERROR)
     }
@@ -223,6 +252,10 @@ impl Page {
         let first_greater =
             (0..self.element_count()).find(|index| self.branch_key(*index).is_none_or(|first| first > key));
         Some(first_greater.unwrap_or(self.element_count()).saturating_sub(1))
+    }
+
+    fn child_page(&self, index: usize) -> Option<u64> {
+        read_u64_le(&self.0, PAGE_HEADER_LEN + index * ELEMENT_LEN + offset::BRANCH_CHILD_PAGE)
     }
 
     fn branch_key(&self, index: usize) -> Option<&[u8]> {

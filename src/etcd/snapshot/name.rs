@@ -1,6 +1,7 @@
-//! The name of a snapshot's file: `main-20260131T235959Z-r4711.db`, then `.gz` if it is compressed, and `.age` if
-//! it is encrypted.
+//! The name of a snapshot's file: `main-20260131T235959Z-r4711-3fa9c2d1.db`, then `.gz` if it is compressed, and `.age`
+//! if it is encrypted. The series at its end may be missing.
 
+use super::series::Series;
 use crate::host::ShellFragment;
 use std::fmt;
 
@@ -23,6 +24,7 @@ pub struct SnapshotName {
     /// The revision of the newest change in the snapshot.
     pub revision: i64,
     pub cluster: String,
+    pub series: Option<Series>,
     /// Whether the file is encrypted with age.
     pub is_encrypted: bool,
     pub is_compressed: bool,
@@ -33,11 +35,13 @@ impl SnapshotName {
     #[must_use]
     pub fn parse(cluster: &str, text: &str) -> Option<Self> {
         let (timestamp, rest) = text.strip_prefix(cluster)?.strip_prefix('-')?.split_once("-r")?;
-        let (revision, extension) = rest.split_once('.')?;
+        let (numbers, extension) = rest.split_once('.')?;
+        let (revision, series) = numbers.split_once('-').unwrap_or((numbers, ""));
         let name = Self {
             taken_at: PrimitiveDateTime::parse(timestamp, TIMESTAMP_FORMAT).ok()?.assume_utc(),
             revision: revision.parse().ok()?,
             cluster: cluster.to_owned(),
+            series: Series::parse(series),
             is_encrypted: extension.ends_with(".age"),
             is_compressed: extension.starts_with("db.gz"),
         };
@@ -48,7 +52,8 @@ impl SnapshotName {
     #[must_use]
     pub fn from_path(path: &str) -> Option<Self> {
         let name = path.rsplit(['/', '\\']).next()?;
-        Self::parse(name.rsplitn(3, '-').nth(2)?, name)
+        let (cluster, _timestamp) = name.rsplit_once('Z')?.0.rsplit_once('-')?;
+        Self::parse(cluster, name)
     }
 
     /// When the snapshot was taken, in RFC 3339 format.
@@ -63,7 +68,8 @@ impl fmt::Display for SnapshotName {
         let timestamp = self.taken_at.format(TIMESTAMP_FORMAT).map_err(|_| fmt::Error)?;
         let gz = if self.is_compressed { ".gz" } else { "" };
         let age = if self.is_encrypted { ".age" } else { "" };
-        write!(f, "{}-{timestamp}-r{}.db{gz}{age}", self.cluster, self.revision)
+        let series = self.series.map(|series| format!("-{series}")).unwrap_or_default();
+        write!(f, "{}-{timestamp}-r{}{series}.db{gz}{age}", self.cluster, self.revision)
     }
 }
 
@@ -87,6 +93,13 @@ mod tests {
     fn shell_and_rust_parse_snapshot_names_the_same_way() {
         for name in [
             "main-20260131T235959Z-r4711.db",
+            "main-20260131T235959Z-r4711-3fa9c2d1.db",
+            "main-20260131T235959Z-r4711-03fa9c2d.db.gz.age",
+            "main-20260131T235959Z-r4711-3FA9C2D1.db",
+            "main-20260131T235959Z-r4711-3fa9c2d.db",
+            "main-20260131T235959Z-r4711-3fa9c2d1-3fa9c2d1.db",
+            "main-20260131T235959Z-r-3fa9c2d1.db",
+            "main-20260131T235959Z-r4711-.db",
             "main-20260131T235959Z-r0.db.age",
             "main-20260131T235959Z-r0.db.gz",
             "main-20260131T235959Z-r0.db.gz.age",
@@ -103,13 +116,19 @@ mod tests {
             "main-2026131T235959Z-r5.db",
             "main-*.db",
         ] {
-            let time = SnapshotName::parse("main", name).map_or("", |_| "20260131235959");
-            for reported in output_in_each_shell("if is_copy main \"$1\"; then snapshot_time main \"$1\"; fi", name) {
-                assert_eq!(reported, time, "{name}");
+            let parsed = SnapshotName::parse("main", name);
+            let series = |name: SnapshotName| name.series.map(|series| series.to_string()).unwrap_or_default();
+            let expected = parsed.map(|name| format!("20260131235959\n={}", series(name))).unwrap_or_default();
+            let call = "if is_copy main \"$1\"; then snapshot_time main \"$1\"; echo \"=$name_series\"; fi";
+            for reported in output_in_each_shell(call, name) {
+                assert_eq!(reported, expected, "{name}");
             }
         }
-        for name in output_in_each_shell("snapshot_name main \"$(snapshot_stamp)\" 7", "") {
-            assert_eq!(SnapshotName::parse("main", &name).map(|name| name.revision), Some(7), "{name}");
+        for series in ["3fa9c2d1", ""] {
+            for name in output_in_each_shell("snapshot_name main \"$(snapshot_stamp)\" 7 \"$1\"", series) {
+                let parts = SnapshotName::from_path(&name).map(|name| (name.revision, name.series));
+                assert_eq!(parts, Some((7, Series::parse(series))), "{name}");
+            }
         }
     }
 

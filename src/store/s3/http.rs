@@ -26,6 +26,8 @@ const COMPLETE_MULTIPART_TIMEOUT: Duration = Duration::from_secs(600);
 const BUCKET_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_ERROR_CODE_CHARS: usize = 60;
+/// Amazon sends this code with the status 400, which `object_store` takes for final.
+const STALLED_UPLOAD_CODE: &[u8] = b"RequestTimeout";
 
 #[derive(Debug)]
 pub(super) struct BoundedHttpConnector {
@@ -92,6 +94,8 @@ enum RequestError {
     ResponseTooLong,
     #[error("the store's response is truncated")]
     ResponseTruncated,
+    #[error("the store answers RequestTimeout")]
+    UploadStalled,
     #[error("stopped on request")]
     Cancelled,
 }
@@ -182,6 +186,9 @@ impl BoundedHttpClient {
         let mut body = read_body(&mut store_response, |received_bytes| time_left(sent_bytes + received_bytes)).await?;
         if !store_response.status().is_success() {
             body = extract_error_code(&body).into();
+            if body == STALLED_UPLOAD_CODE {
+                return Err(RequestError::UploadStalled);
+            }
         } else if is_listing {
             body = listing_without_invalid_object_keys(&String::from_utf8_lossy(&body)).into();
         }
@@ -219,6 +226,8 @@ impl HttpService for BoundedHttpClient {
         // The kind decides whether `object_store` repeats the request.
         let kind = match &failure {
             RequestError::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
+            // The store has not accepted the request, so it is safe to repeat.
+            RequestError::UploadStalled => HttpErrorKind::Request,
             RequestError::Connection(_) | RequestError::ResponseTruncated => HttpErrorKind::Interrupted,
             RequestError::TimedOut(_) => HttpErrorKind::Timeout,
             RequestError::ResponseTooLong | RequestError::Cancelled => HttpErrorKind::Decode,

@@ -108,26 +108,23 @@ mod tests {
             fs::write(&file, "").unwrap();
             file.display().to_string()
         };
-        let files = [1, 2, 3, 4].map(|day| made(&format!("main-2020010{day}T000000Z-r{}.db", day * 90)));
+        let files = [1, 2, 3, 4].map(|day| made(&format!("main-2020010{day}T000000Z-r{}-3fa9c2d1.db", day * 90)));
         let others = [
-            "main-2-20200101T000000Z-r5.db",
-            "main-29990101T000000Z-r1.db",
+            "main-2-20200101T000000Z-r5-3fa9c2d1.db",
+            "main-29990101T000000Z-r1-3fa9c2d1.db",
             "other.db",
-            "main-20190101T000000Z-r1.db.gz",
-            "main-20190101T000000Z-r1.db.gz.age",
+            "main-20190101T000000Z-r1.db",
+            "main-20190101T000000Z-r1-3fa9c2d2.db",
+            "main-20190101T000000Z-r1-3fa9c2d1.db.gz",
+            "main-20190101T000000Z-r1-3fa9c2d1.db.gz.age",
         ]
         .map(made);
         let store: &(dyn Store + 'static) = &LocalDiskStore;
-        let successor = Some(time::macros::datetime!(2020-01-04 0:00 UTC));
-        let continuing = None;
-        let spared = store
-            .prune(&place, "main", successor, Retention { max_count: Some(1), max_age: None }, &files[3])
-            .await
-            .unwrap();
-        assert_eq!((spared.deleted_paths.len(), spared.earlier_cluster_snapshots_kept), (0, 3));
+        let everything = Retention { max_count: Some(1), max_age: Some(std::time::Duration::ZERO) };
+        assert_eq!(store.prune(&place, "main", None, everything, &files[3]).await.unwrap(), files[..0]);
+        let series = crate::etcd::snapshot::series::Series::parse("3fa9c2d1");
         let prune = async |max_count, max_age| {
-            let pruned = store.prune(&place, "main", continuing, Retention { max_count, max_age }, &files[3]).await;
-            pruned.map(|pruned| pruned.deleted_paths)
+            store.prune(&place, "main", series, Retention { max_count, max_age }, &files[3]).await
         };
         // The last one of another resource.
         store.set_protected_from_pruning(&files[1], true).await.unwrap();

@@ -11,7 +11,7 @@ if has_unit "$unit"; then
   service_do stop "$unit"
   service_reset "$unit"
 fi
-remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore"
+remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/restore" "$etc/restored-leases"
 if [ -e "$data/member" ] && [ -n "$user" ] && id "$user" >/dev/null 2>&1; then
   as_user "$user" 60 mv -T "$data/member" "$data/member.before-$stamp"
 elif [ -e "$data/member" ]; then

@@ -487,10 +487,11 @@ impl Backend for ClusterBackend<'_> {
         let cluster = self.cluster;
         let topology = self.topology;
         let preflight = observations.map(|_| &self.preflight);
-        let instructions =
-            permit.as_ref().and_then(|permit| Some(permit.snapshot?.restore_instructions(cluster, topology)));
+        let snapshot = permit.as_ref().and_then(|permit| permit.snapshot);
+        let restore =
+            snapshot.map(|snapshot| (snapshot.restore_instructions(cluster, topology), snapshot.short_leases()));
         let permit = permit
-            .map(|permit| BootstrapPermit { initial_members: permit.initial_members, snapshot: instructions.as_ref() });
+            .map(|permit| BootstrapPermit { initial_members: permit.initial_members, snapshot: restore.as_ref() });
         let failed_links = self.create_ssh_links_once().await;
         // A new bootstrap and a recovery make a new member list.
         let extra_lines = &match self.prior_cluster() {

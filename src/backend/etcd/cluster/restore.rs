@@ -32,12 +32,16 @@ impl BootstrapSnapshot {
         };
         Ok(Some(Self {
             snapshot: stores.fetch_decrypt_and_verify(&restore.snapshot_file).await?,
-            revision_bump: restore.bump_revision.filter(|bump| *bump > 0),
+            revision_bump: Some(restore.revision_bump()).filter(|bump| *bump > 0),
         }))
     }
 
     pub(crate) fn snapshot_info(&self) -> &SnapshotInfo {
         &self.snapshot.snapshot_info
+    }
+
+    pub(super) fn short_leases(&self) -> &[i64] {
+        &self.snapshot.short_leases
     }
 
     /// Returns the instructions that tell each server how to restore this snapshot.

@@ -15,7 +15,7 @@ use crate::core::reconcile::cluster::BootstrapPermit;
 use crate::core::topology::ssh_links::SshLinkTraffic;
 use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
-use crate::etcd::restore::RestoreInstructions;
+use crate::etcd::restore::{RestoreInstructions, render_lease_list};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::BorrowedClientCertificate;
 use crate::fleet::servers::parallel::{ResultsByServer, file_name_timestamp, root_only_one_line_file};
@@ -248,7 +248,7 @@ pub(super) async fn write_peer_addresses_and_permit(
     topology: &Topology,
     server: &str,
     token: &str,
-    permit: Option<BootstrapPermit<'_, RestoreInstructions>>,
+    permit: Option<BootstrapPermit<'_, (RestoreInstructions, &[i64])>>,
     preflight: Option<&Preflight<'_>>,
     extra_lines: &[String],
 ) -> Result<(), RunError> {
@@ -265,19 +265,20 @@ pub(super) async fn write_peer_addresses_and_permit(
             .set("data", format!("/var/lib/etcd/{cluster}"))
             .line(CREATE_CLUSTER_DIR_SCRIPT)
     });
-    if let Some(BootstrapPermit { snapshot: instructions, .. }) = permit {
-        script = add_bootstrap_permit_steps(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, instructions);
+    if let Some(BootstrapPermit { snapshot, .. }) = permit {
+        let restore = snapshot.map(|(instructions, leases)| (instructions, *leases));
+        script = add_bootstrap_permit_steps(script.include(FAIL_IF_BOOTSTRAPPED_SCRIPT), topology, token, restore);
     }
     host.run_checked(&script).await.map(drop)
 }
 
-/// Extends a script so that it writes the token and the bootstrap permit. With `instructions`, the member will
-/// bootstrap from a snapshot. The script must have set `directory`.
+/// Extends a script so that it writes the token and the bootstrap permit. With a `restore`, the member will
+/// bootstrap from a snapshot, and revoke these leases. The script must have set `directory`.
 pub(super) fn add_bootstrap_permit_steps(
     script: Script,
     topology: &Topology,
     token: &str,
-    instructions: Option<&RestoreInstructions>,
+    restore: Option<(&RestoreInstructions, &[i64])>,
 ) -> Script {
     let directory = format!("/etc/etcd/{}", topology.cluster_name());
     // Write the token first: a permit must never exist without it.
@@ -285,8 +286,12 @@ pub(super) fn add_bootstrap_permit_steps(
         .write_file(&root_only_one_line_file(format!("{directory}/token"), token))
         // A configuration of an earlier bootstrap may name other servers. The member's create writes the one for this
         // permit.
-        .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/founded\"");
-    if let Some(instructions) = instructions {
+        .line("remove_files \"$directory/founding.yaml\" \"$directory/restore\" \"$directory/restored-leases\" \"$directory/founded\"");
+    if let Some((instructions, leases)) = restore {
+        if !leases.is_empty() {
+            let path = format!("{directory}/restored-leases");
+            script = script.write_file(&root_only_one_line_file(path, &render_lease_list(leases)));
+        }
         // Before the permit: a member that is to start from a snapshot must never bootstrap without it.
         script = script.write_file(&root_only_one_line_file(format!("{directory}/restore"), &instructions.render()));
     }

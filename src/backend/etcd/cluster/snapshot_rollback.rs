@@ -8,6 +8,7 @@ use super::observation::ServerObservation;
 use super::restore::{self, remote_snapshot_path};
 use super::server_scripts::{add_bootstrap_permit_steps, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
+use crate::backend::etcd::temporary_etcd::{self, RestoredData};
 use crate::config::model::server::ServerModel;
 use crate::core::membership::recovery::ObservedServer;
 use crate::core::membership::recovery::snapshot_rollback::{
@@ -202,7 +203,17 @@ impl Backend for SnapshotRollbackBackend<'_> {
             .include(RESTORE_BESIDE_DATA_DIR_SCRIPT);
         let output = self.run_on_server(&record.restoring_server, &script).await?;
         self.recovery_backend.record_skipped_revision_bump(&output);
-        Ok(())
+
+        let host = self.recovery_backend.connect(&record.restoring_server).await?;
+        let variables =
+            self.recovery_backend.new_data_rebuild_script(temporary_etcd::START_TITLE, &record.new_cluster_token);
+        let variables = variables.include(RESTORE_DATA_FUNCTION).line("find_tool \"$unit\"");
+        let restored_data = RestoredData {
+            host: &host,
+            cluster: self.planned_topology.cluster_name(),
+            server: &record.restoring_server,
+        };
+        Box::pin(restored_data.revoke_leases(variables, &self.snapshot.short_leases)).await.map_err(StepError::backend)
     }
 
     async fn stop_members_and_rename_data(&self, plan: &RollbackPlan) -> BTreeMap<String, ServerFailure> {
@@ -242,8 +253,8 @@ impl Backend for SnapshotRollbackBackend<'_> {
         };
         let script = Script::new("permitting the member to start with the snapshot")
             .set("directory", format!("/etc/etcd/{}", self.cluster_name()));
-        let script =
-            add_bootstrap_permit_steps(script, self.planned_topology, &record.new_cluster_token, Some(&instructions));
+        let restore = Some((&instructions, &*self.snapshot.short_leases));
+        let script = add_bootstrap_permit_steps(script, self.planned_topology, &record.new_cluster_token, restore);
         self.run_on_server(&record.restoring_server, &script).await.map(drop)
     }
 }

@@ -54,6 +54,10 @@ pub(crate) struct MemberApplyContext<'a> {
     pub plan_changes_bucket: bool,
     /// Set if the bucket is to be tested once the member runs.
     pub postponed_bucket_test: OnceLock<()>,
+    /// Whether the plan gives a running member a place for snapshots that has none yet.
+    pub needs_first_snapshot: bool,
+    /// Whether the last observation found leases of a restored snapshot that are still to be revoked.
+    pub has_restored_leases: AtomicBool,
     /// Whether the apply writes to the snapshot directory, and has not waited for its drive yet.
     pub has_to_wake_snapshot_drive: AtomicBool,
     /// Whether the last refresh found that the member's data belongs to the member of another server.

@@ -15,6 +15,7 @@ impl MemberApplyContext<'_> {
             verify_peer_connections: self.verify_peer_connections,
             minor_version: version.major_minor().1,
             allows_downgrade: member.allow_downgrade == Some(true),
+            has_scheduled_snapshots: member.snapshots.is_some(),
             snapshot_count: member
                 .config
                 .iter()

@@ -43,6 +43,11 @@ pub(crate) fn detect_drift(decoded: &DecodedMember, observed: &ObservedMemberSer
     if observed.token_file_is_damaged(decoded.member.cluster.token()) {
         drift.insert(token_file, DriftKind::FileDiffers);
     }
+    if observed.permit.has_restored_leases {
+        let entry =
+            DriftEntry::with_detail(DriftKind::FileShouldNotExist, "the snapshot's leases are still to be revoked");
+        drift.insert(decoded.layout.restored_leases_file().as_str(), entry);
+    }
     if observed.service.restart_pending && observed.service.state == MemberServiceState::Running {
         drift.insert(
             PROCESS_DRIFT_KEY,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::binary::BinaryError;
 use super::observation::timers::FaultySnapshotSetting;
+use crate::backend::etcd::temporary_etcd::TemporaryEtcdError;
 use crate::config::model::ca_keys::CaKeyError;
 use crate::core::membership::data::loss_advice::RESTORED_MACHINES_ADVICE;
 use crate::core::membership::member::MemberRefusal;
@@ -252,6 +253,13 @@ pub(crate) enum MemberApplyError {
         "server {server} can't take scheduled snapshots: {why}. This step changed nothing on this server. Correct that, and apply again"
     )]
     SnapshotScheduleBlocked { server: String, setting: FaultySnapshotSetting, why: String },
+    #[error(
+        "server {server} could not take a snapshot before the upgrade: {why}. No member was upgraded. Correct that, and apply again. If the cure is \
+         a change of `snapshots`, apply it with the old `version` first. To upgrade without a snapshot, remove `snapshots`"
+    )]
+    NoSnapshotBeforeUpgrade { server: String, why: String },
+    #[error(transparent)]
+    LeasesNotRevoked(#[from] TemporaryEtcdError),
     /// The etcd client failed, for example because it has no certificate to connect to the members with.
     #[error(transparent)]
     EtcdClientFailed(Box<EtcdClientError>),
@@ -289,6 +297,7 @@ pub(crate) enum MemberApplyErrorCode {
     SilentBesideQuorum,
     AdoptionUndone,
     ChangedSincePlan,
+    UpgradeLacksSnapshot,
 }
 
 impl MemberApplyError {
@@ -303,6 +312,7 @@ impl MemberApplyError {
             Self::DatabaseTransferUnfinished { .. } => return MemberApplyErrorCode::TransferUnfinished.into(),
             Self::SilentBesideQuorum { .. } => return MemberApplyErrorCode::SilentBesideQuorum.into(),
             Self::UnplannedRestartNeeded(..) => return MemberApplyErrorCode::ChangedSincePlan.into(),
+            Self::NoSnapshotBeforeUpgrade { .. } => return MemberApplyErrorCode::UpgradeLacksSnapshot.into(),
             Self::JoinRefused { refusal, .. } | Self::TransferFillsDisk { refusal, .. } => return refusal.into(),
             Self::VersionOlderThanSnapshot { .. } => return "version-older-than-snapshot",
             Self::BinaryInstallOrCheckFailed(BinaryError::FailedTrial(_)) => {
@@ -353,6 +363,7 @@ impl MemberApplyError {
             | Self::UnplannedRestartNeeded(..)
             | Self::VersionChangeRefused { .. }
             | Self::SnapshotScheduleBlocked { .. }
+            | Self::NoSnapshotBeforeUpgrade { .. }
             | Self::DataCopiedBetweenServers { .. }
             | Self::ConfigurationRejected { .. } => true,
             Self::Refused { refusal, .. } => {

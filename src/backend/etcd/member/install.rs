@@ -41,6 +41,7 @@ impl MemberApplyContext<'_> {
             wake_snapshot_drive: self.has_to_wake_snapshot_drive.swap(false, Ordering::Relaxed),
         };
         let mut observed = observe::observe(host, member, layout, options).await?;
+        self.has_restored_leases.store(observed.permit.has_restored_leases, Ordering::Relaxed);
         if observed.binary.was_replaced {
             // Boxed: otherwise this future is part of every step's future, and those get too large for a thread's
             // stack.
@@ -155,7 +156,9 @@ impl MemberApplyContext<'_> {
         // The unit names the binary, whose path may be known only now.
         let plan = if plan.is_up_to_date || keeps_files { None } else { Some(self.plan_install(&observed)?) };
 
-        let script = InstallScript { context: self, plan: plan.as_ref(), observed: &observed, start }.build(survey)?;
+        let script = InstallScript { context: self, plan: plan.as_ref(), observed: &observed, start };
+        Box::pin(script.stage_rollback_without_leases(host)).await?;
+        let script = script.build(survey)?;
         if watch.is_some_and(PauseWatch::has_paused) {
             return Ok(None);
         }

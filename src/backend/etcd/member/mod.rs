@@ -21,7 +21,9 @@ pub(crate) mod peers;
 pub(crate) mod permissions;
 mod reconcile_backend;
 pub(crate) mod removal;
+mod restored_leases;
 pub(crate) mod service;
+mod snapshot_now;
 mod unknown_voters;
 pub(crate) mod versions;
 

@@ -1,5 +1,6 @@
 //! Observes a member's files and service on its server.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::derived_settings::MemberModel;
@@ -7,14 +8,17 @@ use super::observation::service::ServiceProcess;
 use super::observation::{ObservedMemberServer, parse_observation};
 use super::parts::MEMBER_PARTS;
 use super::permissions;
+use crate::config::model::server::ServerModel;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir};
 use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
 use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
-use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot};
+use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot, yaml};
 use crate::fleet::members::certificates;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::ports_in_use;
 use crate::fleet::shell_fragments::{
     AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REPORT_BOOTSTRAP_PERMIT_FUNCTION,
@@ -165,4 +169,19 @@ pub(crate) async fn observe_process(
         .set("unit", layout.unit_name())
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
     Ok(ServiceProcess::from_output(&host.run_checked(&script).await?))
+}
+
+/// The options of each member that the cluster has on these servers, as far as they respond.
+pub(crate) async fn read_configuration_files(
+    connections: &Connections,
+    cluster: &str,
+    servers: &BTreeMap<String, ServerModel>,
+    time_limit: Duration,
+) -> Vec<yaml::Options> {
+    let script = &Script::new("reading the member's configuration")
+        .set("cluster", cluster)
+        .line("tell_file config \"/etc/etcd/$cluster/etcd.yaml\"");
+    let read = |_, host: Host| async move { host.run_checked(script).await };
+    let outputs = run_on_each_server(connections, servers, time_limit, read).await.into_values().flatten();
+    outputs.filter_map(|output| yaml::parse_options(output.multiline_value("config")?).ok()).collect()
 }

@@ -10,6 +10,7 @@ if ! whole_line "$etc/token"; then tell token-incomplete yes; read_log=yes; fi
 tell_first_line object "$etc/object"
 tell_permit "$etc"
 if [ -f "$etc/restore" ]; then tell_pairs restore. <"$etc/restore"; fi
+if [ -f "$etc/restored-leases" ]; then tell restored-leases yes; fi
 tell_made_for "$data"
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
 if [ -e "$etc/adopting" ]; then
@@ -148,10 +149,6 @@ if [ -n "$snapshot_directory" ] && is_silent "$snapshot_directory" "$wakes_drive
 fi
 if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
   tell snapshots there
-  tell snapshots.free "$(stat -f -c '%a %S' "$snapshot_directory" 2>/dev/null)"
-  tell snapshots.stored "$(stat -c %s "$snapshot_directory/$cluster"-????????T*.db 2>/dev/null | awk '{ sum += $1 } END { printf "%.0f", sum }')"
-  # The file is longer than the database, but only what etcd has written takes blocks.
-  tell snapshots.database "$(stat -c '%b %B' "$data/member/snap/db" 2>/dev/null)"
   tell_copy_marks "$cluster" "$snapshot_directory"
   case $(service_value Result "${timer%.timer}.service" 2>/dev/null) in
     '' | success) ;;

@@ -355,7 +355,12 @@ impl Backend for MemberBackend<'_, '_> {
     }
 
     async fn query_status(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, MemberApplyError> {
-        Ok(self.context.query_status_requiring_health(self.context.etcd_client()?, caught_up).await)
+        let status = match self.context.query_status_requiring_health(self.context.etcd_client()?, caught_up).await {
+            Ok(status) => status,
+            Err(error) => return Ok(Err(error)),
+        };
+        // Clients are served from now on, so this can't wait for the other members.
+        Ok(Box::pin(self.context.revoke_restored_leases(self.host)).await?.map(|()| status))
     }
 
     fn reported_role(&self, status: &Status) -> ReportedRole {

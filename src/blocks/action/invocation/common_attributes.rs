@@ -4,7 +4,9 @@ use crate::config::declare::attributes;
 use crate::config::field::Field;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
-use crate::config::schema::cluster::{cluster_argument_for_api_access, leader_choice_attributes};
+use crate::config::schema::cluster::{
+    cluster_argument_for_api_access, leader_choice_attributes, snapshot_writer_attributes,
+};
 use crate::config::schema::k3s::embedded_etcd_attributes;
 use crate::config::schema::timeouts;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -15,7 +17,7 @@ attributes! {
     /// The attributes that all actions share. The schema of `cluster` has no private keys, so Terraform drops them.
     pub(in crate::blocks::action) struct CommonArguments as COMMON {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested([cluster_argument_for_api_access(), leader_choice_attributes(), embedded_etcd_attributes()].concat())],
+        cluster: ClusterModel [required, nested([cluster_argument_for_api_access(), leader_choice_attributes(), snapshot_writer_attributes(), embedded_etcd_attributes()].concat())],
         // Only some actions have `servers`, and each of them gives it its own description.
         servers: Vec<String>,
         /// How long the whole action may take, from `1s` to `7d`. Default: `10m`.

@@ -8,7 +8,7 @@ use super::bootstrap_status::decode_prior_state;
 use super::recovery::{PlannedRecovery, RecoverySource};
 use super::{
     certificate_authorities, certificate_revocation, decode_without_cas, diagnostics, planned_attributes,
-    preflight_diagnostics, preflight_measurements, recovery, restore_plan, snapshot_rollback,
+    preflight_diagnostics, preflight_measurements, recovery, restore_plan, snapshot_rollback, snapshot_series,
 };
 use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
 use crate::backend::etcd::cluster::reconcile::{ChangedServers, ClusterBackend};
@@ -312,9 +312,12 @@ impl<'a> ClusterApply<'a> {
 
         // `restore` may be removed from the configuration, and its `bump_revision` with it.
         let prior = &self.request.prior;
-        let oldest_state = if prior.is_null() { state } else { prior };
-        private.revision_after_last_bump =
-            bumped_revision.or_else(|| restore_plan::revision_after_restore(oldest_state));
+        private.revision_after_last_bump = bumped_revision.or_else(|| match &self.cluster.restore {
+            Some(restore) if prior.is_null() => {
+                Some(state.known(CLUSTER.restored().revision())?.saturating_add_unsigned(restore.revision_bump()))
+            }
+            _ => restore_plan::revision_after_restore(prior),
+        });
 
         let prior_servers = self.prior_cluster.iter().flat_map(|prior| prior.cluster.servers.keys());
         let earlier_servers = self.prior_private.servers_removed_by_updates.iter().chain(prior_servers);
@@ -344,13 +347,14 @@ fn set_bootstrap_attributes(state: &mut Value, prior: &Value, outcome: &Outcome)
 }
 
 /// Fills in the planned values that only the apply can generate: the token, which is also set in `cluster`, the CAs,
-/// and the time of an empty bootstrap.
+/// the series, and the time of an empty bootstrap.
 fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
     if cluster.token.is_none() {
         cluster.token = Some(random_hex_token()?);
     }
     planned.set(CLUSTER.token(), cluster.token());
     restore_plan::record_empty_bootstrap_time(&mut planned);
+    snapshot_series::draw_if_unknown(&mut planned)?;
     let ca_error = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());
     let name = ClusterName::parse(&cluster.name).map_err(|error| ca_error(&error))?;
     certificate_authorities::generate_unknown_cas(&mut planned, &name).map_err(|error| ca_error(&error))?;

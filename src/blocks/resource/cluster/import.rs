@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{ClusterResource, planned_attributes};
+use super::{ClusterResource, planned_attributes, snapshot_series};
 use crate::blocks::import::{ImportedCluster, ImportedMember, import_error, import_id, read_cluster};
 use crate::config::declare::object;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
@@ -41,6 +41,7 @@ impl ClusterResource {
             diagnostics.append(import_error("etcd_cluster", "These servers can't form a cluster."));
             return Err(diagnostics);
         };
+        snapshot_series::complete_import(&mut state);
         state.set(CLUSTER.id(), target.cluster_name.as_str());
         state.set(CLUSTER.members(), planned_attributes::members_attribute(&topology));
 

@@ -24,6 +24,7 @@ pub mod renamed_servers;
 mod restore_plan;
 mod schema;
 mod snapshot_rollback;
+mod snapshot_series;
 #[cfg(test)]
 mod tests;
 mod unfinished_rollback;
@@ -84,8 +85,9 @@ impl Resource for ClusterResource {
         schema::schema()
     }
 
-    fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        Ok(planned_attributes::upgrade_v0_state(state))
+    fn upgrade_state(&self, version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
+        let state = if version == 0 { planned_attributes::upgrade_v0_state(state) } else { state };
+        Ok(snapshot_series::upgrade_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {

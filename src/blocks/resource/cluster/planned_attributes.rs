@@ -9,7 +9,7 @@ use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{
     advertise_to_clients, certificate_authorities, endpoints, failure_domains, plaintext_ports_warning,
-    preflight_measurements, recovery,
+    preflight_measurements, recovery, snapshot_series,
 };
 use crate::config::declare::object;
 use crate::config::field::Field;
@@ -79,6 +79,7 @@ pub fn plan_computed_attributes(
     plan_domain(prior, &mut planned, config);
     let name = planned.get(CLUSTER.name()).clone();
     planned.set(CLUSTER.id(), name);
+    snapshot_series::plan(prior, &mut planned);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
     set_topology_attributes(&mut planned, topology.as_ref());
 

@@ -65,12 +65,6 @@ async fn plan_for_new_cluster(
     let unknown_if = |condition: bool| if condition { Value::Unknown } else { Value::Null };
     planned.set(CLUSTER.founded_empty_at(), unknown_if(restore.is_null() || restore.is_unknown()));
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
-    if intent == RunIntent::RestoreFromSnapshot
-        && !restore.is_unknown()
-        && planned.get(CLUSTER.restore().bump_revision()).is_null()
-    {
-        diagnostics.push(Warning::RestoreRevisionNotBumped.into());
-    }
 
     let model = from_value::<RestoreModel>(&restore).ok()?;
     if intent != RunIntent::RestoreFromSnapshot
@@ -94,6 +88,7 @@ async fn plan_for_new_cluster(
     Some(PlannedRestore {
         size_bytes: info.size,
         min_etcd_minor_version: info.min_etcd_minor_version(),
+        needs_revision_bump: model.revision_bump() > 0,
         is_rollback: false,
     })
 }
@@ -132,12 +127,13 @@ fn plan_for_existing_cluster(
         return RestorePlan::default();
     }
     if prior_restore == planned_restore {
-        // Each server has recorded which etcd version its snapshot needs, and checks that.
+        // Each server has recorded what its snapshot needs of etcd, and checks that.
         let size = prior.known(CLUSTER.restored().size()).and_then(|size| u64::try_from(size).ok());
         return RestorePlan {
             snapshot: size.map(|size| PlannedRestore {
                 size_bytes: size,
                 min_etcd_minor_version: None,
+                needs_revision_bump: false,
                 is_rollback: false,
             }),
             replaces_cluster: false,

@@ -5,7 +5,7 @@ use crate::plugin::schema::Schema;
 
 pub(super) fn schema() -> Schema {
     Schema {
-        version: 1,
+        version: 2,
         description: "An etcd cluster: its identity, its CAs, and the peer addresses that each server uses. The provider writes these addresses into \
             each server's /etc/hosts.",
         attributes: CLUSTER.attributes(),

@@ -85,6 +85,7 @@ pub(super) async fn plan_rollback(
     let restore = PlannedRestore {
         size_bytes: info.size,
         min_etcd_minor_version: info.min_etcd_minor_version(),
+        needs_revision_bump: false,
         is_rollback: true,
     };
     Ok(Some((restore, warnings)))

@@ -89,8 +89,6 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         snapshot_file: &'a str,
     },
-    #[strum(serialize = "restore-not-bumped")]
-    RestoreRevisionNotBumped,
     ClusterRecovered {
         cluster: &'a str,
         survivor: &'a str,
@@ -319,12 +317,6 @@ impl From<Warning<'_>> for Diagnostic {
                      that watch keys. Some, such as Traefik, keep old values without an error.\n  3. Remove `recovery`, and apply."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} is rolled back"), detail).at(CLUSTER.recovery())
-            }
-            Warning::RestoreRevisionNotBumped => {
-                let detail = "`restore` has no `bump_revision`, so the cluster reuses the revisions since the snapshot. A client that watched the old \
-                    cluster, such as Kubernetes, then misses writes without an error. Set `bump_revision = 1000000000`, and check its spelling. If no \
-                    such client exists, set `bump_revision = 0`.";
-                Diagnostic::warning(code, "The restore does not raise the revision", detail).at(CLUSTER.restore())
             }
             Warning::ClusterRecovered { cluster, survivor } => {
                 let detail = format!(

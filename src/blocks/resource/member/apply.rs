@@ -119,7 +119,10 @@ impl<'a> DecodedApplyRequest<'a> {
             // A certificate that has become due since the plan is left to the next plan, unless it has expired.
             decoded_member.member.renew_before = Some("0s".to_owned());
         }
-        snapshots::add_bucket_secret_key(&mut decoded_member.member, config);
+        // An apply that was stopped has stored its plan, and may not have written the key.
+        let replaces_secret_key = snapshots::changes_bucket(&request.prior_state, planned)
+            || request.private_state.has_flag(PrivateFlag::CreateStoppedBeforeVerification);
+        snapshots::add_bucket_secret_key(&mut decoded_member.member, config, replaces_secret_key);
         if let Some(binary) = &mut decoded_member.member.binary {
             download_password::insert_password_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
@@ -159,6 +162,8 @@ impl<'a> DecodedApplyRequest<'a> {
             was_found_unsettled: drift::is_unsettled(prior),
             plan_changes_bucket: self.changes_bucket_in_same_cluster(),
             postponed_bucket_test: OnceLock::new(),
+            needs_first_snapshot: snapshots::needs_first_snapshot(prior, planned),
+            has_restored_leases: false.into(),
             may_have_another_members_data: drift::has_copied_data(prior),
             expected_binary: expected_binary::from_state_and_plan(prior, planned),
             address_changes: address_changes::detect_address_changes(
@@ -189,8 +194,8 @@ impl<'a> DecodedApplyRequest<'a> {
 
     fn changes_bucket_in_same_cluster(&self) -> bool {
         let MemberApplyRequest { prior_state: prior, planned_state: planned, .. } = &self.request;
-        let s3 = MEMBER.snapshots().s3();
-        prior.known(MEMBER.cluster().token()) == Some(self.member().cluster.token()) && prior.get(s3) != planned.get(s3)
+        prior.known(MEMBER.cluster().token()) == Some(self.member().cluster.token())
+            && snapshots::changes_bucket(prior, planned)
     }
 
     fn must_verify_peer_connections(&self) -> bool {
@@ -201,6 +206,8 @@ impl<'a> DecodedApplyRequest<'a> {
         !verified
             || self.request.planned_state.get(MEMBER.member_id()).is_unknown()
             || drift::has_copied_data(&self.request.prior_state)
+            // They are revoked when it responds.
+            || drift::has_entry_for(&self.request.prior_state, self.decoded_member.layout.restored_leases_file().as_str())
     }
 
     /// Whether the member is new to a cluster whose data may have come from a snapshot or a survivor.

@@ -8,10 +8,8 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observation::timers::SnapshotDriveFault;
 use crate::backend::etcd::member::parts::leader_timer::{MissingTimerTools, missing_tools};
 use crate::backend::etcd::member::parts::reconnect_service;
-use crate::config::schema::member::DEFAULT_SNAPSHOTS_KEPT;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
-use crate::etcd::scheduled_snapshots::MIN_FREE_MIB_AFTER_SNAPSHOT;
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
@@ -60,27 +58,21 @@ pub(super) fn snapshot_drive_warning(
     })
 }
 
-/// The warnings that scheduled snapshots have stopped, or will.
+/// The warnings that scheduled snapshots have stopped.
 pub(super) fn scheduled_snapshot_warnings(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Diagnostics {
     let observed = &observed.scheduled_snapshots;
     if let Some(fault) = &observed.drive_fault {
         return snapshot_drive_warning(decoded, fault, false).into_iter().collect();
     }
-    let Some(model) = &decoded.member.snapshots else {
+    if decoded.member.snapshots.is_none() {
         return Diagnostics::new();
-    };
+    }
     let server = decoded.member.server.as_str();
     let cluster = decoded.member.cluster.name.as_str();
     let failure =
         observed.last_failure.as_deref().map(|reason| Warning::ScheduledSnapshotFailed { server, cluster, reason });
-    let keep = u64::from(model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT));
-    let shortage = observed.room.and_then(|room| {
-        let missing_bytes = room.shortfall(keep, u64::from(MIN_FREE_MIB_AFTER_SNAPSHOT) << 20)?;
-        let directory = model.directory(&decoded.layout);
-        Some(Warning::ScheduledSnapshotsLackRoom { server, directory, keep, db_bytes: room.database, missing_bytes })
-    });
     let copies = copy_warnings(decoded, &observed.copies);
-    failure.into_iter().chain(shortage).map(Diagnostic::from).chain(copies).collect()
+    failure.into_iter().map(Diagnostic::from).chain(copies).collect()
 }
 
 /// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the

@@ -2,7 +2,7 @@
 
 use super::warnings::Warning;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, REFRESH_TIMEOUT, decode_member};
-use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
+use crate::backend::etcd::member::parts::configuration::compacts_by_default;
 use crate::backend::etcd::member::versions::change::version_report_from_status;
 use crate::blocks::ownership::change_order_refusals::{
     refuse_join_with_blocking_change, refuse_server_swap_with_restart, too_few_members_stay_to_restart,
@@ -13,8 +13,10 @@ use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::membership::member::{MemberVersionReport, can_join_before_others_restart};
 use crate::core::reconcile::cluster_session::ClusterSession;
+use crate::etcd::config::COMPACTION_RETENTION_OPTION;
 use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
+use crate::etcd::yaml;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -27,7 +29,7 @@ pub(super) async fn check_plan_against_cluster_change(
 ) -> Diagnostics {
     let diagnostics = [
         check_restart_and_join_order(connections, prior, planned).await,
-        no_compaction_warning(connections, prior, planned),
+        compaction_begins_warning(connections, prior, planned),
         rollback_revision_not_bumped_warning(connections, planned),
     ];
     diagnostics.into_iter().flatten().collect()
@@ -96,19 +98,20 @@ async fn query_versions_of_staying_members(
     responses.iter().map(|(name, _, status)| version_report_from_status(*name == member.server, status)).collect()
 }
 
-/// A warning if a new member of a restored cluster has no compaction option. Only a cluster that was bootstrapped empty
-/// compacts by default, since the history in a snapshot may be needed.
-fn no_compaction_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let cluster = planned.get(MEMBER.cluster());
-    let options = planned.get(MEMBER.config());
-    let is_restored = planned.get(MEMBER.cluster().founded_empty_at()).is_null()
-        && (planned.get(MEMBER.cluster().token()).is_unknown() || planned_restore(connections, cluster).is_some());
-    let has_compaction_option =
-        options.is_unknown() || DEFAULT_COMPACTION_OPTIONS.iter().any(|(option, _)| !options.entry(option).is_null());
-    let name = planned.known(MEMBER.cluster().name())?;
-    let is_first = || connections.cluster_session(name).once_per_run.mark_reported_if_first_in_run("no compaction");
-    (prior.is_null() && is_restored && !has_compaction_option && is_first())
-        .then(|| Warning::RestoredWithoutCompaction { cluster: name }.into())
+/// A warning if a member that keeps all its history gets the default compaction, which deletes that history.
+fn compaction_begins_warning(connections: &Connections, prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let options = yaml::parse_options(prior.known(MEMBER.configuration())?).ok()?;
+    let retention = options.get(COMPACTION_RETENTION_OPTION).map_or(Some(""), serde_json::Value::as_str)?;
+    if !["", "0"].contains(&retention) || !planned.get(MEMBER.config()).is_wholly_known() {
+        return None;
+    }
+    // The servers of the plan may be unknown.
+    let mut member = decode_member(prior).ok()?.member;
+    let config = planned.get(MEMBER.config()).as_map().into_iter().flatten();
+    member.config = Some(config.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect());
+    let cluster = &member.cluster.name;
+    let is_first = || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run("compaction");
+    (compacts_by_default(&member) && is_first()).then(|| Warning::CompactionBegins { cluster }.into())
 }
 
 fn rollback_revision_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {

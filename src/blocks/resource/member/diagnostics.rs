@@ -51,6 +51,7 @@ pub(super) fn apply_error_diagnostic(member: &MemberModel, prior: &Value, error:
             FaultySnapshotSetting::Directory => MEMBER.snapshots().directory().to_path(),
             FaultySnapshotSetting::Bucket => MEMBER.snapshots().s3().to_path(),
         },
+        MemberApplyError::NoSnapshotBeforeUpgrade { .. } => MEMBER.snapshots().to_path(),
         MemberApplyError::VersionOlderThanSnapshot { .. } | MemberApplyError::VersionChangeRefused { .. } => {
             MEMBER.version().to_path()
         }

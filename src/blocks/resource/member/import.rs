@@ -7,6 +7,7 @@ use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIO
 use crate::blocks::import::{ImportedMember, import_error_with_code, import_id, member_import_response, read_cluster};
 use crate::config::declare::object;
 use crate::config::refusals::RefusalCode;
+use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::core::membership::terraform::object_id::TerraformObjectId;
@@ -153,6 +154,7 @@ fn state_of_provider_made_member(server: &str, cluster: Value, member: &Imported
         )
     })?;
     let data_dir = file.get("data-dir").and_then(serde_json::Value::as_str);
+    let is_adopted = !cluster.get(CLUSTER.adopted_from()).is_null();
     Ok(object!(MEMBER {
         cluster,
         server,
@@ -161,20 +163,16 @@ fn state_of_provider_made_member(server: &str, cluster: Value, member: &Imported
         data_dir,
         config: config_attribute(without_default_compaction(
             user_options_in_config_file(configuration, &version),
-            member
+            is_adopted
         )),
         snapshots: member.snapshots_attribute.clone()
     }))
 }
 
-/// Removes the compaction options from `options` if they are the defaults of a cluster that was bootstrapped empty. Such a
-/// cluster compacts without any option in `config`.
-fn without_default_compaction(
-    mut options: BTreeMap<String, String>,
-    member: &ImportedMember,
-) -> BTreeMap<String, String> {
+/// Removes the compaction options from `options` if the cluster has them by default.
+fn without_default_compaction(mut options: BTreeMap<String, String>, is_adopted: bool) -> BTreeMap<String, String> {
     let is_default = |(option, value): &(&str, &str)| options.get(*option).is_some_and(|given| given == value);
-    if member.empty_bootstrap_time.is_some() && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
+    if !is_adopted && DEFAULT_COMPACTION_OPTIONS.iter().all(is_default) {
         options.retain(|given, _| DEFAULT_COMPACTION_OPTIONS.iter().all(|(option, _)| option != given));
     }
     options

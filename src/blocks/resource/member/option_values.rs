@@ -1,122 +1,152 @@
-//! The plan's checks of values in `config` that etcd accepts, but that block a later step or have no effect.
+//! The plan's checks of new or changed values in `config` that etcd accepts, but that block a later step or have no
+//! effect.
 
 pub(crate) mod warnings;
 
+use std::collections::BTreeMap;
+
+use super::REFRESH_TIMEOUT;
+use crate::backend::etcd::member::observe::read_configuration_files;
 use crate::config::schema::member::MEMBER;
-use crate::etcd::config::harmful_values::{
-    BlockedStep, gates_without_setting, harm_of_option, revisions_kept_for_duration,
-};
-use crate::etcd::config::{COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, FEATURE_GATES_OPTION};
+use crate::etcd::config::harmful_values::{BlockedStep, MISTAKES, Mistake, harm_of_option};
+use crate::etcd::yaml::Options;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
-use crate::plugin::value::Value;
+use crate::plugin::value::{Value, from_value};
 use warnings::OptionFinding;
 
 /// All members usually have the same `config`, so only the first one of a run warns.
-pub(super) fn check_option_values(connections: &Connections, prior: &Value, planned: &Value) -> Diagnostics {
-    let session = || connections.cluster_session(planned.known(MEMBER.cluster().name()).unwrap_or_default());
+pub(super) async fn check_option_values(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+    config: &Value,
+) -> Diagnostics {
+    let cluster = planned.known(MEMBER.cluster().name()).unwrap_or_default();
+    let mut mistakes = find_new_mistakes(prior, planned);
+    // A mistake that the cluster already runs with must not keep a lost member from being replaced.
+    if prior.is_null() && !mistakes.is_empty() {
+        let servers = planned.known(MEMBER.cluster().servers()).into_iter().flatten();
+        let servers = servers.filter_map(|(name, server)| Some((name.clone(), from_value(server).ok()?)));
+        let files =
+            read_configuration_files(connections, cluster, &BTreeMap::from_iter(servers), REFRESH_TIMEOUT).await;
+        mistakes.retain(|(mistake, _)| !files.iter().any(|file| may_have_mistake(file, mistake)));
+    }
+
+    let token = MEMBER.cluster().token();
+    let is_recovering = !config.get(MEMBER.cluster().recovery()).is_null() && prior.get(token) != planned.get(token);
+    let severity = if is_recovering { Severity::Warning } else { Severity::Error };
+    let mistakes =
+        mistakes.into_iter().map(|(mistake, values)| OptionFinding::OptionMistaken { mistake, values, severity });
     let is_reported = |diagnostic: &Diagnostic| {
         diagnostic.severity == Severity::Error
-            || session().once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
+            || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
     };
-    find_problems(prior, planned).into_iter().map(Diagnostic::from).filter(is_reported).collect()
+    find_blocked_locks(prior, planned).into_iter().chain(mistakes).map(Diagnostic::from).filter(is_reported).collect()
 }
 
-fn find_problems<'a>(prior: &Value, planned: &'a Value) -> Vec<OptionFinding<'a>> {
+fn find_blocked_locks<'a>(prior: &Value, planned: &'a Value) -> Vec<OptionFinding<'a>> {
     let (before, options) = (prior.get(MEMBER.config()), planned.get(MEMBER.config()));
     let changed = options.as_map().into_iter().flatten().filter(|(key, value)| before.entry(key) != *value);
-    let harmful = changed.filter_map(|(key, value)| {
+    let findings = changed.filter_map(|(key, value)| {
         let value = value.as_str()?;
         let harm = harm_of_option(key, value)?;
-        Some(match harm.blocked_step == BlockedStep::Lock {
-            true => OptionFinding::OptionBlocksRevert { key, value, harm },
-            false => OptionFinding::OptionBlocksStep { key, value, harm },
-        })
+        match harm.blocked_step {
+            BlockedStep::Lock => Some(OptionFinding::OptionBlocksRevert { key, value, harm }),
+            BlockedStep::LockWithLongNames => Some(OptionFinding::OptionBlocksStep { key, value, harm }),
+            BlockedStep::Join => None,
+        }
     });
-    let gates = gates_without_setting(options.entry(FEATURE_GATES_OPTION).as_str().unwrap_or_default());
-    let ignored_gates = (!gates.is_empty()).then_some(OptionFinding::FeatureGateIgnored { gates });
-    harmful.chain(find_end_of_compaction(before, planned)).chain(ignored_gates).collect()
+    findings.collect()
 }
 
-fn find_end_of_compaction<'a>(before: &Value, planned: &'a Value) -> Option<OptionFinding<'a>> {
-    let options = planned.get(MEMBER.config());
-    let keys = [COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION];
-    let [mode, retention] = keys.map(|key| options.entry(key));
-    let is_unchanged = keys.iter().all(|key| before.entry(key) == options.entry(key));
-    if is_unchanged || options.is_unknown() || mode.is_unknown() || retention.is_unknown() {
-        return None;
-    }
+/// Each mistake whose options change, with their values.
+fn find_new_mistakes<'a>(prior: &Value, planned: &'a Value) -> Vec<(&'static Mistake, Vec<&'a str>)> {
+    let (before, options) = (prior.get(MEMBER.config()), planned.get(MEMBER.config()));
+    let with_values = |mistake: &'static Mistake| {
+        let values = mistake.options.iter().map(|option| options.entry(option));
+        let values = values.map(|value| (!value.is_unknown()).then(|| value.as_str().unwrap_or_default()));
+        let values: Vec<&str> = values.collect::<Option<_>>()?;
+        let changes = mistake.options.iter().any(|option| before.entry(option) != options.entry(option));
+        (changes && (mistake.is_made_by)(&values)).then_some((mistake, values))
+    };
+    MISTAKES.iter().filter_map(with_values).collect()
+}
 
-    let has_default = !planned.get(MEMBER.cluster().founded_empty_at()).is_null();
-    match (mode.as_str(), retention.as_str()) {
-        (None, None) => None,
-        (_, None | Some("")) => has_default.then_some(OptionFinding::CompactionWithoutRetention),
-        (Some("revision"), Some(retention)) => revisions_kept_for_duration(retention)
-            .map(|revisions| OptionFinding::CompactionRevisionsWithUnit { retention, revisions }),
-        _ => None,
-    }
+fn may_have_mistake(file: &Options, mistake: &Mistake) -> bool {
+    let text = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let values = Vec::from_iter(mistake.options.iter().map(|option| file.get(*option).map(text).unwrap_or_default()));
+    !mistake.is_in_file || (mistake.is_made_by)(&Vec::from_iter(values.iter().map(String::as_str)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::etcd::config::{COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, FEATURE_GATES_OPTION};
+
+    const MISTAKEN: &[&str] = &["option-mistaken"];
 
     fn member(options: &[(&str, Value)]) -> Value {
         let config = options.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
-        Value::object([
-            ("config", Value::Map(config)),
-            ("cluster", Value::object([("founded_empty_at", "then".into())])),
-        ])
+        Value::object([("config", Value::Map(config)), ("cluster", Value::object([("token", "t".into())]))])
     }
 
-    fn codes(prior: &Value, planned: &Value) -> Vec<&'static str> {
-        find_problems(prior, planned).iter().map(<&str>::from).collect()
+    async fn refusals(prior: &Value, planned: &Value) -> Vec<&'static str> {
+        let findings = check_option_values(&Connections::default(), prior, planned, planned).await;
+        findings.iter().filter(|one| one.severity == Severity::Error).filter_map(|one| one.code).collect()
     }
 
-    #[test]
-    fn only_a_new_or_changed_value_is_refused() {
+    #[tokio::test]
+    async fn only_a_new_or_changed_value_is_refused() {
         for (key, value, expected) in [
             ("max-txn-ops", "0", &["option-blocks-revert"][..]),
             ("max-txn-ops", "1", &[]),
             ("max-request-bytes", "128", &["option-blocks-revert"]),
-            ("max-request-bytes", "129", &["option-blocks-step"]),
-            ("max-request-bytes", "1024", &[]),
-            ("max-learners", "0", &["option-blocks-step"]),
+            ("max-request-bytes", "129", &[]),
+            ("max-learners", "0", MISTAKEN),
+            ("max-learners", "2", &[]),
+            (FEATURE_GATES_OPTION, "A=true, LeaseCheckpoint", MISTAKEN),
+            (FEATURE_GATES_OPTION, "A=true, LeaseCheckpoint=false,", &[]),
         ] {
             let planned = member(&[(key, value.into())]);
-            assert_eq!(codes(&Value::Null, &planned), expected, "{key}");
-            assert_eq!(codes(&member(&[(key, "5000".into())]), &planned), expected, "{key}");
-            assert!(codes(&planned, &planned).is_empty() && codes(&planned, &member(&[])).is_empty(), "{key}");
+            assert_eq!(refusals(&Value::Null, &planned).await, expected, "{key}");
+            assert_eq!(refusals(&member(&[(key, "5000".into())]), &planned).await, expected, "{key}");
+            assert!(refusals(&planned, &planned).await.is_empty(), "{key}");
+            assert!(refusals(&planned, &member(&[])).await.is_empty(), "{key}");
         }
     }
 
     #[test]
-    fn options_that_end_compaction_by_mistake_get_a_warning() {
-        let (without, unit) = (&["compaction-without-retention"][..], &["compaction-revisions-with-unit"][..]);
+    fn a_request_size_that_may_block_the_lock_gets_a_warning() {
+        for (value, expected) in [("129", &["option-blocks-step"][..]), ("1024", &[])] {
+            let planned = member(&[("max-request-bytes", value.into())]);
+            assert_eq!(Vec::from_iter(find_blocked_locks(&Value::Null, &planned).iter().map(<&str>::from)), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_mode_revision_needs_a_plain_number() {
         for (mode, retention, expected) in [
-            ("periodic".into(), Value::Null, without),
-            (Value::Null, "".into(), without),
-            ("revision".into(), "1h".into(), unit),
+            ("revision".into(), "1h".into(), MISTAKEN),
+            ("revision".into(), Value::Null, MISTAKEN),
             ("revision".into(), "1000".into(), &[]),
-            ("revision".into(), "0s".into(), &[]),
-            ("periodic".into(), "0".into(), &[]),
+            ("revision".into(), Value::Unknown, &[]),
+            ("periodic".into(), Value::Null, &[]),
             (Value::Null, "1h".into(), &[]),
-            ("periodic".into(), Value::Unknown, &[]),
             (Value::Unknown, Value::Null, &[]),
         ] {
             let planned = member(&[(COMPACTION_MODE_OPTION, mode), (COMPACTION_RETENTION_OPTION, retention)]);
-            assert_eq!(codes(&member(&[]), &planned), expected, "{planned:?}");
-            assert!(codes(&planned, &planned).is_empty() && codes(&planned, &member(&[])).is_empty());
+            assert_eq!(refusals(&member(&[]), &planned).await, expected, "{planned:?}");
+            assert!(refusals(&planned, &planned).await.is_empty());
         }
-        let mut restored = member(&[(COMPACTION_MODE_OPTION, "periodic".into())]);
-        restored.set("cluster", Value::object([("founded_empty_at", Value::Null)]));
-        assert!(codes(&Value::Null, &restored).is_empty(), "it has no default to lose");
     }
 
-    #[test]
-    fn a_feature_gate_without_a_setting_gets_a_warning() {
-        let of = |gates: &str| codes(&Value::Null, &member(&[(FEATURE_GATES_OPTION, gates.into())]));
-        assert_eq!(of("A=true, LeaseCheckpoint"), ["feature-gate-ignored"]);
-        assert!(of("A=true, LeaseCheckpoint=false,").is_empty());
+    #[tokio::test]
+    async fn no_mistake_blocks_a_recovery_but_a_leftover_one_excuses_none() {
+        let mut planned = member(&[("max-learners", "0".into())]);
+        planned.set(MEMBER.cluster().recovery(), Value::object([("survivor", "a1".into())]));
+        assert_eq!(refusals(&member(&[]), &planned).await, MISTAKEN);
+        planned.set(MEMBER.cluster().token(), "new");
+        assert!(refusals(&member(&[]), &planned).await.is_empty() && refusals(&Value::Null, &planned).await.is_empty());
     }
 }

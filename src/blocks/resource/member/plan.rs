@@ -181,11 +181,11 @@ fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mu
     ]
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
-    let bootstrap_time = planned.get(MEMBER.cluster().founded_empty_at());
+    let adopted_from = planned.get(MEMBER.cluster().adopted_from());
     if cluster_inputs
         .iter()
         .chain(&member_inputs)
-        .chain([&revoked, &bootstrap_time])
+        .chain([&revoked, &adopted_from])
         .any(|value| !value.is_wholly_known())
     {
         planned.set(MEMBER.configuration(), Value::Unknown);
@@ -299,6 +299,7 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
             CLUSTER.servers().attribute_name(),
             CLUSTER.leader_networks().attribute_name(),
             CLUSTER.close_silent_connections().attribute_name(),
+            CLUSTER.snapshot_series().attribute_name(),
         ];
         let mut others = attributes.filter(|(attribute, _)| !may_wait.contains(&attribute.as_str()));
         others.all(|(attribute, value)| before.entry(attribute) == value)

@@ -10,6 +10,7 @@ use crate::blocks::snapshot::planned_restore;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::api::{Alarm, Status};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
+use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -25,7 +26,7 @@ pub(super) fn quota_bytes(block: &Value) -> Option<u64> {
 }
 
 impl MemberResource {
-    /// Refuses a quota that the data does not fit into, and a version that can't read the snapshot to restore.
+    /// Refuses a quota that the data does not fit into, and a version that can't restore the snapshot.
     pub(super) async fn check_quota_and_version_fit_data(
         &self,
         prior: &Value,
@@ -45,6 +46,10 @@ impl MemberResource {
             return Vec::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
+        let cannot_bump = version
+            .clone()
+            .filter(|version| snapshot.needs_revision_bump && !can_bump_revision(version))
+            .map(|version| MemberBlockRefusal::VersionCannotBumpRevision { version });
         let too_old = version
             .zip(snapshot.min_etcd_minor_version)
             .filter(|(version, required)| version.major_minor().1 < *required)
@@ -59,7 +64,7 @@ impl MemberResource {
                 size_is_of_snapshot_to_restore: true,
             }
         });
-        too_old.into_iter().chain(too_small).collect()
+        too_old.into_iter().chain(cannot_bump).chain(too_small).collect()
     }
 
     async fn lowered_quota_refusal(

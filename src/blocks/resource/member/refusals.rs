@@ -58,6 +58,9 @@ pub(crate) enum MemberBlockRefusal<'a> {
         version: Version,
         required_minor_version: u64,
     },
+    VersionCannotBumpRevision {
+        version: Version,
+    },
     /// The planned quota is not larger than the member's database, or than the snapshot to restore.
     #[strum(serialize = "quota-below-size")]
     QuotaBelowDataSize {
@@ -166,6 +169,14 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                      to a release of 3.{required_minor_version}, or use a different snapshot."
                 );
                 Diagnostic::error("The snapshot is from a newer version of etcd", detail).at(MEMBER.version())
+            }
+            MemberBlockRefusal::VersionCannotBumpRevision { version } => {
+                let detail = format!(
+                    "A restore raises the revision, so that no watch misses a write, and etcd {version} can't do that. This step changed nothing. Set \
+                     `version` to 3.4.27, 3.5.10 or later. Or set `bump_revision = 0` in `restore` of the etcd_cluster, and restart every client that \
+                     watches keys after the apply."
+                );
+                Diagnostic::error("This version of etcd can't raise the revision", detail).at(MEMBER.version())
             }
             MemberBlockRefusal::QuotaBelowDataSize { quota_bytes, size_bytes, size_is_of_snapshot_to_restore } => {
                 let (subject, alternative) = match size_is_of_snapshot_to_restore {

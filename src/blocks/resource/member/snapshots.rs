@@ -2,8 +2,9 @@
 
 pub(crate) mod warnings;
 
-use crate::blocks::snapshot::encryption_warning;
+use crate::blocks::snapshot::encryption_check::{check_bucket_encryption, is_recovering};
 use crate::config::field::Field;
+use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -42,23 +43,41 @@ pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
     }
 }
 
-/// A warning if the member's scheduled snapshots are copied to a bucket unencrypted, or if unencrypted copies remain
-/// there.
-pub(crate) fn unencrypted_bucket_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+/// Refuses copies that go to a bucket unencrypted, and warns if unencrypted copies remain there.
+pub(crate) fn check_encryption(prior: &Value, planned: &Value, config: &Value) -> Option<Diagnostic> {
     let s3 = MEMBER.snapshots().s3();
     let name = planned.get(s3.bucket());
     let location = name.as_str().map_or_else(|| "the bucket".to_owned(), |name| format!("the bucket {name}"));
-    let prior = if prior.get(s3.bucket()) == name { prior.get(s3) } else { &Value::Null };
+    let prior_bucket = if prior.get(s3.bucket()) == name { prior.get(s3) } else { &Value::Null };
     let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
-    Some(encryption_warning::bucket_encryption_warning(&location, prior, planned)?.at(s3))
+    Some(check_bucket_encryption(&location, prior_bucket, planned, is_recovering(prior, config, prior_bucket))?.at(s3))
+}
+
+/// Whether the plan changes `s3` in a way that reaches the server, which `plaintext` does not.
+pub(crate) fn changes_bucket(prior: &Value, planned: &Value) -> bool {
+    let settings = |block: &Value| {
+        let mut settings = block.get(MEMBER.snapshots().s3()).as_map()?.clone();
+        settings.remove(BUCKET.plaintext().attribute_name());
+        Some(settings)
+    };
+    settings(prior) != settings(planned)
+}
+
+/// Whether the plan gives a running member `snapshots`, or a place for them that has none yet.
+pub(crate) fn needs_first_snapshot(prior: &Value, planned: &Value) -> bool {
+    let s3 = MEMBER.snapshots().s3();
+    let is_new = |field: Field<String>| !planned.get(field).is_null() && prior.get(field) != planned.get(field);
+    ServiceState::Running.is_service_attribute_of(prior)
+        && [MEMBER.snapshots().directory(), s3.endpoint(), s3.bucket(), s3.folder()].into_iter().any(is_new)
 }
 
 /// Copies the bucket's write-only secret key, which only the configuration has, into the member's model.
-pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value) {
+pub(crate) fn add_bucket_secret_key(member: &mut MemberModel, config: &Value, replaces_secret_key: bool) {
     let s3 = member.snapshots.as_mut().and_then(|snapshots| snapshots.s3.as_mut());
     if let Some(s3) = s3 {
         let key = config.known(MEMBER.snapshots().s3().secret_key_wo());
         s3.secret_key = key.map(|key| Secret::from(without_line_end(key)));
+        s3.replaces_secret_key = replaces_secret_key;
     }
 }
 

@@ -57,7 +57,8 @@ impl MemberResource {
         }
         if !is_downgrade && !diagnostics.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
-            diagnostics.push(Warning::IrreversibleUpgrade { cluster, new_version: to }.into());
+            let takes_snapshot = [prior, planned].iter().all(|block| !block.get(MEMBER.snapshots()).is_null());
+            diagnostics.push(Warning::IrreversibleUpgrade { cluster, new_version: to, takes_snapshot }.into());
         }
         diagnostics
     }

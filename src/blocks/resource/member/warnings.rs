@@ -74,13 +74,6 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         reason: &'a str,
     },
-    ScheduledSnapshotsLackRoom {
-        server: &'a str,
-        directory: String,
-        keep: u64,
-        db_bytes: u64,
-        missing_bytes: u64,
-    },
     SnapshotDiskNotMounted {
         server: &'a str,
         mount_point: &'a str,
@@ -89,7 +82,7 @@ pub(crate) enum Warning<'a> {
     RollbackRevisionNotBumped {
         version: Version,
     },
-    RestoredWithoutCompaction {
+    CompactionBegins {
         cluster: &'a str,
     },
     #[strum(serialize = "checksum-not-pinned")]
@@ -101,6 +94,7 @@ pub(crate) enum Warning<'a> {
     IrreversibleUpgrade {
         cluster: &'a str,
         new_version: Version,
+        takes_snapshot: bool,
     },
     CertificateLifetimeExtended {
         cluster: &'a str,
@@ -328,21 +322,11 @@ impl From<Warning<'_>> for Diagnostic {
                     reason.to_owned()
                 };
                 let detail = format!(
-                    "The last run took no snapshot: {reason}. Earlier snapshots are unchanged. Correct the cause, and wait for the next run. With \
+                    "The last run took no snapshot: {reason}. The newest snapshot stays. Correct the cause, and wait for the next run. With \
                      systemd, `{}` on the server takes a snapshot at once.",
                     manual_commands::start(&unit)
                 );
                 Diagnostic::warning(code, format!("The last scheduled snapshot on server {server} failed"), detail)
-                    .at(MEMBER.snapshots())
-            }
-            Warning::ScheduledSnapshotsLackRoom { server, directory, keep, db_bytes, missing_bytes } => {
-                let detail = format!(
-                    "{directory} needs room for {keep} snapshots of {} MiB, for the next one, and for a reserve. Without that room no snapshot is taken, \
-                     and no old one is deleted. Free {} MiB on that disk, set another `directory`, or lower `keep` and delete the oldest snapshots.",
-                    db_bytes.div_ceil(1 << 20),
-                    missing_bytes.div_ceil(1 << 20)
-                );
-                Diagnostic::warning(code, format!("Scheduled snapshots on server {server} lack room"), detail)
                     .at(MEMBER.snapshots())
             }
             Warning::SnapshotDiskNotMounted { server, mount_point } => {
@@ -361,12 +345,11 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, "The rollback can't raise the revision", detail).at(MEMBER.version())
             }
-            Warning::RestoredWithoutCompaction { cluster } => {
-                let detail = "This cluster gets its data from a snapshot, so it will not compact its history: the provider turns compaction on by \
-                              default only in a cluster that was bootstrapped empty. Without compaction the database grows until it is full. Unless a \
-                              client compacts, as Kubernetes does, add these lines to `config` of every etcd_member:\n\n  \"auto-compaction-mode\"      \
-                              = \"periodic\"\n  \"auto-compaction-retention\" = \"8h\"";
-                Diagnostic::warning(code, format!("The restored cluster {cluster} has no automatic compaction"), detail)
+            Warning::CompactionBegins { cluster } => {
+                let detail = "The members restart one at a time, and then keep 8 hours of history, so that the database does not grow until it is \
+                    full. The current keys stay. To keep all history, or if a client such as Kubernetes compacts, put this into `config` of every \
+                    etcd_member:\n\n  \"auto-compaction-retention\" = \"0\"";
+                Diagnostic::warning(code, format!("Cluster {cluster} begins to compact its history"), detail)
                     .at(MEMBER.config())
             }
             Warning::ReleaseChecksumNotPinned { version, arch } => {
@@ -378,7 +361,11 @@ impl From<Warning<'_>> for Diagnostic {
                 );
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
-            Warning::IrreversibleUpgrade { cluster, new_version } => {
+            Warning::IrreversibleUpgrade { cluster, new_version, takes_snapshot } => {
+                let snapshot = match takes_snapshot {
+                    true => "The first member takes a snapshot before it stops.",
+                    false => "Take a snapshot of the cluster before you apply.",
+                };
                 let second_restart = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
                     " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
                      old version, to write a snapshot."
@@ -393,8 +380,8 @@ impl From<Warning<'_>> for Diagnostic {
                     }
                 };
                 let detail = format!(
-                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {downgrade_note}. Take a \
-                     snapshot of the cluster before you apply.{second_restart} The members are upgraded one at a time."
+                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {downgrade_note}. \
+                     {snapshot}{second_restart} The members are upgraded one at a time."
                 );
                 let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
@@ -499,11 +486,9 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file } => {
                 let detail = format!(
-                    "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them.\n\n\
-                     If that cluster still runs, give this one a `folder` beside the other's, not inside it (`etcd-staging`, not `etcd/staging`). \
-                     Otherwise the two delete and restore each other's snapshots.\n\n\
-                     If that cluster is gone, its snapshots stay until you delete them. If you meant to restore, run `terraform destroy`, set \
-                     `restore` of the etcd_cluster, and apply again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
+                    "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this \
+                     cluster deletes none of them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
+                     again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())

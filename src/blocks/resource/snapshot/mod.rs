@@ -8,7 +8,7 @@ use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
 
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
-use crate::blocks::snapshot::encryption_warning::snapshot_encryption_warning;
+use crate::blocks::snapshot::encryption_check::check_snapshot_encryption;
 use crate::blocks::snapshot::schema;
 use crate::blocks::snapshot::schema::{ATTRIBUTES_COMPUTED_PER_SNAPSHOT, SnapshotModel};
 use crate::blocks::snapshot::take::{SnapshotJob, TakenSnapshot};
@@ -25,9 +25,9 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
-use crate::store::PruneResult;
 use crate::store::checksum::local_checksum;
 use crate::store::destination::SnapshotDestination;
+use crate::store::fixed_path::series_file;
 use warnings::Warning;
 
 /// How long a snapshot may take, if `timeouts` does not set it.
@@ -77,7 +77,11 @@ impl SnapshotResource {
             return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
         }
         self.set_pruning(&request.prior, Pruning::Allowed).await?;
-        store.delete(file).await.map(|()| Diagnostics::new())
+        store.delete(file).await?;
+        if !request.prior.get(SNAPSHOT.path()).is_null() {
+            store.delete(&series_file(file)).await?;
+        }
+        Ok(Diagnostics::new())
     }
 
     /// Sets whether the snapshot file of `state` is protected from the retention of other snapshots. Only snapshots
@@ -101,10 +105,9 @@ impl SnapshotResource {
         model: &SnapshotModel,
         destination: &SnapshotDestination,
         current_file: &str,
-    ) -> std::io::Result<PruneResult> {
+    ) -> std::io::Result<Vec<String>> {
         let store = self.connections.snapshot_stores().store_for_path(current_file);
-        let since = model.cluster.empty_bootstrap_time();
-        store.prune(destination, &model.cluster.name, since, model.retention(), current_file).await
+        store.prune(destination, &model.cluster.name, model.cluster.series(), model.retention(), current_file).await
     }
 
     async fn take_snapshot(&self, context: &Context, request: ApplyRequest, time_limit: TimeLimit) -> ApplyResponse {
@@ -234,12 +237,12 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.id(), path);
         }
 
-        let warning = snapshot_encryption_warning(&request.prior, &planned);
+        let finding = check_snapshot_encryption(&request.prior, &planned, &request.config);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
             private: request.private,
-            diagnostics: warning.into_iter().collect(),
+            diagnostics: finding.into_iter().collect(),
         }
     }
 

@@ -55,6 +55,7 @@ pub struct MemberRunMemory {
     pub reported_versions: Option<ClusterVersions>,
     /// Whether the run has begun or canceled a downgrade of the cluster.
     pub began_or_canceled_downgrade: bool,
+    pub took_snapshot_before_upgrade: bool,
 }
 
 impl MemberRunMemory {

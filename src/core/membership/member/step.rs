@@ -93,6 +93,8 @@ pub enum Operation {
     BeginDowngrade,
     /// End a downgrade that would keep the cluster below the desired version.
     CancelDowngrade,
+    /// Have the server take one of its scheduled snapshots now, and wait for it.
+    TakeSnapshotBeforeUpgrade,
     /// Observe the cluster, and query whether the member whose data is on this server runs on another machine.
     QueryDataOwnership,
     /// Write the cluster's token, and give the data to the member's user. The server has no data, or the member's own.

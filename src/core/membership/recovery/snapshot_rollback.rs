@@ -4,7 +4,7 @@
 //! follows from the old one.
 //!
 //! 1. The snapshot is brought to the first server. If a member is installed there, the snapshot is restored next to its
-//!    data. Nothing has stopped yet.
+//!    data, and its leases of up to an hour are revoked there. Nothing has stopped yet.
 //! 2. Each server gets the [`RollbackRecordOnServer`]. Its member is stopped permanently, its data is renamed, and it
 //!    gets the new token.
 //! 3. The first member starts with the restored data. If none is installed, its server gets a permit to bootstrap alone

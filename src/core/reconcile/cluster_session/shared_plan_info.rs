@@ -55,6 +55,8 @@ pub struct PlannedRestore {
     pub size_bytes: u64,
     /// The oldest minor version of etcd that can read the snapshot, if the snapshot records it.
     pub min_etcd_minor_version: Option<u64>,
+    /// Whether a member that can't raise the revision can't restore the snapshot.
+    pub needs_revision_bump: bool,
     /// Whether the snapshot replaces the data of an existing cluster.
     pub is_rollback: bool,
 }

@@ -46,6 +46,8 @@ pub trait Backend: super::Backend {
     /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
     /// in progress.
     fn begin_or_cancel_downgrade(&self, begins: bool) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// Has the server take a snapshot, if it takes scheduled ones.
+    fn take_snapshot_before_upgrade(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
     /// Queries other machines about the member whose data is on this server.
     fn query_data_ownership(
         &self,
@@ -196,6 +198,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
                 backend.begin_or_cancel_downgrade(operation == Operation::BeginDowngrade).await?;
                 run.run_memory.began_or_canceled_downgrade = true;
             }
+            Operation::TakeSnapshotBeforeUpgrade => run.take_snapshot_before_upgrade().await?,
             Operation::SetStableNamePeerUrl => run.switch_to_stable_name_peer_url().await?,
             Operation::RedialPeersAtNewAddresses => run.redial_peers_and_check_quorum().await?,
             Operation::AddLearner => {
@@ -329,6 +332,19 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.server_observation = self.backend.observe_server().await?;
         self.run_memory.observed_cluster = None;
         Ok(())
+    }
+
+    /// A failure stops the upgrade of the other members too.
+    async fn take_snapshot_before_upgrade(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        self.check_no_other_restart_failed()?;
+        self.log("taking a snapshot before the upgrade");
+        self.consume_member_survey();
+        let outcome = self.backend.take_snapshot_before_upgrade().await;
+        if let (Err(_), Some(guard)) = (&outcome, &self.pending_restart_guard) {
+            guard.record_own_restart_failed();
+        }
+        self.run_memory.took_snapshot_before_upgrade = true;
+        Ok(outcome?)
     }
 
     async fn adopt(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {

@@ -148,6 +148,7 @@ impl MemberPlan {
             verify_peer_connections: self.must_verify_peer_connections,
             minor_version: self.settings.minor_version,
             allows_downgrade: true,
+            has_scheduled_snapshots: true,
             snapshot_count: None,
             heals_wrong_voters: self.settings.minor_version >= 7,
             was_found_unsettled: false,

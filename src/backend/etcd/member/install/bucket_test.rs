@@ -10,21 +10,25 @@ use crate::backend::etcd::member::parts::scheduled_snapshots::bucket_files_chang
 use crate::core::membership::member::bucket_test::BucketSetup;
 use crate::core::membership::member::{MemberServiceState, StartMode};
 use crate::host::server_text_sanitizing::to_single_line;
-use crate::host::{Host, RunError};
+use crate::host::{Host, RunError, Secret};
 
 /// The server's answer to a test of its bucket.
 enum TestResult {
-    /// It may have found a snapshot that is older than the cluster, at this URL.
+    /// It may have found a snapshot of another cluster, at this URL.
     Passed(Option<String>),
     Failed(String),
 }
 
-async fn run_test(host: &Host, decoded: &DecodedMember) -> Result<TestResult, RunError> {
+async fn run_test(
+    host: &Host,
+    decoded: &DecodedMember,
+    new_secret_key: Option<&Secret>,
+) -> Result<TestResult, RunError> {
     let DecodedMember { member, layout, .. } = decoded;
     let Some(s3) = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref()) else {
         return Ok(TestResult::Passed(None));
     };
-    let output = s3.write_test_object(host, &member.cluster, layout, &member.server).await?;
+    let output = s3.write_test_object(host, &member.cluster, layout, &member.server, new_secret_key).await?;
     Ok(match output.value("s3") {
         Some(why) => TestResult::Failed(to_single_line(why)),
         None => {
@@ -55,7 +59,9 @@ impl MemberApplyContext<'_> {
             self.postponed_bucket_test.get_or_init(|| ());
             return Ok(());
         }
-        match run_test(host, self.decoded).await? {
+        let DecodedMember { member, layout, .. } = self.decoded;
+        let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
+        match run_test(host, self.decoded, s3.and_then(|s3| s3.secret_key_to_write(layout, observed))).await? {
             TestResult::Passed(Some(url)) if start == StartMode::Bootstrap => {
                 self.earlier_cluster_snapshot_url.get_or_init(|| url);
                 Ok(())
@@ -72,7 +78,7 @@ impl MemberApplyContext<'_> {
     /// Runs the test of the bucket if it was postponed. Returns why it failed, or did not finish.
     pub(in crate::backend::etcd::member) async fn run_postponed_bucket_test(&self, host: &Host) -> Option<String> {
         self.postponed_bucket_test.get()?;
-        match run_test(host, self.decoded).await {
+        match run_test(host, self.decoded, None).await {
             Ok(TestResult::Passed(_)) => None,
             Ok(TestResult::Failed(why)) => Some(why),
             Err(error) => Some(error.to_string()),

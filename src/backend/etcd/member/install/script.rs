@@ -8,6 +8,7 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::parts::{InstallStage, configuration};
 use crate::backend::etcd::member::{CREATE_USER_AND_DIRS_SCRIPT, DecodedMember, PREPARE_DATA_DIR_SCRIPT, binary};
+use crate::backend::etcd::temporary_etcd::{self, RestoredData};
 use crate::core::membership::member::StartMode;
 use crate::core::topology::raft_timing;
 use crate::etcd::restore::{self, RESTORE_DATA_FUNCTION, RestoreInstructions, snapshot_upload_dir};
@@ -15,7 +16,7 @@ use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::fleet::shell_fragments::{BINARY_OWNERSHIP_FUNCTIONS, START_MEMBER_SCRIPT};
-use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
+use crate::host::{Host, MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
 /// The margin for how much longer etcd may take to start on one server than on another.
 const STARTUP_TIME_VARIATION: Duration = Duration::from_millis(50);
@@ -26,6 +27,11 @@ const MAX_BOOTSTRAP_START_DELAY: Duration = Duration::from_secs(1);
 const RESTORE_SNAPSHOT_SCRIPT: ShellFragment = ShellFragment::commands(
     include_str!("restore.sh"),
     &[PRIVILEGE_FUNCTIONS, RESTORE_DATA_FUNCTION, HAS_WAL_FUNCTION],
+);
+
+const STAGE_SNAPSHOT_SCRIPT: ShellFragment = ShellFragment::commands(
+    "alone_on \"restoring-$cluster\" 600; lend_snapshot \"$snapshot\"; restore_data \"$snapshot\"; exec 9>&-",
+    &[PRIVILEGE_FUNCTIONS, RESTORE_DATA_FUNCTION],
 );
 
 pub(super) struct InstallScript<'a, 'b> {
@@ -40,7 +46,7 @@ impl InstallScript<'_, '_> {
     /// Builds the script. A join needs the `survey`, which has the current members.
     pub(super) fn build(&self, survey: Option<&Survey>) -> Result<Script, MemberApplyError> {
         let add_parts = |script, stage| self.context.add_part_steps(script, self.plan, self.observed, stage);
-        let restore = self.observed.permit.restore.as_ref().filter(|_| self.start == StartMode::Bootstrap);
+        let restore = self.restore_instructions();
 
         let mut script = self.add_file_steps(self.prepare_directories())?;
         script = add_parts(script, InstallStage::BeforeStartPermit)?;
@@ -48,7 +54,10 @@ impl InstallScript<'_, '_> {
             script = self.add_join_permit_steps(script, survey)?;
         }
         if let Some(instructions) = restore {
-            script = self.add_snapshot_restore_steps(script, instructions)?;
+            script = self
+                .set_restore_variables(script, instructions)?
+                .set_flag("is_staged", self.rollback_with_leases().is_some())
+                .include(RESTORE_SNAPSHOT_SCRIPT);
         }
 
         script = add_parts(script, InstallStage::BeforeStart)?;
@@ -69,6 +78,32 @@ impl InstallScript<'_, '_> {
                 .line("delete_trees \"$folder\"; rmdir /var/lib/etcd-restore 2>/dev/null || true");
         }
         Ok(script)
+    }
+
+    fn restore_instructions(&self) -> Option<&RestoreInstructions> {
+        self.observed.permit.restore.as_ref().filter(|_| self.start == StartMode::Bootstrap)
+    }
+
+    fn rollback_with_leases(&self) -> Option<&RestoreInstructions> {
+        let has_leases = self.observed.permit.has_restored_leases;
+        self.restore_instructions().filter(|instructions| instructions.starts_as_only_member && has_leases)
+    }
+
+    /// Restores the snapshot of a rollback next to the member's data, and revokes its leases there, if it has any. The
+    /// script then only puts that data in place.
+    pub(super) async fn stage_rollback_without_leases(&self, host: &Host) -> Result<(), MemberApplyError> {
+        let Some(instructions) = self.rollback_with_leases() else { return Ok(()) };
+        let DecodedMember { member, layout, version, .. } = self.context.decoded;
+        let stage = self.set_restore_variables(self.prepare_directories(), instructions)?;
+        host.run_checked(&stage.include(STAGE_SNAPSHOT_SCRIPT)).await?;
+
+        let leases = self.context.read_restored_leases(host).await?;
+        let variables = Script::new(temporary_etcd::START_TITLE)
+            .set("data", layout.data_dir().as_str())
+            .set("user", layout.system_user_name())
+            .set("binary", binary::executable_path(member, version, self.observed)?.as_str());
+        let restored_data = RestoredData { host, cluster: layout.cluster(), server: &member.server };
+        Ok(restored_data.revoke_leases(variables, &leases).await?)
     }
 
     fn prepare_directories(&self) -> Script {
@@ -166,9 +201,8 @@ impl InstallScript<'_, '_> {
             .include(START_MEMBER_SCRIPT)
     }
 
-    /// Extends a script so that it restores the member's data from the snapshot on its server, unless an earlier run
-    /// did.
-    fn add_snapshot_restore_steps(
+    /// Sets what `restore_data` needs to restore the member's data from the snapshot on its server.
+    fn set_restore_variables(
         &self,
         script: Script,
         instructions: &RestoreInstructions,
@@ -200,8 +234,7 @@ impl InstallScript<'_, '_> {
             .set("name", &member.server)
             .set("peer_url", member.desired_peer_url(topology)?)
             .set("initial_cluster", initial_cluster)
-            .set("token", &instructions.new_cluster_token)
-            .include(RESTORE_SNAPSHOT_SCRIPT))
+            .set("token", &instructions.new_cluster_token))
     }
 
     /// Returns how long this initial member waits so that the first one starts before it.

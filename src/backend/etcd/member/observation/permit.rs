@@ -10,6 +10,8 @@ pub(crate) struct ObservedPermit {
     pub initial_cluster: Option<String>,
     /// The instructions to restore a snapshot, if the member is to bootstrap from one.
     pub restore: Option<RestoreInstructions>,
+    /// Whether the snapshot has leases that are still to be revoked. That outlasts the permit.
+    pub has_restored_leases: bool,
 }
 
 impl ObservedPermit {
@@ -18,6 +20,7 @@ impl ObservedPermit {
         Self {
             cluster_token: text("permit"),
             initial_cluster: text("permit-peers"),
+            has_restored_leases: output.value("restored-leases").is_some(),
             restore: RestoreInstructions::parse(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),
         }
     }

@@ -1,7 +1,6 @@
 //! A member's timers, and the directory of its scheduled snapshots.
 
 use crate::backend::etcd::member::drift_entry::DriftKind;
-use crate::core::membership::maintenance::snapshot_room::SnapshotRoom;
 use crate::etcd::scheduled_snapshots::copy_marks::CopyMarks;
 use crate::host::{ScriptOutput, UnitProperties, server_text_sanitizing};
 
@@ -27,7 +26,6 @@ pub(crate) enum SnapshotDriveFault {
 pub(crate) struct ObservedSnapshotSchedule {
     pub timer_drift: Option<DriftKind>,
     pub directory_exists: bool,
-    pub room: Option<SnapshotRoom>,
     /// Why the last run took no snapshot. It is empty if the log does not say.
     pub last_failure: Option<String>,
     pub copies: CopyMarks,
@@ -52,22 +50,9 @@ impl ObservedSnapshotSchedule {
             },
             blocking_problem,
             copies: CopyMarks::from_output(output),
-            room: parse_room(output),
             last_failure: output.value("snapshots.failed").map(server_text_sanitizing::to_single_line),
         }
     }
-}
-
-fn parse_room(output: &ScriptOutput) -> Option<SnapshotRoom> {
-    // A size is one number, or a number of blocks and their size.
-    let bytes = |key: &str| {
-        output.value(key)?.split(' ').try_fold(1_u64, |product, factor| product.checked_mul(factor.parse().ok()?))
-    };
-    Some(SnapshotRoom {
-        free: bytes("snapshots.free")?,
-        stored: bytes("snapshots.stored")?,
-        database: bytes("snapshots.database")?,
-    })
 }
 
 /// Returns the drift of a timer that is stopped or would not start at boot, or `None` if it is running and enabled.

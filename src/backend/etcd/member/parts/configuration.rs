@@ -16,7 +16,10 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Server, ServerName, Topology, raft_timing};
-use crate::etcd::config::{GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig, needs_restart, render};
+use crate::etcd::config::{
+    COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig,
+    needs_restart, render,
+};
 use crate::etcd::layout::Layout;
 use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::members::survey::Survey;
@@ -78,10 +81,17 @@ fn config_restart_reason(before: &str, after: &str) -> Option<RestartReason> {
     needs_restart::is_restart_needed(before, after).then_some(RestartReason::ConfigurationChanged)
 }
 
-/// The auto-compaction options for a cluster that was bootstrapped empty, unless the user sets one of them. Without
-/// compaction, every cluster fills its quota.
+/// The auto-compaction options of a cluster that the provider created. Without compaction, every cluster fills its quota.
 pub(crate) const DEFAULT_COMPACTION_OPTIONS: [(&str, &str); 2] =
-    [("auto-compaction-mode", "periodic"), ("auto-compaction-retention", "8h")];
+    [(COMPACTION_MODE_OPTION, "periodic"), (COMPACTION_RETENTION_OPTION, "8h")];
+
+/// Whether the member gets [`DEFAULT_COMPACTION_OPTIONS`].
+pub(crate) fn compacts_by_default(member: &MemberModel) -> bool {
+    let option = |key: &str| member.config.as_ref().and_then(|options| options.get(key)).map_or("", String::as_str);
+    member.cluster.adopted_from.is_none()
+        && option(COMPACTION_RETENTION_OPTION).is_empty()
+        && ["", "periodic"].contains(&option(COMPACTION_MODE_OPTION))
+}
 
 /// A member's two configuration files: one for normal starts, and one for the bootstrap.
 pub(crate) struct RenderedConfigs {
@@ -120,9 +130,7 @@ fn config_for_normal_start(
 ) -> Result<MemberConfig, DesiredFilesError> {
     let tls = member.cluster.tls_enabled();
     let mut extra_options = member.config.clone().unwrap_or_default();
-    if member.cluster.founded_empty_at.is_some()
-        && !DEFAULT_COMPACTION_OPTIONS.iter().any(|(option, _)| extra_options.contains_key(*option))
-    {
+    if compacts_by_default(member) {
         extra_options.extend(DEFAULT_COMPACTION_OPTIONS.map(|(option, value)| (option.to_owned(), value.to_owned())));
     }
     // Most adopted members were started by flags, and their clients may need the gateway.

@@ -12,6 +12,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::{DecodedMember, binary};
 use crate::config::schema::member::{DEFAULT_SNAPSHOTS_KEPT, MEMBER};
 use crate::core::membership::member::file_access::ManagedFile;
+use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::Layout;
 use crate::etcd::restore;
 use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
@@ -27,7 +28,7 @@ pub(super) struct SnapshotsPart;
 
 impl MemberPart for SnapshotsPart {
     fn terraform_attributes_used(&self) -> Vec<&'static str> {
-        vec![MEMBER.snapshots().attribute_name(), MEMBER.metrics().attribute_name()]
+        vec![MEMBER.snapshots().attribute_name(), MEMBER.metrics().attribute_name(), MEMBER.config().attribute_name()]
     }
 
     fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
@@ -79,9 +80,9 @@ impl MemberPart for SnapshotsPart {
 /// The files and the directory that scheduled snapshots need on the server.
 struct DesiredSnapshotSetup {
     files: Vec<DesiredFile>,
-    /// The path of the S3 secret key's file, if its desired contents are unknown. Only the configuration has the key,
-    /// and a refresh does not see that.
-    s3_secret_path_if_contents_unknown: Option<String>,
+    /// The path of the S3 secret key's file, if it is to stay as it is. Only the configuration has the key, which a
+    /// refresh does not see, and which may be outdated.
+    kept_secret_path: Option<String>,
     /// The snapshot directory. `None` while its disk hangs, or is not mounted: a directory created now would be on
     /// the disk below, and hidden by the mount.
     directory: Option<String>,
@@ -115,6 +116,10 @@ fn desired_snapshot_setup(
     let settings = ScheduledSnapshotSettings {
         calendar_expression: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
+        series: member.cluster.series(),
+        quota_bytes: effective_quota_bytes(
+            member.config.as_ref().and_then(|options| Some(options.get(QUOTA_OPTION)?.as_str())),
+        ),
         directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
         etcd_binary: binary::executable_path(member, version, observed)?,
         version: version.clone(),
@@ -129,7 +134,8 @@ fn desired_snapshot_setup(
         |ManagedFile { path, kind }, contents: String| DesiredFile { path, mode: kind.mode, contents: contents.into() };
     // The key is there before the script that needs it.
     let s3 = model.s3.as_ref();
-    let secret = s3.and_then(|s3| Some(file(secret, s3.secret_key.as_ref()?.expose().into())));
+    let new_secret = s3.and_then(|s3| s3.secret_key_to_write(layout, observed));
+    let secret = new_secret.map(|key| file(secret, key.expose().into()));
     let ca = s3.and_then(|s3| Some(file(ca, crate::input::normalize_whitespace(s3.ca_certificate.as_ref()?))));
     let mut files: Vec<DesiredFile> = secret.into_iter().chain(ca).collect();
     if let Some(bucket) = &settings.bucket {
@@ -143,8 +149,8 @@ fn desired_snapshot_setup(
     ]);
     Ok(Some(DesiredSnapshotSetup {
         files,
-        s3_secret_path_if_contents_unknown: s3
-            .filter(|s3| s3.access_key.is_some() && s3.secret_key.is_none())
+        kept_secret_path: s3
+            .filter(|s3| s3.access_key.is_some() && new_secret.is_none())
             .map(|_| secret_key_file(layout)),
         directory: observed.scheduled_snapshots.drive_fault.is_none().then(|| settings.directory.to_string()),
     }))
@@ -169,8 +175,7 @@ fn all_snapshot_setup_files(layout: &Layout) -> [ManagedFile; 7] {
 fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &Layout) -> Vec<String> {
     let is_wanted = |path: &String| {
         desired.is_some_and(|desired| {
-            desired.s3_secret_path_if_contents_unknown.as_ref() == Some(path)
-                || desired.files.iter().any(|file| file.path == *path)
+            desired.kept_secret_path.as_ref() == Some(path) || desired.files.iter().any(|file| file.path == *path)
         })
     };
     let mut paths = all_snapshot_setup_files(layout).map(|file| file.path).to_vec();
@@ -208,7 +213,7 @@ fn detect_setup_drift(
     }
     let Some(desired) = desired else { return drift };
     drift.extend(desired_file::detect_file_drift(&desired.files, observed));
-    if let Some(path) = &desired.s3_secret_path_if_contents_unknown
+    if let Some(path) = &desired.kept_secret_path
         && !observed.file_checksums.contains_key(path)
     {
         drift.insert(path, DriftKind::FileMissing);
@@ -261,8 +266,6 @@ fn add_create_dir_steps(script: Script, directory: &str) -> Script {
         .line("[ -d \"$snapshot_directory\" ] || mkdir -m 0700 \"$snapshot_directory\" || cannot_write_folder \"$snapshot_directory\"")
         .line("sync_names \"$snapshot_directory\"")
         .line("claim_folder \"$snapshots_of\" \"$snapshot_directory\"")
-        // A directory that is used again has a list without the copies of the time between.
-        .line(r#"if [ -n "$place" ] && [ "$place" != "$snapshot_directory" ]; then remove_files "$snapshot_directory/.$snapshots_of.known"; fi"#)
 }
 
 #[cfg(target_os = "linux")]

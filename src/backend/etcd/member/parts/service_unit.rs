@@ -42,6 +42,7 @@ impl MemberPart for ServiceUnitPart {
             file_kinds::GUARD.at(layout.start_guard_script_file()),
             file_kinds::PUBLIC_FILE.at(layout.unit_file()),
             file_kinds::PUBLIC_FILE.at(layout.empty_bootstrap_time_file()),
+            file_kinds::PUBLIC_FILE.at(layout.snapshot_series_file()),
             file_kinds::PUBLIC_FILE.at(watcher_service),
             file_kinds::PUBLIC_FILE.at(watcher_path),
             file_kinds::PRIVATE_SCRIPT.at(etcdctl_wrapper::wrapper_path(layout)),
@@ -96,7 +97,9 @@ impl MemberPart for ServiceUnitPart {
     }
 
     fn removal_command(&self) -> Option<RemovalCommand> {
-        Some(RemovalCommand::AfterDataRemoval(r#"remove_files "$etc/guard" "$etc/founded-empty"; forget_command "$1""#))
+        Some(RemovalCommand::AfterDataRemoval(
+            r#"remove_files "$etc/guard" "$etc/founded-empty" "$etc/snapshot-series"; forget_command "$1""#,
+        ))
     }
 }
 
@@ -142,12 +145,17 @@ fn desired_files(
         mode: file_kinds::PUBLIC_FILE.mode,
         contents: contents.into(),
     });
-    let founded_empty = member.cluster.founded_empty_at.as_ref().map(|time| DesiredFile {
-        path: layout.empty_bootstrap_time_file().to_string(),
+    let fact = |path: ServerPath, text: String| DesiredFile {
+        path: path.to_string(),
         mode: file_kinds::PUBLIC_FILE.mode,
-        contents: format!("{time}\n").into(),
-    });
-    Ok([start_guard_script_file(layout), unit, service, path, wrapper].into_iter().chain(founded_empty).collect())
+        contents: format!("{text}\n").into(),
+    };
+    let facts = [
+        member.cluster.founded_empty_at.clone().map(|time| fact(layout.empty_bootstrap_time_file(), time)),
+        member.cluster.series().map(|series| fact(layout.snapshot_series_file(), series.to_string())),
+    ];
+    let files = [start_guard_script_file(layout), unit, service, path, wrapper];
+    Ok(files.into_iter().chain(facts.into_iter().flatten()).collect())
 }
 
 pub(crate) fn start_guard_script_file(layout: &Layout) -> DesiredFile {

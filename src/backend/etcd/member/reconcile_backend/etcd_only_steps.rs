@@ -56,6 +56,10 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
         begin_or_cancel_downgrade(self.context.etcd_client()?, self.context.decoded, begins).await
     }
 
+    async fn take_snapshot_before_upgrade(&self) -> Result<(), MemberApplyError> {
+        self.context.take_snapshot_before_upgrade(self.host).await
+    }
+
     async fn query_data_ownership(
         &self,
         observation: &ObservationWithInstallPlan,

@@ -37,6 +37,9 @@ impl MemberApplyContext<'_> {
         self.borrow_certificate_if_no_ca_key(&host).await?;
         let mut outcome = self.reconcile(&host).await?;
         outcome.bucket_test_failure = Box::pin(self.run_postponed_bucket_test(&host)).await;
+        if self.needs_first_snapshot && outcome.snapshot_drive_fault.is_none() {
+            self.start_first_snapshot(&host).await?;
+        }
         Ok(outcome)
     }
 

@@ -2,28 +2,16 @@
 
 use crate::backend::etcd::member::DecodedMember;
 use crate::config::schema::member::MEMBER;
-use crate::etcd::scheduled_snapshots::copy_marks::{CopyMarks, RequestFailure, known_copies_file};
+use crate::etcd::scheduled_snapshots::copy_marks::{CopyMarks, FailureKind, RequestFailure};
 use crate::host::manual_commands;
-use crate::host::shell_quoting::quote;
 use crate::plugin::diagnostics::Diagnostic;
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum BucketWarning<'a> {
-    BucketTestFailed {
-        server: &'a str,
-        cluster: &'a str,
-        cause: &'a str,
-    },
+    BucketTestFailed { server: &'a str, cluster: &'a str, cause: &'a str },
     SnapshotNotCopied(FailedCopies<'a>),
     OldCopiesNotDeleted(FailedCopies<'a>),
-    BucketHasSecondWriter {
-        server: &'a str,
-        cluster: &'a str,
-        foreign_copy: &'a str,
-        last_copied: Option<&'a str>,
-        known_copies_file: String,
-    },
 }
 
 /// A request of a server's copy service that has failed.
@@ -41,9 +29,7 @@ pub(in crate::blocks::resource::member) fn copy_warnings(
     marks: &CopyMarks,
 ) -> Vec<Diagnostic> {
     let member = &decoded.member;
-    let Some((snapshots, s3)) =
-        member.snapshots.as_ref().and_then(|snapshots| Some((snapshots, snapshots.s3.as_ref()?)))
-    else {
+    let Some(s3) = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref()) else {
         return Vec::new();
     };
     let (server, cluster) = (member.server.as_str(), member.cluster.name.as_str());
@@ -53,10 +39,6 @@ pub(in crate::blocks::resource::member) fn copy_warnings(
     let warnings = [
         marks.upload_failure.as_ref().map(failed).map(BucketWarning::SnapshotNotCopied),
         marks.delete_failure.as_ref().map(failed).map(BucketWarning::OldCopiesNotDeleted),
-        marks.foreign_copy.as_deref().map(|foreign_copy| {
-            let known_copies_file = known_copies_file(&snapshots.directory(&decoded.layout), cluster);
-            BucketWarning::BucketHasSecondWriter { server, cluster, foreign_copy, last_copied, known_copies_file }
-        }),
     ];
     warnings.into_iter().flatten().map(Diagnostic::from).collect()
 }
@@ -89,7 +71,7 @@ impl From<BucketWarning<'_>> for Diagnostic {
                 last_copied,
                 has_access_key,
             }) => {
-                let key_advice = match failure.is_refusal && has_access_key {
+                let key_advice = match failure.kind == FailureKind::Refused && has_access_key {
                     true => {
                         " If the key has changed, set `secret_key_wo`, increment `secret_key_wo_version`, and apply."
                     }
@@ -104,8 +86,15 @@ impl From<BucketWarning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("Server {server} does not copy its snapshots to the bucket"), detail)
             }
             BucketWarning::OldCopiesNotDeleted(FailedCopies { server, cluster, failure, last_copied, .. }) => {
+                let advice = match failure.kind {
+                    FailureKind::Refused => {
+                        " Allow the server to list and delete objects, or remove `keep` and `max_age` from `s3`."
+                    }
+                    FailureKind::StoreUnavailable => " If that lasts, check the store, and the way to it.",
+                    FailureKind::Other => "",
+                };
                 let detail = format!(
-                    "The deletion failed: {}.{} Allow the server to list and delete objects, or remove `keep` and `max_age` from `s3`.\n\n{}",
+                    "The deletion failed: {}.{}{advice}\n\n{}",
                     failure.cause,
                     describe_last_copy(last_copied),
                     try_now(server, cluster)
@@ -113,22 +102,6 @@ impl From<BucketWarning<'_>> for Diagnostic {
                 Diagnostic::warning(
                     code,
                     format!("Server {server} can't delete its old copies from the bucket"),
-                    detail,
-                )
-            }
-            BucketWarning::BucketHasSecondWriter { server, cluster, foreign_copy, last_copied, known_copies_file } => {
-                let detail = format!(
-                    "The server's folder in the bucket has {foreign_copy}, which this server did not write. So it keeps uploading, and deletes nothing.{} \
-                     If another cluster writes there, give one of the two a `folder` beside the other's, such as `etcd-staging`: a restore could \
-                     pick the other's data. Once no one else writes there, delete the server's list of known copies, as root on {server}:\n\n  rm -f {}\n\n\
-                     `keep` and `max_age` may then delete the other's copies too, so first move those that you need. {}",
-                    describe_last_copy(last_copied),
-                    quote(&known_copies_file),
-                    try_now(server, cluster)
-                );
-                Diagnostic::warning(
-                    code,
-                    format!("The folder of server {server} in the bucket has a second writer"),
                     detail,
                 )
             }

@@ -32,7 +32,9 @@ impl MemberSimulation {
         let live_cluster = self.cluster_has_quorum();
         let observed = &mut self.member;
         match step {
-            Step::PerformOperation(Operation::BeginDowngrade | Operation::CancelDowngrade) => {
+            Step::PerformOperation(
+                Operation::BeginDowngrade | Operation::CancelDowngrade | Operation::TakeSnapshotBeforeUpgrade,
+            ) => {
                 unreachable!("no version changes here")
             }
             Step::InstallAndStart(StartMode::ResumeWithOldFiles) => {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::config::schema::member::{DEFAULT_BUCKET_DIRECTORY, DEFAULT_S3_REGION, SnapshotBucketModel};
 use crate::etcd::layout::Layout;
-use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, copy_service_name};
+use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, copy_service_name, secret_key_file};
 use crate::etcd::scheduled_snapshots::sandbox;
 use crate::host::shell_quoting::quote;
 use crate::host::{
@@ -37,8 +38,14 @@ impl SnapshotBucketModel {
         }
     }
 
-    /// Has the server write a small object to the bucket, and look for snapshots of an earlier cluster. `try_bucket.sh`
-    /// documents the reported values.
+    /// The configured key, unless the server has one that stays. An unrelated apply may come with an outdated key.
+    pub(crate) fn secret_key_to_write(&self, layout: &Layout, observed: &ObservedMemberServer) -> Option<&Secret> {
+        let is_missing = !observed.file_checksums.contains_key(&secret_key_file(layout));
+        self.secret_key.as_ref().filter(|_| self.replaces_secret_key || is_missing)
+    }
+
+    /// Has the server write a small object to the bucket, and look for snapshots of another cluster. Without a
+    /// `new_secret_key`, it uses its own. `try_bucket.sh` documents the reported values.
     ///
     /// # Errors
     ///
@@ -49,10 +56,13 @@ impl SnapshotBucketModel {
         cluster: &ClusterModel,
         layout: &Layout,
         server: &str,
+        new_secret_key: Option<&Secret>,
     ) -> Result<ScriptOutput, RunError> {
         let bucket = self.settings_for_server(server);
         let test_variables = [
-            ("s3_secret_key", self.secret_key.as_ref().map_or("", Secret::expose).to_owned()),
+            ("s3_secret_key", new_secret_key.map_or("", Secret::expose).to_owned()),
+            ("secret_file", secret_key_file(layout)),
+            ("series", cluster.snapshot_series.clone().unwrap_or_default()),
             ("authority", crate::input::normalize_whitespace(self.ca_certificate.as_deref().unwrap_or_default())),
             ("cluster", cluster.name.clone()),
             ("founded_empty", cluster.founded_empty_at.clone().unwrap_or_default()),

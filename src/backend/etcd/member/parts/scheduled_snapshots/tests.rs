@@ -7,6 +7,7 @@ use crate::core::topology::ClusterName;
 use crate::etcd::layout::{Layout, ServerPath};
 use crate::etcd::scheduled_snapshots::ScheduledSnapshotSettings;
 use crate::etcd::scheduled_snapshots::bucket::{Bucket, S3_FUNCTIONS, secret_key_file};
+use crate::etcd::snapshot::series::Series;
 use crate::etcd::version::Version;
 use crate::host::{VALUE_REPORTING_SHELL_FUNCTIONS, installed_shells_for_tests};
 
@@ -82,10 +83,9 @@ esac
 /// Sets up a snapshot on the server, and an older one in the bucket.
 const FIXTURE_SETUP_SCRIPT: &str = "rm -rf snapshots; mkdir snapshots; : >arguments; : >requests
     printf hunter2-own >secret
-    echo data >snapshots/main-20260102T000000Z-r2.db
-    echo main-20260102T000000Z-r2.db >snapshots/.main.newest
-    printf '%s\\n' https://s3.example.com/backups/a1 main-20260101T000000Z-r1.db >snapshots/.main.known
-    echo '<Key>a1/main-20260101T000000Z-r1.db</Key>' >objects
+    echo data >snapshots/main-20260102T000000Z-r2-3fa9c2d1.db
+    echo main-20260102T000000Z-r2-3fa9c2d1.db >snapshots/.main.newest
+    echo '<Key>a1/main-20260101T000000Z-r1-3fa9c2d1.db</Key>' >objects
     PATH=$PWD/tools
 ";
 
@@ -123,6 +123,8 @@ fn bucket_test_and_upload_scripts(access_key: Option<&str>) -> [(String, &'stati
     let what = ScheduledSnapshotSettings {
         calendar_expression: "hourly".into(),
         keep: 1,
+        series: Series::parse("3fa9c2d1"),
+        quota_bytes: 2 << 30,
         directory: ServerPath::parse("/snapshots").unwrap(),
         etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
         version: Version::parse("3.6.16").unwrap(),

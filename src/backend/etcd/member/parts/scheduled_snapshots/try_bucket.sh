@@ -1,5 +1,6 @@
 # Writes a small object into the bucket, with the functions of `etcd/scheduled_snapshots/bucket.sh`. Given: cluster, server, authority (in PEM, or empty),
-# founded_empty (a time, or empty). Tells `s3` why it can't, and `earlier` the key of a snapshot from before that time.
+# secret_file, series, founded_empty (or empty). Tells `s3` why it can't, and for a cluster that was founded empty `earlier`, the key of another cluster's snapshot.
+if [ -n "$s3_own_key" ] && [ -z "$s3_secret_key" ]; then s3_secret_key=$(cat "$secret_file"); fi
 if ! command -v curl >/dev/null; then
   tell s3 "the server has no curl, which writes to the bucket"
   exit 0
@@ -24,10 +25,10 @@ put_trial() { put_object "$object" "$cluster.$(snapshot_stamp).${object##*.}.txt
 if put_trial || { may_pass && sleep 2 && put_trial; }; then
   if [ -z "${founded_empty-}" ]; then exit 0; fi
   # The earlier cluster's servers may have had other names. A key may be allowed to list only this server's folder.
-  since=$(printf %s "$founded_empty" | tr -cd 0-9) most_pages=3
+  most_pages=3
   { list_keys "${s3_folder%"$server"}" || list_keys "$s3_folder/"; } >"$object" || true
   while IFS= read -r listed; do
-    if is_copy "$cluster" "${listed##*/}" && is_earlier "$cluster" "${listed##*/}" "$since"; then
+    if is_copy "$cluster" "${listed##*/}" && [ "$name_series" != "$series" ]; then
       tell earlier "$listed"
       break
     fi
