@@ -286,7 +286,6 @@ fn each_foreign_program_has_one_reader_of_its_messages() {
         "blocks/resource/member/drift/v0_state_upgrade.rs",
         "core/topology/dial_result.rs",
         "etcd/api/rejection_reason.rs",
-        "etcd/scheduled_snapshots/copy_marks.rs",
         "host/connection/shell_tunnel.rs",
         // The C library's texts for a failed disk.
         "host/errors.rs",

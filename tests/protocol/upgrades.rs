@@ -84,7 +84,7 @@ async fn nothing_of_an_older_state_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
+async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compaction() {
     // The plan of a state with machine identities connects to its servers. Acceptance tests make those plans in the
     // lab.
     let needs_servers =
@@ -102,7 +102,9 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_no_member() {
         let plan = workspace.run_terraform(&plan).await;
         let output = format!("{}: {}", dir.display(), combined_output(&plan));
         assert!(plan.status.success() && output.contains("0 to add") && output.contains("0 to destroy"), "{output}");
-        assert!(!output.contains("restarts") && !output.contains("-> null"), "{output}");
+        // These clusters have no compaction, and get it with a restart that the plan shows.
+        let begins_to_compact = output.contains("compaction-begins");
+        assert!(output.contains("restarts") == begins_to_compact && !output.contains("-> null"), "{output}");
         // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
         assert!(dir.ends_with("schema-0") || output.contains(" 1 to change"), "{output}");
     }

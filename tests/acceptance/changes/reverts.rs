@@ -23,9 +23,10 @@ fn an_option_that_blocks_the_lock_is_refused_and_has_a_way_out() -> Result<()> {
 
     terraform.write_file("main.tf", &with("max-txn-ops = 0"))?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("option-blocks-revert", &["max-txn-ops", "128"])?;
-    terraform.write_file("main.tf", &with("auto-compaction-mode = \"periodic\""))?;
-    let planned = terraform.run_with_codes("plan", &[])?.expect_warning("compaction-without-retention", &["8h"])?;
-    ensure!(!planned.flat_text().contains("similar warning"), "{planned}");
+    terraform.write_file("main.tf", &with("auto-compaction-mode = \"revision\""))?;
+    terraform
+        .run_with_codes("plan", &[])?
+        .expect_refusal("option-mistaken", &["auto-compaction-retention", "10000"])?;
 
     let is_healthy = |host| eventually("health", || Ok(lab.exec(host, "etcdctl-main endpoint health")?.success()));
     let block_lock = || {

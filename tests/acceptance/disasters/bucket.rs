@@ -17,6 +17,12 @@ use crate::lab_prefix;
 const SNAPSHOT_DIR: &str = "/var/lib/etcd-snapshots/main";
 const COPY_UNIT: &str = "etcd-snapshot-copy@main";
 
+/// Waits for the snapshot that an apply has started on a1, and for its copy. Returns its name.
+pub(crate) fn await_first_copy(lab: &Lab) -> Result<String> {
+    eventually("the first copy ends", || Ok(!run_on(lab, "a1", "systemctl list-jobs")?.contains("etcd-snapshot")))?;
+    Ok(run_on(lab, "a1", &format!("cat {SNAPSHOT_DIR}/.main.copied"))?.trim().to_owned())
+}
+
 /// Has a1 take a snapshot, and returns its name.
 pub(super) fn take_snapshot(lab: &Lab) -> Result<String> {
     run_etcdctl(lab, "a1", "put key 1")?;
@@ -71,11 +77,14 @@ fn snapshots_are_copied_to_a_bucket() -> Result<()> {
     ensure!(run_on(&lab, "a1", "stat -c '%a %U' /etc/etcd/main/s3-secret-key")?.trim() == "600 root");
     let process = run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
 
-    // Retention by age and by count. It counts no snapshot of another cluster, from before the bootstrap, or with a
-    // future date.
+    // Retention by age and by count. It counts no snapshot of another cluster, without a series, or with a future date.
     store.set_fault("")?;
-    let [other, old, future] =
-        ["main-2-20200101", "main-20200101", "main-29990101"].map(|day| format!("{day}T000000Z-r1.db"));
+    let series = first.rsplit('-').next().context("no series")?;
+    let [other, old, future] = [
+        format!("main-2-20200101T000000Z-r1-{series}"),
+        "main-20200101T000000Z-r1.db".to_owned(),
+        format!("main-29990101T000000Z-r1-{series}"),
+    ];
     for name in [&other, &old, &future] {
         fs::copy(store.object_path("etcd/a1").join(&first), store.object_path("etcd/a1").join(name))?;
     }
@@ -93,9 +102,8 @@ fn snapshots_are_copied_to_a_bucket() -> Result<()> {
     take_and_copy_snapshot(&lab)?;
 
     apply(&format!("{key}, folder = \"elsewhere\""))?;
-    eventually("another place gets the newest snapshot at once", || {
-        Ok(store.snapshot_names("elsewhere/a1").len() == 1)
-    })?;
+    let first_elsewhere = await_first_copy(&lab)?;
+    ensure!(store.snapshot_names("elsewhere/a1").contains(&first_elsewhere), "another place gets a snapshot at once");
 
     // The instance profile. The server's own rules keep these packets in the lab.
     let metadata = |rule: &str| {

@@ -62,7 +62,7 @@ fn a_cluster_is_restored_from_a_compressed_and_encrypted_copy() -> Result<()> {
     let script = format!(
         "PATH=$PATH:{}/usr/bin\n{}(head -c 5000 snapshot.db | gzip; tail -c +5001 snapshot.db | gzip) >cron; head -c -9 cron >cut",
         package_dir("age")?.display(),
-        unpack.replace("main-20260131T235959Z-r4711.db.gz.age", &copy)
+        unpack.replace("main-20260131T235959Z-r4711-3fa9c2d1.db.gz.age", &copy)
     );
     terraform.run_shell(&script)?.ok()?;
     run_etcdctl(&lab, "a1", "del last")?;

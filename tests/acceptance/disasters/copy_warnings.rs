@@ -1,8 +1,6 @@
 //! What a plan and a destroy say about copies of the data.
 
-use std::fs;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;
 
 use crate::disasters::bucket::{take_and_copy_snapshot, take_snapshot};
@@ -21,11 +19,11 @@ fn advised_commands<'a>(result: &'a CommandResult, beginning: &'a str) -> impl I
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_warns_of_failing_copies_and_of_a_second_writer() -> Result<()> {
+fn a_plan_warns_of_failing_copies_with_the_advice_that_fits() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("copy-warnings")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let s3 = format!("{}, keep = 1, plaintext = true", credentials_hcl(SECRET_ACCESS_KEY));
+    let s3 = format!("{}, keep = 1", credentials_hcl(SECRET_ACCESS_KEY));
     let base =
         Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.with_member("snapshots", store.snapshots_hcl(&s3));
     terraform.converge(&base.render())?;
@@ -51,23 +49,20 @@ fn a_plan_warns_of_failing_copies_and_of_a_second_writer() -> Result<()> {
     terraform.write_file("main.tf", &base.render())?;
     store.set_fault("keeps")?;
     take_and_copy_snapshot(&lab)?;
-    ensure!(!plan()?.expect_warning("old-copies-not-deleted", &["403"])?.warning_codes.contains("snapshot-not-copied"));
-    store.set_fault("")?;
-    let own = take_and_copy_snapshot(&lab)?;
-    assert_no_warning()?;
-
-    let foreign = own.replace("-r", "-r99");
-    fs::copy(store.object_path("etcd/a1").join(&own), store.object_path("etcd/a1").join(&foreign))?;
+    ensure!(
+        !plan()?
+            .expect_warning("old-copies-not-deleted", &["403", "Allow the server"])?
+            .warning_codes
+            .contains("snapshot-not-copied")
+    );
+    store.set_fault("busy")?;
     take_and_copy_snapshot(&lab)?;
-    ensure!(store.snapshot_names("etcd/a1").len() == 3);
-    let warned = plan()?.expect_warning("bucket-has-second-writer", &[&foreign])?;
-    run_on(&lab, "a1", advised_commands(&warned, "rm -f").next().context("no command")?)?;
-    assert_no_warning()?;
-    take_and_copy_snapshot(&lab)?;
+    let busy = plan()?.expect_warning("old-copies-not-deleted", &["503", "check the store"])?;
+    ensure!(!busy.flat_text().contains("Allow the server"), "{busy}");
+    store.set_fault("stalls-once")?;
     let newest = take_and_copy_snapshot(&lab)?;
     ensure!(store.snapshot_names("etcd/a1") == [newest]);
-    terraform.destroy()?;
-    run_on(&lab, "a1", "test ! -e /var/lib/etcd-snapshots/main/.main.known").map(drop)
+    assert_no_warning()
 }
 
 #[test]

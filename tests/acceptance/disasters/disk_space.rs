@@ -24,7 +24,7 @@ fn add_two_megabytes(lab: &Lab) -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_warns_before_and_after_scheduled_snapshots_stop() -> Result<()> {
+fn scheduled_snapshots_make_room_and_a_plan_warns_if_they_stop() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("room-timer")).only_hosts(&["a1"]).with_disk("a1", FileSystem::Ext4).start()?;
     let configuration =
@@ -33,12 +33,21 @@ fn a_plan_warns_before_and_after_scheduled_snapshots_stop() -> Result<()> {
     let plan = || terraform.run_with_codes("plan", &["-detailed-exitcode"]);
     let take = "systemctl start etcd-snapshot@main";
     add_two_megabytes(&lab)?;
-    leave_free(&lab, 540)?;
-    run_on(&lab, "a1", take)?;
-    plan()?.expect_warning("scheduled-snapshots-lack-room", &["24 snapshots"])?;
+    let names = || {
+        Ok::<_, anyhow::Error>(
+            run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main")?.lines().map(str::to_owned).collect::<Vec<_>>(),
+        )
+    };
+    leave_free(&lab, 525)?;
+    for number in 0..8 {
+        run_on(&lab, "a1", &format!("etcdctl-main put round {number}; {take}"))?;
+    }
+    let kept = names()?;
+    ensure!((2..8).contains(&kept.len()), "{kept:?}");
+    run_on(&lab, "a1", "journalctl -u etcd-snapshot@main | grep 'deleted .* for room'")?;
 
     leave_free(&lab, 400)?;
-    ensure!(!lab.exec("a1", take)?.success());
+    ensure!(!lab.exec("a1", take)?.success() && names()? == kept);
     leave_free(&lab, 700)?;
     plan()?.expect_warning("scheduled-snapshot-failed", &["have to stay free", take])?;
     run_on(&lab, "a1", take)?;

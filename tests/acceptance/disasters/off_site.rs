@@ -118,6 +118,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
           depends_on = [etcd_member.this]
           directory  = "s3://backups/daily"
           keep       = 1
+          plaintext  = true
           triggers   = {{ round = var.round }}
         }}
         resource "etcd_snapshot" "one" {{
@@ -133,6 +134,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
             cluster   = etcd_cluster.main
             directory = "s3://backups/"
             keep      = 1
+            plaintext = true
           }}
         }}
         action "etcd_snapshot" "beside" {{
@@ -140,6 +142,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
             cluster   = etcd_cluster.main
             directory = "s3://backups/daily"
             keep      = 1
+            plaintext = true
           }}
         }}
         "#
@@ -163,8 +166,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
 
     // The action deletes old snapshots in its own directory only.
     let cluster = terraform.attributes("etcd_cluster.main")?;
-    let bootstrapped = cluster["founded_empty_at"].as_str().unwrap_or_default();
-    let old = &format!("main-{}-r1.db", bootstrapped.replace(['-', ':'], ""));
+    let old = &format!("main-20200101T000000Z-r1-{}.db", cluster["snapshot_series"].as_str().context("no series")?);
     fs::write(store.object_path(old), "old")?;
     fs::write(store.object_path("daily").join(old), "old")?;
     terraform.run(&["apply", "-auto-approve", "-invoke=action.etcd_snapshot.now"])?.ok()?;
@@ -192,7 +194,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     }
     store.set_fault("denies")?;
     ensure!(terraform.apply()?.contains("The snapshot was not checked"));
-    store.set_fault("")?;
+    store.set_fault("stalls-once")?;
     terraform.set_environment("AWS_CHECKSUM_ALGORITHM", "sha256");
     terraform.run(&["apply", "-auto-approve", SECOND_ROUND_OPTION[0]])?.ok()?;
     let daily = terraform.attributes("etcd_snapshot.daily")?;
@@ -200,7 +202,7 @@ fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     assert_eq!(store.snapshot_names("daily"), [name.context("another folder")?]);
     assert_no_secret_leaked(&terraform, &log)?;
     terraform.destroy()?;
-    ensure!(!one.exists());
+    ensure!(!one.exists() && !store.object_path("one.db.age.series").exists());
 
     terraform.write_file(
         "main.tf",

@@ -13,7 +13,7 @@ use crate::harness::etcd_version::{TESTED_ETCD_VERSION, VERSION_WITH_BUMP_REVISI
 use crate::harness::extent::TestExtent;
 use crate::harness::fingerprint::HostFingerprints;
 use crate::harness::observe::{
-    assert_one_cluster, eventually, member_list, member_start_times, member_status, run_etcdctl,
+    assert_one_cluster, eventually, member_list, member_start_times, member_status, run_etcdctl, run_on,
 };
 use crate::harness::terraform::Terraform;
 use crate::harness::writer::Writer;
@@ -115,7 +115,7 @@ fn check_restore_on_other_servers(
         install_writer_certificate(&lab, &second, &RESTORE_HOSTS)?;
         assert_access_control_works(&lab, &second, "b2", etcd)?;
     }
-    if let Some(bump) = bump {
+    if let Some(bump) = bump.or(Some(1_000_000_000)).filter(|bump| *bump > 0) {
         let text = run_etcdctl(&lab, "a2", "endpoint status -w json")?;
         let value: serde_json::Value = serde_json::from_str(&text)?;
         let now = value[0]["Status"]["header"]["revision"].as_u64().context("no revision")?;
@@ -174,7 +174,7 @@ fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
-    check_restore_on_other_servers("restore-old", "1.15", "3.4.23", None, true, TestExtent::Full)
+    check_restore_on_other_servers("restore-old", "1.15", "3.4.23", Some(0), true, TestExtent::Full)
 }
 
 #[test]
@@ -234,25 +234,27 @@ fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn the_plan_of_a_restore_names_the_options_for_compaction() -> Result<()> {
+fn a_restored_cluster_compacts_and_needs_a_version_that_raises_the_revision() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("restore-compaction")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let (path, plain) = (terraform.work_dir().join("main.db"), Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?);
-    terraform.write_config_and_init(
-        &(plain.render() + &snapshot_hcl(&format!("path = {}", hcl_string(&path.display().to_string())))),
-    )?;
-    let bootstrapped = terraform.run_with_codes("apply", &[])?.expect_success()?;
-    ensure!(!bootstrapped.warning_codes.contains("restored-without-compaction"), "{bootstrapped}");
+    let old = Configuration::new(&lab, &["a1"], "3.4.23")?;
+    terraform.converge(&(old.render() + &snapshot_hcl("path = \"main.db\"")))?;
     terraform.destroy()?;
 
-    let restored = plain.with_cluster("restore", restore_hcl(&path, ""));
-    terraform.write_file("main.tf", &restored.render())?;
-    let output = terraform.run_with_codes("plan", &[])?.expect_warning("restored-without-compaction", &[])?;
-    let lines: Vec<&str> =
-        output.output.stdout.lines().filter(|line| line.starts_with("  \"auto-compaction")).collect();
-    terraform
-        .write_file("main.tf", &restored.with_member("config", format!("{{\n{}\n}}", lines.join("\n"))).render())?;
-    let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
-    ensure!(lines.len() == 2 && !applied.warning_codes.contains("restored-without-compaction"), "{applied}");
+    terraform.write_file("main.tf", &old.with_cluster("restore", restore_hcl(Path::new("main.db"), "")).render())?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("version-cannot-bump-revision", &["bump_revision = 0"])?;
+    let restored =
+        Configuration::new(&lab, &["a1"], "3.5.30")?.with_cluster("restore", restore_hcl(Path::new("main.db"), ""));
+    let apply_and_get_retention = |options: &str| {
+        terraform
+            .write_file("main.tf", &restored.clone().with_member("config", format!("{{ {options} }}")).render())?;
+        let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
+        terraform.assert_empty_plan()?;
+        let retention = run_on(&lab, "a1", "sed -n 's/^auto-compaction-retention: //p' /etc/etcd/main/etcd.yaml")?;
+        anyhow::Ok((retention.trim().trim_matches('"').to_owned(), applied.warning_codes.contains("compaction-begins")))
+    };
+    assert_eq!(apply_and_get_retention("")?, ("8h".to_owned(), false));
+    assert_eq!(apply_and_get_retention("auto-compaction-retention = \"0\"")?, ("0".to_owned(), false));
+    assert_eq!(apply_and_get_retention("auto-compaction-mode = \"periodic\"")?, ("8h".to_owned(), true));
     Ok(())
 }

@@ -91,7 +91,7 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
     ensure!(watched.contains("compacted"), "{watched}");
     assert_access_control_works(&lab, &terraform, "c1", TESTED_ETCD_VERSION)?;
     let after = terraform.attributes("etcd_cluster.main")?;
-    for kept in ["certificate_authorities", "endpoints", "founded_empty_at"] {
+    for kept in ["certificate_authorities", "endpoints", "founded_empty_at", "snapshot_series"] {
         ensure!(after[kept] == before[kept], "{kept} has changed");
     }
     ensure!(after["token"] != before["token"] && after["restored"]["sha256"].is_string());

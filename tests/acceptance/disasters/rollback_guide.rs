@@ -9,7 +9,7 @@ use crate::lab_prefix;
 use crate::usage::production::{module_work_dir, readme_usage_hcl};
 
 const GUIDE_PATH: &str = "docs/guides/disaster-recovery.md";
-const EXAMPLE_FILE: &str = "main-20260131T235959Z-r4711.db";
+const EXAMPLE_FILE: &str = "main-20260131T235959Z-r4711-3fa9c2d1.db";
 const APPLICATION_HCL: &str = r#"
 variable "password" { ephemeral = true }
 resource "etcd_role" "app" {

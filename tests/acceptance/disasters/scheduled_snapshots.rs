@@ -49,7 +49,7 @@ fn write_and_take_snapshot(lab: &Lab, host: &str, reader: &str) -> Result<String
         &format!("was=$(date +%s); until [ $was != $(date +%s) ]; do sleep 0.05; done; {TAKE_SNAPSHOT_COMMAND}"),
     )?;
     let newest = snapshot_files(lab, host)?.pop().context("there is none")?;
-    ensure!(newest.ends_with(&format!("-r{now}.db")), "{newest} at revision {now}");
+    ensure!(newest.contains(&format!("-r{now}-")), "{newest} at revision {now}");
     let output = run_on(
         lab,
         host,

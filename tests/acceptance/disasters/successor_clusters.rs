@@ -110,8 +110,6 @@ fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Resu
     take()?;
     take()?;
     ensure!(store.snapshot_names("etcd/a1").len() == 1102 && store.snapshot_names("etcd/a1").contains(&real));
-    let journal = run_on(&lab, "a1", "journalctl -u etcd-snapshot-copy@main")?;
-    ensure!(journal.contains("1101 snapshots"), "{journal}");
     terraform.destroy()?;
     for name in store.snapshot_names("etcd/a1").iter().filter(|name| name.starts_with("main-2020")) {
         std::fs::remove_file(store.object_path(&format!("etcd/a1/{name}")))?;
@@ -124,15 +122,15 @@ fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Resu
     let restored = cluster.with_cluster("restore", format!("{{ snapshot_file = \"s3://backups/etcd/a1/{real}\" }}"));
     terraform.write_file("main.tf", &restored.render())?;
     store.set_fault("ranges-with-200")?;
-    terraform.run_with_codes("plan", &[])?.expect_warning("snapshot-revision-dropped", &[&real])?;
+    terraform.run_with_codes("plan", &[])?.expect_warning("snapshots-of-several-clusters", &["from a1"])?;
     store.set_fault("knows-no-ranges")?;
     terraform.apply()?;
     store.set_fault("")?;
     ensure!(run_etcdctl(&lab, "a1", "get /large/8 --keys-only")?.contains("/large/8"));
-    // A server begins to delete with its second copy in a folder.
     take()?;
     take()?;
-    ensure!(store.snapshot_names("etcd/a1").len() == 1, "{:?}", store.snapshot_names("etcd/a1"));
+    let names = store.snapshot_names("etcd/a1");
+    ensure!(names.len() == 3 && names[0] == real, "{names:?}");
     Ok(())
 }
 

@@ -22,7 +22,7 @@ fn assert_plan_warning(terraform: &Terraform<'_>, text: &str, code: &str, is_due
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_plan_warns_of_the_effect_of_a_misspelled_name() -> Result<()> {
+fn a_plan_shows_the_effect_of_a_misspelled_name() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("misspelled")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
@@ -37,12 +37,13 @@ fn a_plan_warns_of_the_effect_of_a_misspelled_name() -> Result<()> {
         let snapshots = format!(
             "{{ schedule = \"daily\", s3 = {{ endpoint = \"https://127.0.0.1\", bucket = \"copies\", {setting} }} }}"
         );
-        assert_plan_warning(
-            &terraform,
-            &base.clone().with_member("snapshots", snapshots).render(),
-            "bucket-not-encrypted",
-            is_due,
-        )?;
+        terraform.write_file("main.tf", &base.clone().with_member("snapshots", snapshots).render())?;
+        let plan = terraform.run_with_codes("plan", &[])?;
+        if is_due {
+            plan.expect_refusal("bucket-not-encrypted", &["plaintext = true"])
+        } else {
+            plan.expect_success()
+        }?;
     }
     for (tls, is_due) in [("{ revoke = [\"0a\"] }", true), ("{ revoked = [\"0a\"] }", false)] {
         assert_plan_warning(&terraform, &base.clone().with_cluster("tls", tls).render(), "tls-sets-nothing", is_due)?;
@@ -68,17 +69,11 @@ fn a_plan_warns_of_the_effect_of_a_misspelled_name() -> Result<()> {
 
     save_snapshot(&lab, &terraform, "main.db")?;
     terraform.destroy()?;
-    for (setting, is_due) in [("bump_revisions = 1000", true), ("bump_revision = 0", false)] {
-        let restore = format!("{{ snapshot_file = \"main.db\", {setting} }}");
-        assert_plan_warning(
-            &terraform,
-            &base.clone().with_cluster("restore", restore).render(),
-            "restore-not-bumped",
-            is_due,
-        )?;
-    }
-    terraform.apply()?;
-    terraform.assert_empty_plan()
+    terraform
+        .converge(&base.with_cluster("restore", "{ snapshot_file = \"main.db\", bump_revisions = 0 }").render())?;
+    let watch = lab.exec("a1", "etcdctl-main get --rev=1000 key")?;
+    ensure!(watch.stderr.contains("has been compacted"), "the revision was not raised: {watch:?}");
+    Ok(())
 }
 
 #[test]

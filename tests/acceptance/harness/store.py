@@ -57,6 +57,11 @@ class Store(Handler):
             return self.answer(403, f"<Error><Code>AccessDenied</Code>{self.headers}</Error>".encode())
         if now == "full" and writes:
             return self.answer(400, b"<Error><Code>QuotaExceeded</Code></Error>")
+        if now == "stalls-once" and writes:
+            fault.write_text("")
+            return self.answer(400, b"<Error><Code>RequestTimeout</Code></Error>")
+        if now == "busy" and self.command == "DELETE":
+            return self.answer(503, b"<Error><Code>SlowDown</Code></Error>")
         if now == "swallows" and writes:
             return self.answer(200)
         if now == "floods":

@@ -60,9 +60,15 @@ impl S3Server {
     }
 
     /// The HCL value of a member's `snapshots` that copies them to this server, with `more` as further arguments of
-    /// `s3`. Its schedule never fires during a test.
+    /// `s3`. They are in plain text unless `more` has recipients. Its schedule never fires during a test.
     pub(crate) fn snapshots_hcl(&self, more: &str) -> String {
+        let more = if more.contains("age_recipients") { more.to_owned() } else { format!("plaintext = true, {more}") };
         format!("{{ schedule = \"2099-01-01\", s3 = {{ {}, bucket = \"backups\", {more} }} }}", self.endpoint_arguments)
+    }
+
+    /// The HCL value of the provider's `s3`.
+    pub(crate) fn provider_hcl(&self) -> String {
+        format!("{{ {}, access_key = \"store-id\", secret_key = {SECRET_ACCESS_KEY:?} }}", self.endpoint_arguments)
     }
 
     /// Makes the server simulate the fault `name` of `store.py`, or none.
@@ -86,7 +92,9 @@ impl S3Server {
     pub(crate) fn snapshot_names(&self, dir: &str) -> Vec<String> {
         let entries = fs::read_dir(self.object_path(dir)).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let mut names: Vec<String> = names.filter(|name| name.contains(".db") && !name.ends_with(".kept")).collect();
+        let mut names: Vec<String> = names
+            .filter(|name| name.contains(".db") && !name.ends_with(".kept") && !name.ends_with(".series"))
+            .collect();
         names.sort();
         names
     }

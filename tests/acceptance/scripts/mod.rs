@@ -112,7 +112,10 @@ impl Sent {
         }
         let lines = text.split('\n').map(|line| match line.split_once("/founded-empty.$$.new 2") {
             Some((before, _)) => format!("{before}/founded-empty.$$.new <time> &&"),
-            None => line.to_owned(),
+            None => match line.split_once("/snapshot-series.$$.new ").filter(|_| line.starts_with("put_text")) {
+                Some((before, _)) => format!("{before}/snapshot-series.$$.new <series> &&"),
+                None => line.to_owned(),
+            },
         });
         Ok(lines.collect::<Vec<_>>().join("\n"))
     }

@@ -51,7 +51,7 @@ fn a_backup_user_keeps_its_read_access() -> Result<()> {
     let modes = run_on(&lab, "a1", "cd /etc/etcd/main && stat -c %a pki/peer.key hosts token object | xargs")?;
     ensure!(modes == "640 600 600 600", "{modes}");
     terraform.write_file("main.tf", &accepting("key-exposed"))?;
-    terraform.assert_apply_fails_with(&["Invalid accepted_warnings"])
+    terraform.run_with_codes("plan", &[])?.expect_warning("warning-not-acceptable", &["key-exposed"]).map(drop)
 }
 
 #[test]

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 use super::kept_keys;
 use crate::disasters::bucket::take_and_copy_snapshot;
+use crate::disasters::rollback::rollback_hcl;
+use crate::disasters::series::{SNAPSHOTS_EXAMPLE, newest_by_the_guide};
 use crate::harness::configuration::Configuration;
 use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::{
@@ -16,8 +18,9 @@ use crate::harness::observe::{
     run_etcdctl, run_on,
 };
 use crate::harness::old_voters;
-use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl};
+use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl, generate_age_key};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
+use crate::harness::unpacked_packages::install_package;
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
 use crate::security::certificates::{CERTIFICATES_AND_CAS, reissue_on_host};
@@ -127,21 +130,35 @@ fn the_copies_of_an_older_provider_keep_their_names() -> Result<()> {
     let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
     let lab = LabSpec::standard(&lab_prefix("upgrade-copies")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
-    let terraform = Terraform::new(&lab, "1.15")?;
-    let snapshots = store.snapshots_hcl(&format!("{}, keep = 1", credentials_hcl(SECRET_ACCESS_KEY)));
-    let text = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?.with_member("snapshots", snapshots).render();
+    install_package(&lab, "a1", "age")?;
+    let (identity, recipient) = generate_age_key()?;
+    let mut terraform = Terraform::new(&lab, "1.15")?;
+    terraform.set_environment("ETCD_AGE_IDENTITY", &identity);
+    let s3 =
+        format!("{}, keep = 1, compress = true, age_recipients = [{recipient:?}]", credentials_hcl(SECRET_ACCESS_KEY));
+    let configuration = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?
+        .with_provider("s3", store.provider_hcl())
+        .with_member("snapshots", store.snapshots_hcl(&s3).replace("{ schedule", "{ keep = 1, schedule"));
     terraform.use_provider(&old)?;
-    terraform.converge(&text)?;
-    let first = take_and_copy_snapshot(&lab)?;
+    terraform.converge(&configuration.render())?;
+    let take = || take_and_copy_snapshot(&lab).map(|name| name + ".gz.age");
+    let first = take()?;
     let written = || fs::metadata(store.object_path("etcd/a1").join(&first))?.modified();
     let before = (member_start_times(&lab, &["a1"])?, written()?);
 
     terraform.use_provider(PROVIDER_BINARY)?;
-    terraform.converge(&text)?;
+    terraform.converge(&configuration.render())?;
     ensure!((member_start_times(&lab, &["a1"])?, written()?) == before, "a restart, or another upload");
-    take_and_copy_snapshot(&lab)?;
-    let third = take_and_copy_snapshot(&lab)?;
-    ensure!(store.snapshot_names("etcd/a1") == [third]);
+    terraform.write_file("restore.tf", SNAPSHOTS_EXAMPLE)?;
+    ensure!(newest_by_the_guide(&terraform, &[])?.ends_with(&first));
+    let second = take()?;
+    let newest = newest_by_the_guide(&terraform, &[])?;
+    ensure!(newest.ends_with(&second));
+    ensure!(run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main")?.lines().count() == 1, "the old name ages out");
+
+    terraform.converge(&configuration.with_cluster("recovery", rollback_hcl(&terraform, &newest, &[])?).render())?;
+    let third = take()?;
+    assert_eq!(store.snapshot_names("etcd/a1"), [first, third]);
     Ok(())
 }
 
@@ -383,11 +400,11 @@ fn check_new_provider_takes_over(lab: &Lab, terraform: &Terraform, text: &str) -
     for host in HOSTS {
         run_on(lab, host, "systemctl is-active etcd-reconnect@main")?;
     }
-    // Releases that note the time of an empty bootstrap also compact by default, and issue lasting certificates.
+    // Releases that note the time of an empty bootstrap also issue lasting certificates.
     let is_recent = stored_attributes(terraform, "etcd_cluster")?["founded_empty_at"].is_string();
     ensure!(is_recent || output.contains("tls.certificate_lifetime"), "{output}");
     for host in HOSTS {
-        ensure!(etcd_configuration(lab, host)?.0.contains("auto-compaction") == is_recent);
+        ensure!(etcd_configuration(lab, host)?.0.contains("auto-compaction"));
         run_on(lab, host, "openssl x509 -in /etc/etcd/main/pki/operator.crt -noout -checkend 63072000")?;
     }
     if text.contains(PREFIX_AND_PASSWORD_HCL) {

@@ -39,8 +39,8 @@ fn an_accepted_warning_shows_only_if_its_cause_changes() -> Result<()> {
     plan(accepting(&lab.hosts(), "3.5.16")?)?.expect_warning("layout-critical-network", &[])?;
     plan(base.clone().with_provider("accepted_warnings", "[]"))?
         .expect_warning("without-tls", &["add \"without-tls\" to `accepted_warnings`"])?;
-    let wrong = plan(base.with_provider("accepted_warnings", "[\"no-quorum\"]"))?;
-    ensure!(!wrong.output.success() && wrong.flat_text().contains("layout-few-relays"), "{wrong}");
+    plan(base.with_provider("accepted_warnings", "[\"no-quorum\"]"))?
+        .expect_warning("warning-not-acceptable", &["no-quorum", "layout-few-relays"])?;
     Ok(())
 }
 
