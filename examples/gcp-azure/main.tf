@@ -34,7 +34,7 @@ locals {
   })) }
 
   # This runs before sshd starts, so age is there for the first apply.
-  install_age = var.age_recipients == null ? [] : ["command -v age || for try in $(seq 24); do apt-get update && apt-get install -y age && break; sleep 5; done"]
+  install_age = ["command -v age || for try in $(seq 24); do apt-get update && apt-get install -y age && break; sleep 5; done"]
 }
 
 # Terraform makes the host keys, so it can check the first connection too.

@@ -50,9 +50,9 @@ variable "snapshot_bucket" {
 }
 
 variable "age_recipients" {
-  description = "The age public keys that encrypt the copies in the bucket. New cloud machines then install age. Other servers need it by hand first."
+  description = "The age public keys that encrypt the copies in the bucket. New cloud machines install age. Other servers need it by hand first."
   type        = list(string)
-  default     = null
+  nullable    = false
 }
 
 variable "delete_snapshots" {

@@ -43,7 +43,7 @@ locals {
   }))) }
 
   # This runs before sshd starts, so age is there for the first apply. It tries again, since a machine at AWS has no internet until its Elastic IP is attached.
-  install_age = var.age_recipients == null ? {} : {
+  install_age = {
     bootcmd = ["command -v age || for try in $(seq 24); do apt-get update && apt-get install -y age && break; sleep 5; done"]
   }
 }

@@ -53,9 +53,9 @@ variable "aws_availability_zone" {
 }
 
 variable "age_recipients" {
-  description = "The age public keys that encrypt the copies in the bucket. New cloud machines then install age. Other servers need it by hand first."
+  description = "The age public keys that encrypt the copies in the bucket. New cloud machines install age. Other servers need it by hand first."
   type        = list(string)
-  default     = null
+  nullable    = false
 }
 
 variable "delete_snapshots" {

@@ -4,23 +4,27 @@ variable "restore" {
   default     = false
 }
 
+variable "series" {
+  description = "Whose snapshots to restore, if the bucket has those of several clusters. Set it for one apply only."
+  type        = string
+  default     = null
+}
+
 data "etcd_snapshots" "bucket" {
   count        = var.restore ? 1 : 0
   directory    = "s3://backups/etcd"
   cluster_name = "main"
+  series       = var.series
 
   lifecycle {
     postcondition {
       condition     = self.newest != null
-      error_message = "${self.directory} has no snapshot of the cluster ${self.cluster_name}."
+      error_message = "${self.directory} has no snapshot, or those of several clusters: see the warning."
     }
   }
 }
 
 locals {
   # For `restore` of etcd_cluster.
-  restore = var.restore ? {
-    snapshot_file = data.etcd_snapshots.bucket[0].newest.file
-    bump_revision = 1000000000
-  } : null
+  restore = var.restore ? { snapshot_file = data.etcd_snapshots.bucket[0].newest.file } : null
 }

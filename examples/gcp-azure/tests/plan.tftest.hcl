@@ -5,6 +5,8 @@ mock_provider "azurerm" {}
 variables {
   admin_range = "198.51.100.7/32"
   public_key  = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+
+  age_recipients = ["age1zgs8xwxtdlly83xupr3lwxvsva9dnyfwyfez3085xgzwpvzvqqjqqtn78c"]
 }
 
 run "the_plan_knows_all_rules" {

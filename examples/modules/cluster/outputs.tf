@@ -18,7 +18,7 @@ output "cluster" {
 output "cluster_without_keys" {
   description = "The `cluster` argument for keys, users and roles in another state. It has no private key."
   value = merge(
-    { for name in ["name", "servers", "tls", "token", "domain", "founded_empty_at", "adopted_from", "restored"] : name => etcd_cluster.this[name] },
+    { for name in ["name", "servers", "tls", "token", "domain", "founded_empty_at", "snapshot_series", "adopted_from", "restored"] : name => etcd_cluster.this[name] },
     {
       certificate_authorities = nonsensitive(etcd_cluster.this.certificate_authorities == null) ? null : {
         for name, ca in etcd_cluster.this.certificate_authorities : name => { certificate = ca.certificate, trusted = ca.trusted }

@@ -10,6 +10,8 @@ variables {
     user     = "pi"
     host_key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
   }
+
+  age_recipients = ["age1zgs8xwxtdlly83xupr3lwxvsva9dnyfwyfez3085xgzwpvzvqqjqqtn78c"]
 }
 
 run "the_plan_knows_all_rules" {
@@ -37,10 +39,6 @@ run "ssh_is_not_open_for_all" {
 
 run "new_machines_install_age_for_the_recipients" {
   command = plan
-
-  variables {
-    age_recipients = ["age1zgs8xwxtdlly83xupr3lwxvsva9dnyfwyfez3085xgzwpvzvqqjqqtn78c"]
-  }
 
   assert {
     condition     = strcontains(local.install_age.bootcmd[0], "install -y age") && etcd_member.this["aws"].snapshots.s3.age_recipients == var.age_recipients
