@@ -22,7 +22,12 @@ impl<'a> Selection<'a> {
         // A wanted series may have no name of its own yet.
         let known = oldest_first.iter().filter_map(|snapshot| snapshot.name.series).chain(wanted.flatten());
         let heirs = BTreeSet::from_iter(known.filter(|series| series.continues_names_without_series()));
-        let heir = heirs.first().copied().filter(|_| heirs.len() == 1);
+        // Whoever still writes names without a series after the heir has begun with its own is another cluster.
+        let has_taken_over = |heir: &Series| {
+            let mut since_its_first = oldest_first.iter().skip_while(|snapshot| snapshot.name.series != Some(*heir));
+            since_its_first.all(|snapshot| snapshot.name.series.is_some())
+        };
+        let heir = heirs.first().copied().filter(|_| heirs.len() == 1).filter(has_taken_over);
 
         let mut by_series = SnapshotsBySeries::new();
         for snapshot in oldest_first {
@@ -89,9 +94,9 @@ mod tests {
     fn names_without_a_series_belong_to_the_only_cluster_that_is_older_than_its_series() {
         assert_eq!(select(&["7"], None), (vec!["none".into()], Some("7".into())));
         assert_eq!(select(&["7"], Some("0aaaaaaa")), (vec!["0aaaaaaa".into()], Some("7".into())));
-        assert_eq!(select(&["7", "8-0aaaaaaa", "9"], None), (vec!["0aaaaaaa".into(); 3], Some("8-0aaaaaaa".into())));
+        assert_eq!(select(&["9", "8-0aaaaaaa"], None), (vec!["0aaaaaaa".into(); 2], Some("8-0aaaaaaa".into())));
         assert_eq!(newest(&["7", "8-0aaaaaaa"], Some("0bbbbbbb")), "");
-        for others in [&["7", "8-aaaaaaaa"][..], &["7", "8-0aaaaaaa", "9-0bbbbbbb"]] {
+        for others in [&["7", "8-aaaaaaaa"][..], &["7", "8-0aaaaaaa", "9-0bbbbbbb"], &["6", "8-0aaaaaaa", "7"]] {
             assert_eq!((select(others, None).0[0].as_str(), newest(others, None).as_str()), ("none", ""));
             assert_eq!(newest(others, Some("none")), "7");
         }
