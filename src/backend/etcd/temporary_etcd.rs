@@ -39,7 +39,7 @@ pub(crate) enum TemporaryEtcdError {
         "a temporary etcd on server {server} did not revoke the snapshot's leases: {error}. The restored data is not in use. Correct the cause, and \
          apply again. The last line of its log: {log_line}"
     )]
-    RevocationFailed { server: String, error: Box<ApiError>, log_line: String },
+    LeasesRemain { server: String, error: Box<ApiError>, log_line: String },
 }
 
 /// The result of `restore_data` for a cluster of one member.
@@ -78,7 +78,7 @@ impl RestoredData<'_> {
 
         let stop = Script::new("stopping the temporary etcd").set("cluster", self.cluster.as_str());
         let stopped = self.host.run_checked(&stop.include(FUNCTIONS).line("stop_temporary_etcd")).await?;
-        outcome.map_err(|error| TemporaryEtcdError::RevocationFailed {
+        outcome.map_err(|error| TemporaryEtcdError::LeasesRemain {
             server: self.server.to_owned(),
             error: Box::new(error),
             log_line: to_single_line(stopped.value("temporary-log").unwrap_or_default()),

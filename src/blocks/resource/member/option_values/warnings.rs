@@ -7,6 +7,7 @@ use crate::plugin::diagnostics::{Diagnostic, Severity};
 /// `docs/guides/codes.md` lists the codes.
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
+#[expect(clippy::enum_variant_names, reason = "the names are the codes")]
 pub(crate) enum OptionFinding<'a> {
     OptionBlocksRevert { key: &'a str, value: &'a str, harm: Harm },
     OptionBlocksStep { key: &'a str, value: &'a str, harm: Harm },
