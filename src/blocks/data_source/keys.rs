@@ -1,6 +1,6 @@
 //! `etcd_keys`: one key, or all keys with a prefix.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -32,11 +32,13 @@ attributes! {
         key: String,
         /// The prefix of the keys to read. `""` reads all keys. The limit is 10,000 keys and 2 MiB in total.
         prefix: String,
+        /// The full keys that exist. Unlike the values they are not sensitive, so `for_each` can use them.
+        keys: BTreeSet<String> [computed, verbatim],
         /// The values, by their full keys. A key that does not exist is not in the map. A value that can't be a
         /// Terraform string is null here, and is in `values_base64`.
-        values: BTreeMap<String, String> [computed, verbatim],
+        values: BTreeMap<String, String> [computed, sensitive, verbatim],
         /// The values in base64, by their full keys. This works for arbitrary bytes.
-        values_base64: BTreeMap<String, String> [computed, verbatim],
+        values_base64: BTreeMap<String, String> [computed, sensitive, verbatim],
         /// The revision of the cluster at which all keys were read.
         revision: i64 [computed],
     }
@@ -75,6 +77,7 @@ impl KeysDataSource {
             .first()
             .map(|first_affected_key| AccessWarning::ValuesOnlyInBase64 { count, first_affected_key }.into());
         let mut state = config.clone();
+        state.set(KEYS.keys(), Value::List(values.keys().map(|name| name.as_str().into()).collect()));
         state.set(KEYS.values(), values);
         state.set(KEYS.values_base64(), values_base64);
         state.set(KEYS.revision(), revision);

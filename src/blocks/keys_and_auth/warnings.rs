@@ -49,6 +49,9 @@ pub(crate) enum AccessWarning<'a> {
     KeyValueDiffers {
         key: &'a str,
     },
+    ImportedKeyDiffers {
+        key: &'a str,
+    },
     KeyNotWritten {
         key: &'a str,
     },
@@ -173,6 +176,12 @@ impl From<AccessWarning<'_>> for Diagnostic {
                 "The cluster was restored, recovered or replaced, and the key's value in etcd differs from the value in Terraform. An application \
                  may have written the value in etcd, so it was not overwritten. Run `terraform plan` to see the difference, and `terraform apply` to \
                  write the configured value. With `ignore_changes`, the value in etcd stays."
+                    .to_owned(),
+            ),
+            AccessWarning::ImportedKeyDiffers { key } => (
+                format!("The imported key {key:?} has a different value in etcd"),
+                "The apply overwrites it with the configured value. An import reads no value, since it may be a secret. To keep the value in etcd, \
+                 read it with `etcdctl get`, and put it into the configuration before you apply."
                     .to_owned(),
             ),
             AccessWarning::KeyNotWritten { key } => (

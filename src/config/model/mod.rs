@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod failed_update_state;
 pub(crate) mod firewall_flows;
 pub mod k3s;
+pub mod last_change;
 pub mod member_move_refusal;
 pub mod mocked_ports;
 pub mod network_names;

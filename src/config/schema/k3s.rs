@@ -144,8 +144,12 @@ attributes! {
         /// means, a plan warns, and the next apply restarts k3s. Except with `host_path`, that apply first reinstalls
         /// the configured binary.
         pub binary_sha256: Option<String> [computed],
-        /// The options of k3s, as they are on the server. The token is in a separate file.
-        configuration: String [computed, verbatim],
+        /// The options of k3s, as they are on the server. The token is in a separate file. Sensitive, since `config`
+        /// and `datastore` may have secrets.
+        configuration: String [computed, sensitive, verbatim],
+        /// The names of the options in `configuration` that last changed or, in a plan, that will change. The value
+        /// begins with a count of the changes. Null until the first change.
+        last_change: String [computed],
         /// The address of this server's etcd member. Null with a `datastore`.
         member_address: String [computed, use_state_for_unknown],
         /// The URL of the Kubernetes API server for `kubectl`, and for agents and servers in other networks. It uses

@@ -5,6 +5,7 @@ use super::warnings::Warning;
 use super::{DecodedK3sServer, decode_server};
 use crate::backend::k3s::server::apply_context::PlannedRestart;
 use crate::backend::k3s::server::{binary, config_files, install};
+use crate::config::model::last_change::numbered_change;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::k3s::K3S_SERVER;
@@ -152,6 +153,23 @@ pub(super) fn planned_restart(prior: &Value, planned: &Value) -> PlannedRestart 
     } else {
         PlannedRestart::NoRestart
     }
+}
+
+/// Plans `last_change`, which shows how the sensitive `configuration` changes, without a value.
+pub(super) fn plan_last_change(prior: &Value, planned: &mut Value) {
+    let last_change = prior.get(K3S_SERVER.last_change());
+    let value = match planned.get(K3S_SERVER.configuration()) {
+        _ if prior.is_null() => Value::Null,
+        Value::String(after) => {
+            let before = prior.known(K3S_SERVER.configuration()).unwrap_or_default();
+            match config_files::changed_option_names(before, after).as_slice() {
+                [] => last_change.clone(),
+                names => numbered_change(last_change, &format!("options: {}", names.join(", "))),
+            }
+        }
+        _ => Value::Unknown,
+    };
+    planned.set(K3S_SERVER.last_change(), value);
 }
 
 /// An error if `cluster-cidr` or `service-cidr` has both an IPv4 and an IPv6 range, unless the prior state has the same

@@ -26,6 +26,7 @@ impl K3sServerResource {
         if let Some(id) = planned.known(K3S_SERVER.cluster().id()) {
             self.connections.cluster_session(id).shared_plan_info.record_plan_keeps_cluster();
         }
+        super::plan::plan_last_change(prior, &mut planned);
         plan_join_token(&mut planned, config);
         diagnostics.extend(agent_join_token::plan_agent_join_token(prior, &mut planned, config));
 

@@ -78,6 +78,7 @@ pub(super) fn state_if_update_can_be_postponed(prior: &Value, planned: &Value) -
     let may_differ = [
         K3S_SERVER.cluster().attribute_name(),
         K3S_SERVER.configuration().attribute_name(),
+        K3S_SERVER.last_change().attribute_name(),
         K3S_SERVER.agent_join_token().attribute_name(),
         K3S_SERVER.timeouts().attribute_name(),
     ];

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity, private_state_for_record};
+use crate::blocks::keys_and_auth::warnings::AccessWarning;
 use crate::blocks::keys_and_auth::{
     ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
@@ -22,7 +23,7 @@ use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
 };
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::Value;
 
@@ -68,6 +69,21 @@ impl KeyResource {
             PrivateFlag::KeyValueIsConfiguredAsBase64,
         );
         Ok(Some((value::refreshed_state(state.clone(), &entry, &prior_private)?, private.encode())))
+    }
+
+    /// An import reads no value, so its plan would not show that the apply overwrites one.
+    async fn warn_if_imported_value_differs(&self, request: &PlanRequest) -> Option<Diagnostic> {
+        let PlanRequest { prior, config, private, .. } = request;
+        let key = key_name(prior);
+        let lacks_value = value::non_secret_value(prior).is_none() && prior.get(KEY.value_wo_version()).is_null();
+        if !PrivateState::decode(private).is_imported() || !lacks_value || config.known(KEY.key()) != Some(key) {
+            return None;
+        }
+        let configured = value::write_only_value(config).or_else(|| value::non_secret_value(config))?;
+        let read = async |api: MemberApi| Ok(api.get_key_entry(key, LATEST_REVISION, REFRESH_TIMEOUT).await?);
+        let entry = TargetCluster::from_block(&self.connections, prior).ok()?.read_for_refresh(read).await.ok()??;
+        (entry.value != Some(configured))
+            .then(|| Diagnostic::from(AccessWarning::ImportedKeyDiffers { key }).at(KEY.key()))
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
@@ -173,7 +189,10 @@ impl Resource for KeyResource {
             ApplyReason::Create | ApplyReason::OwnArgumentsChanged | ApplyReason::ClusterDataReplaced => Value::Unknown,
         };
         request.planned.set(KEY.revision(), revision);
-        plan_id_and_replacement(&self.connections, ENTITY_KIND, request)
+        let warning = Box::pin(self.warn_if_imported_value_differs(&request)).await;
+        let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
+        response.diagnostics.extend(warning);
+        response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

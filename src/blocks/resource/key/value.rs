@@ -82,8 +82,8 @@ pub(super) fn refreshed_state(
     private: &PrivateState,
 ) -> Result<Value, AccessError> {
     let prior_value = non_secret_value(&state);
-    let is_secret = !state.get(KEY.value_wo_version()).is_null()
-        || (prior_value.is_none() && !private.has_flag(PrivateFlag::JustImported));
+    // An import can't tell whether the value is a secret.
+    let is_secret = !state.get(KEY.value_wo_version()).is_null() || prior_value.is_none();
     if is_secret {
         if state.known(KEY.revision()) != Some(entry.mod_revision) {
             state.set(KEY.value_wo_version(), Value::Null);

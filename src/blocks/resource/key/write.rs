@@ -7,7 +7,7 @@ use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
-use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, manual_commands, prefix_records};
+use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, prefix_records};
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::access::KEY;
 use crate::core::access::key_ownership::{KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
@@ -32,7 +32,6 @@ pub(super) async fn write_key_and_owner_record(
     let key = key_name(&request.planned);
     let reason = key_write_reason(request);
     let secret = value::write_only_value(&request.config);
-    let is_secret = secret.is_some();
     let desired_value = secret
         .or_else(|| value::non_secret_value(&request.planned).filter(|_| value::planned_value_is_byte_exact(request)));
     let record_key = claim.entity().owner_record_etcd_key().to_owned();
@@ -62,7 +61,7 @@ pub(super) async fn write_key_and_owner_record(
 
         let step = decide_key_step(reason, observed.value, observed.owner);
         match (step, &desired_value) {
-            (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(request, is_secret).into()),
+            (KeyStep::RefuseForeignKey, _) => return Err(key_exists_refusal(key).into()),
             (KeyStep::RefuseDuplicateKey, _) => return Err(AccessRefusal::DuplicateKey(key.to_owned()).into()),
             (KeyStep::WriteValueAndOwnerRecord, Some(desired_value)) => {
                 value::check_key_and_value_size(key, desired_value)?;
@@ -192,18 +191,8 @@ fn key_write_reason(request: &ApplyRequest) -> KeyWriteReason {
     }
 }
 
-/// The refusal to overwrite a key that Terraform does not manage. It advises an import, except for a secret, which an
-/// import would show in the plan.
-fn key_exists_refusal(request: &ApplyRequest, is_secret: bool) -> AccessRefusal {
-    let key = key_name(&request.planned);
-    let cluster = request.planned.known(KEY.cluster().name());
-    let advice = match is_secret {
-        true => format!(
-            "Choose a different key. Or, to replace the existing value with your secret, run `{}` on a server of the cluster, and apply again",
-            manual_commands::removal_command(cluster.unwrap_or_default(), super::ENTITY_KIND, key)
-        ),
-        false => "Import it (`terraform import`) to manage it, or choose a different key".to_owned(),
-    };
-    let key = key.to_owned();
-    AccessRefusal::KeyWrittenByOtherWriter { key, advice }
+/// The refusal to overwrite a key that Terraform does not manage.
+fn key_exists_refusal(key: &str) -> AccessRefusal {
+    let advice = "Import it (`terraform import`) to manage it, or choose a different key".to_owned();
+    AccessRefusal::KeyWrittenByOtherWriter { key: key.to_owned(), advice }
 }

@@ -7,6 +7,7 @@ use super::warnings::Warning;
 use super::{decode_member, drift, plan};
 use crate::backend::etcd::member::parts::restart_reasons_of_changes_and_drift;
 use crate::blocks::ownership::change_order_refusals::prior_and_planned_cluster_size;
+use crate::config::model::last_change::numbered_change;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::model::write_only_cluster_argument::REFERENCE;
@@ -111,8 +112,7 @@ pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
     private.planned_restart_reasons.as_ref().is_some_and(BTreeSet::is_empty)
 }
 
-/// Plans `last_change`, whose number makes each change differ from the one before, so that Terraform shows it. Records
-/// the reasons for a restart in `private`, so that the apply keeps to that text.
+/// Plans `last_change`. Records the reasons for a restart in `private`, so that the apply keeps to that text.
 pub(super) fn plan_last_change_and_restart_reasons(
     prior: &Value,
     planned: &mut Value,
@@ -128,7 +128,6 @@ pub(super) fn plan_last_change_and_restart_reasons(
     if prior.is_null() || (plan_changes_nothing(prior, planned) && !lacks_cluster) {
         return;
     }
-    let number = last_change.as_str().and_then(|text| text.strip_prefix('#')?.split(' ').next()?.parse::<u32>().ok());
     if !config.is_wholly_known() {
         planned.set(MEMBER.last_change(), Value::Unknown);
         return;
@@ -137,8 +136,7 @@ pub(super) fn plan_last_change_and_restart_reasons(
     private.planned_restart_reasons = effect
         .restart_reasons()
         .map(|reasons| reasons.into_iter().map(|reason| <&str>::from(reason).to_owned()).collect());
-    let number = number.unwrap_or(0).saturating_add(1);
-    planned.set(MEMBER.last_change(), format!("#{number} {}", effect.last_change_attribute_text()));
+    planned.set(MEMBER.last_change(), numbered_change(last_change, &effect.last_change_attribute_text()));
 }
 
 /// Whether the plan equals the prior state, apart from `cluster_revision` and `cluster_carried_over`. The protocol
