@@ -29,8 +29,8 @@ pub use parse::{CertificateInfo, are_all_expired, count_certificates, expiry_of_
 pub use revocation::{Serial, build_crl_der};
 
 const CA_LIFETIME: Duration = Duration::days(3650);
-/// How long a client's certificate is valid unless the request has another lifetime.
-pub const DEFAULT_LEAF_LIFETIME: Duration = Duration::days(365);
+/// How long a certificate is valid unless the request has another lifetime.
+const DEFAULT_LEAF_LIFETIME: Duration = Duration::days(365);
 /// A lifetime longer than that of any CA, so that a certificate with it expires together with its CA.
 pub const LIFETIME_UNTIL_CA_EXPIRES: Duration = Duration::days(200 * 365);
 /// etcd's user with all permissions when authentication is enabled. etcd takes the user from a client certificate's

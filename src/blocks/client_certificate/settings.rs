@@ -6,7 +6,7 @@ use crate::config::field::Field;
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
 use crate::config::warnings::SharedWarning;
-use crate::etcd::certificates::DEFAULT_LEAF_LIFETIME;
+use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, CertificateInfo, LIFETIME_UNTIL_CA_EXPIRES};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -57,7 +57,7 @@ pub fn parse_duration_attribute(config: &Value, field: Field<String>) -> Result<
     let range = if field == CERTIFICATE.lifetime() { CLIENT_CERT_LIFETIME_RANGE } else { CLIENT_RENEW_BEFORE_RANGE };
     let duration = range.parse_attribute(text, &format!("Invalid {field}"), field.to_path())?;
     // Both ranges are far below the largest calendar duration, so the conversion does not fail.
-    Ok(Some(Duration::try_from(duration).unwrap_or(DEFAULT_LEAF_LIFETIME)))
+    Ok(Some(Duration::try_from(duration).unwrap_or(LIFETIME_UNTIL_CA_EXPIRES)))
 }
 
 /// How long a new certificate is valid: `lifetime`, or the default. The ephemeral resource has a shorter default, and
@@ -69,18 +69,18 @@ pub fn parse_duration_attribute(config: &Value, field: Field<String>) -> Result<
 pub fn lifetime(config: &Value) -> Result<Duration, Diagnostic> {
     let is_stored =
         config.as_map().is_some_and(|attributes| attributes.contains_key(CERTIFICATE.renew_before().attribute_name()));
-    let default = if is_stored { DEFAULT_LEAF_LIFETIME } else { DEFAULT_EPHEMERAL_LIFETIME };
+    let default = if is_stored { LIFETIME_UNTIL_CA_EXPIRES } else { DEFAULT_EPHEMERAL_LIFETIME };
     Ok(parse_duration_attribute(config, CERTIFICATE.lifetime())?.unwrap_or(default))
 }
 
-/// How long before its expiry a stored certificate is renewed: `renew_before`, or a third of the lifetime.
+/// How long before its expiry a stored certificate is renewed: `renew_before`, or a third of its own validity.
 ///
 /// # Errors
 ///
-/// If either attribute is not a duration.
-pub fn renew_before(config: &Value) -> Result<Duration, Diagnostic> {
-    let lifetime = lifetime(config)?;
-    Ok(parse_duration_attribute(config, CERTIFICATE.renew_before())?.unwrap_or(lifetime / 3))
+/// If `renew_before` is not a duration.
+pub fn renew_before(config: &Value, certificate: &CertificateInfo) -> Result<Duration, Diagnostic> {
+    let validity = certificate.not_after - certificate.not_before - CLOCK_SKEW_ALLOWANCE;
+    Ok(parse_duration_attribute(config, CERTIFICATE.renew_before())?.unwrap_or(validity / 3))
 }
 
 #[cfg(test)]

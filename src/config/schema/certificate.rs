@@ -16,10 +16,11 @@ attributes! {
         /// client's user. Omit it for a client of etcd's HTTP gateway, such as Patroni: with authentication enabled,
         /// the gateway refuses certificates that have a common name, and such a client logs in with a password.
         common_name: String,
-        /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: a year.
+        /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: until its CA
+        /// expires.
         lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
         /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a
-        /// third of `lifetime`.
+        /// third of the certificate's validity.
         renew_before: String [check(|value| CLIENT_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// The private key of your own client CA, in PEM. Required if the provider's `certificate_authorities` does not
         /// have it.

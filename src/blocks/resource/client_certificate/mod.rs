@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use time::{Duration, OffsetDateTime};
 
 use crate::ambient::clock;
 use crate::blocks::client_certificate::{issue, settings};
@@ -12,7 +11,7 @@ use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
-use crate::etcd::certificates::parse;
+use crate::etcd::certificates::{CertificateInfo, parse};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
@@ -70,6 +69,15 @@ fn client_ca_certificate(block: &Value) -> &Value {
     block.get(CERTIFICATE.cluster().certificate_authorities().client().certificate())
 }
 
+fn stored_certificate(state: &Value) -> Option<CertificateInfo> {
+    parse(state.known(CERTIFICATE.certificate_pem())?).ok()
+}
+
+/// How long before its expiry the certificate in `state` is due, by the arguments in `block`.
+fn renew_before(state: &Value, block: &Value) -> Option<Duration> {
+    settings::renew_before(block, &stored_certificate(state)?).ok()
+}
+
 /// Whether the plan needs a different certificate than the state has: there is no state, or `common_name`, `lifetime`
 /// or the client CA changes.
 fn needs_different_certificate(prior: &Value, planned: &Value) -> bool {
@@ -85,10 +93,10 @@ fn is_issuance_due(prior: &Value, planned: &Value, now: OffsetDateTime) -> bool 
     if needs_different_certificate(prior, planned) {
         return true;
     }
-    let expiry = prior.known(CERTIFICATE.expires_at()).and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    let (Some(expiry), Ok(renew_before)) = (expiry, settings::renew_before(planned)) else {
+    let (Some(certificate), Some(renew_before)) = (stored_certificate(prior), renew_before(prior, planned)) else {
         return true;
     };
+    let expiry = certificate.not_after;
     // A certificate that expires with its CA gains nothing by being issued again.
     let ca = client_ca_certificate(planned).as_str().and_then(|text| parse(text).ok());
     let expires_with_ca = ca.is_some_and(|ca| expiry >= ca.not_after);
@@ -131,7 +139,7 @@ impl Resource for ClientCertificateResource {
             || PrivateState::decode(&request.private).has_flag(PrivateFlag::CertificateRenewalDue);
         let refusal = issue::check_ca(&request.config).filter(|_| is_due);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
-            || settings::renew_before(&planned).ok() > settings::renew_before(prior).ok();
+            || renew_before(prior, &planned) > renew_before(prior, prior);
         if is_due || renews_earlier {
             for field in ATTRIBUTES_SET_AT_ISSUANCE {
                 planned.set(field, Value::Unknown);
@@ -165,33 +173,38 @@ impl Resource for ClientCertificateResource {
 mod tests {
     use super::*;
 
-    fn state_expiring_at(expires_at: &str) -> Value {
-        Value::object([
-            ("common_name", "backup".into()),
-            ("lifetime", "240h".into()),
-            ("renew_before", "48h".into()),
-            ("expires_at", expires_at.into()),
-        ])
-    }
+    use crate::core::topology::ClusterName;
+    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest};
 
-    fn is_due_at_fixed_time(prior: &Value, planned: &Value) -> bool {
-        let now = OffsetDateTime::from_unix_timestamp(1_700_000_000).unwrap();
-        is_issuance_due(prior, planned, now)
+    const ISSUED_AT: OffsetDateTime = time::macros::datetime!(2024-01-01 0:00 UTC);
+
+    fn state_valid_for(lifetime: Duration) -> Value {
+        let ca = Ca::generate(&ClusterName::parse("main").unwrap(), CaPurpose::Clients, ISSUED_AT).unwrap();
+        let leaf = ca.issue(&LeafRequest::for_client("backup").with_lifetime(lifetime), ISSUED_AT).unwrap();
+        Value::object([("common_name", "backup".into()), ("certificate_pem", leaf.cert_pem.into())])
     }
 
     #[test]
     fn a_certificate_is_reissued_before_expiry_or_when_arguments_change() {
-        // 1 700 000 000 is 2023-11-14T22:13:20Z.
-        let fresh = state_expiring_at("2023-11-20T00:00:00Z");
-        assert!(is_due_at_fixed_time(&Value::Null, &fresh));
-        assert!(!is_due_at_fixed_time(&fresh, &fresh));
-        assert!(is_due_at_fixed_time(&state_expiring_at("2023-11-16T00:00:00Z"), &fresh), "in its last two days");
-        assert!(is_due_at_fixed_time(&state_expiring_at("2023-11-14T00:00:00Z"), &fresh), "ended");
-        let mut other = fresh.clone();
-        other.set("common_name", "another");
-        assert!(is_due_at_fixed_time(&fresh, &other));
-        let mut earlier = fresh.clone();
-        earlier.set("renew_before", "200h");
-        assert!(is_due_at_fixed_time(&fresh, &earlier));
+        let is_due =
+            |prior: &Value, planned: &Value, days| is_issuance_due(prior, planned, ISSUED_AT + Duration::days(days));
+        let mut stored = state_valid_for(Duration::days(10));
+        stored.set("renew_before", "48h");
+        assert!(is_due(&Value::Null, &stored, 0));
+        assert_eq!([7, 9, 11].map(|days| is_due(&stored, &stored, days)), [false, true, true]);
+        for (argument, value) in [("lifetime", "1h"), ("renew_before", "200h")] {
+            let mut other = stored.clone();
+            other.set(argument, value);
+            assert!(is_due(&stored, &other, 5), "{argument}");
+        }
+    }
+
+    #[test]
+    fn by_default_a_certificate_is_due_in_the_last_third_of_its_own_validity() {
+        for lifetime in [Duration::MINUTE, Duration::days(365)] {
+            let stored = state_valid_for(lifetime);
+            let is_due = |share: f64| is_issuance_due(&stored, &stored, ISSUED_AT + lifetime * share);
+            assert_eq!([0.0, 0.65, 0.68].map(is_due), [false, false, true], "{lifetime}");
+        }
     }
 }
