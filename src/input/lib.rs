@@ -33,14 +33,31 @@ fn is_whitespace_or_invisible_mark(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{feff}' | '\u{fffd}' | '\u{200b}')
 }
 
-/// The text with Unix line ends, and without byte order marks, indentation and blanks at the ends of lines. A clean
-/// text keeps every byte.
+/// The text with Unix line ends, and without byte order marks, indentation and blanks at the ends of lines. What follows
+/// the `END` marker of a PEM block gets a line of its own, since Go would drop the block. A clean text keeps every byte.
 #[must_use]
 pub fn normalize_whitespace(text: &str) -> String {
     let text = text.replace("\r\n", "\n");
-    let lines: Vec<&str> =
-        text.split(['\n', '\r']).map(|line| line.trim_matches(is_whitespace_or_invisible_mark)).collect();
-    lines.join("\n")
+    let lines = text.split(['\n', '\r']).map(trim).flat_map(|line| match split_after_end_marker(line) {
+        Some((marker, rest)) => [Some(marker), Some(trim(rest))],
+        None => [Some(line), None],
+    });
+    Vec::from_iter(lines.flatten()).join("\n")
+}
+
+/// Whether a line goes on after the `END` marker of a PEM block.
+#[must_use]
+pub fn has_text_after_end_marker(text: &str) -> bool {
+    text.lines().any(|line| split_after_end_marker(trim(line)).is_some())
+}
+
+fn trim(line: &str) -> &str {
+    line.trim_matches(is_whitespace_or_invisible_mark)
+}
+
+fn split_after_end_marker(line: &str) -> Option<(&str, &str)> {
+    let (_label, rest) = line.strip_prefix("-----END ")?.split_once("-----")?;
+    (!rest.is_empty()).then(|| line.split_at(line.len() - rest.len()))
 }
 
 /// Decodes a file's bytes as UTF-8, and normalizes the whitespace.
@@ -97,6 +114,22 @@ pub fn whitespace_variants_for_tests(clean: &str) -> Vec<(&'static str, String)>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_ends_after_the_end_marker() {
+        let block = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
+        for rest in [block, "%", "# root CA\n"] {
+            for glue in ["", " ", "\u{feff}"] {
+                let text = format!("{block}{glue}{rest}");
+                assert!(has_text_after_end_marker(&text), "{text}");
+                assert_eq!(normalize_whitespace(&text), format!("{block}\n{rest}"));
+            }
+        }
+        for clean in [block.to_owned(), format!("{block}\n"), format!("{block}\n\n{block}\n")] {
+            assert!(!has_text_after_end_marker(&clean));
+            assert_eq!(normalize_whitespace(&clean), clean);
+        }
+    }
 
     const SAMPLE_PEM_BLOCK: &str = "-----BEGIN THING-----\nAAAA\n\nBBBB\n-----END THING-----\n";
 

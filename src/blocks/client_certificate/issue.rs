@@ -5,7 +5,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::settings;
 use crate::config::field::Field;
-use crate::config::model::ca_keys::{CaKeyError, CaKeys};
+use crate::config::model::ca_keys::{CaKeyError, CaKeys, joined_keys};
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::config::schema::checks::check_not_empty;
 use crate::core::membership::remedy::Remedy;
@@ -65,18 +65,15 @@ pub fn issue(connections: &Connections, config: &Value) -> Result<IssuedCertific
         return Err(issue_error(NO_CLIENT_CA.to_owned()));
     };
 
-    let configured_key =
-        text(CERTIFICATE.client_ca_private_key_wo()).or_else(|| text(CERTIFICATE.client_ca_private_key()));
-    let key = configured_key
-        .or_else(|| text(client_ca.private_key()))
-        .or_else(|| connections.ca_keys(&cluster_name).client_private_key);
+    let sources =
+        [CERTIFICATE.client_ca_private_key_wo(), CERTIFICATE.client_ca_private_key(), client_ca.private_key()];
+    let provider_key = connections.ca_keys(&cluster_name).client_private_key;
+    let texts = sources.into_iter().filter_map(|field| config.known(field)).chain(provider_key.as_deref());
+    let keys = CaKeys { peer: None, client: joined_keys(texts.chain(config.known(client_ca.next_private_key()))) };
     // Without the old CA's key, the new CA of a rotation issues certificates from the first step on, in which the
     // members start to trust it.
-    let (issuer, key) = match (key, text(client_ca.next_certificate())) {
-        (None, Some(next_certificate)) => (next_certificate, text(client_ca.next_private_key())),
-        (key, _) => (ca_certificate.clone(), key),
-    };
-    let keys = CaKeys { peer: None, client: key.map(PrivateKeyPem::new) };
+    let next_certificate = text(client_ca.next_certificate()).filter(|_| keys.client_ca(&ca_certificate).is_err());
+    let issuer = next_certificate.unwrap_or_else(|| ca_certificate.clone());
     let common_name = text(CERTIFICATE.common_name()).unwrap_or_default();
     let request = LeafRequest::for_client(&common_name).with_lifetime(settings::lifetime(config)?);
     let leaf = keys.issue_from_client_ca(&issuer, &request).map_err(|error| match error {

@@ -265,28 +265,35 @@ pub(crate) fn is_next_ca_dropped(ca: &Value, configured: &Value) -> bool {
         && !configured.as_str().is_some_and(|configured| is_same_certificate(next_certificate, configured))
 }
 
-/// Returns an error if no private key in `keys`, one or more PEM blocks, matches the CA. `attribute` is the member's
-/// attribute that has the keys, or `None` if they are in the provider's `certificate_authorities`.
+/// Returns an error if a key is missing that the CA needs: neither `keys`, one or more PEM blocks, nor `other_keys` have
+/// it. `attribute` is the member's attribute that has `keys`, or `None` if they are in the provider's
+/// `certificate_authorities`.
 pub fn check_ca_private_key(
     cluster: &Value,
     kind: Field<CaModel>,
     keys: Option<&str>,
+    other_keys: &[Value],
     attribute: Option<Field<String>>,
 ) -> Option<Diagnostic> {
-    let keys = keys?;
+    let keys = keys.filter(|_| !other_keys.iter().any(Value::is_unknown))?;
     let name = cluster.known(CLUSTER.name())?;
-    let certificate = ca_in_state(cluster, kind).known(CA.certificate())?;
-    let next_certificate = ca_in_state(cluster, kind).known(CA.next_certificate());
+    let ca = ca_in_state(cluster, kind);
+    let (_, in_tls) = CA_STATE_AND_CONFIG_FIELDS.into_iter().find(|(each_kind, _)| *each_kind == kind)?;
+    let configured = cluster.get(CLUSTER.tls()).get(in_tls);
+    let explain_missing_key = |certificate: &str| {
+        // An unreadable certificate has its own error.
+        parse(certificate).ok()?;
+        let mut others = other_keys.iter().filter_map(Value::as_str);
+        explain_key_mismatch(certificate, keys)
+            .filter(|_| others.all(|other| explain_key_mismatch(certificate, other).is_some()))
+    };
     // The rotation to a dropped CA stays at step 1, where that CA signs nothing.
-    let is_held = CA_STATE_AND_CONFIG_FIELDS.iter().any(|(each_kind, in_tls)| {
-        *each_kind == kind && is_next_ca_dropped(ca_in_state(cluster, kind), cluster.get(CLUSTER.tls()).get(in_tls))
-    });
-    // In a rotation from a CA that the cluster created, the key in the state takes precedence over the provider's.
-    let uses_key_in_state = attribute.is_none()
-        && next_certificate.is_some()
-        && ca_in_state(cluster, kind).known(CA.private_key()).is_some();
-    let mismatch = explain_key_mismatch(certificate, keys).filter(|_| !uses_key_in_state);
-    let reason = mismatch.or_else(|| explain_key_mismatch(next_certificate.filter(|_| !is_held)?, keys))?;
+    let next_certificate = ca.known(CA.next_certificate()).filter(|_| !is_next_ca_dropped(ca, configured));
+    // With the key of the next CA, a rotation can do without the old one. A member knows that CA only from `tls`.
+    let reason = explain_missing_key(next_certificate.or(ca.known(CA.certificate()))?)?;
+    if attribute.is_some() && configured.as_str().is_some_and(|pem| explain_missing_key(pem).is_none()) {
+        return None;
+    }
 
     let (key_source, summary) = match attribute {
         Some(attribute) => (attribute.to_string(), "A CA key of the member does not match its CA"),
@@ -296,9 +303,8 @@ pub fn check_ca_private_key(
         ),
     };
     let advice = match next_certificate {
-        Some(_) if uses_key_in_state => "Set it to the private key of the new CA, and apply again.",
         Some(_) => {
-            "The CAs are being rotated, so set it to the keys of both the old and the new CA, one PEM block after the other. Then apply again."
+            "The CAs are being rotated, so add the key of the new CA, one PEM block after the other. Then apply again."
         }
         None => "Set it to the private key of that CA, and apply again.",
     };

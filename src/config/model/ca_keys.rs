@@ -20,8 +20,8 @@ pub enum CaKeyError {
     /// takes the key.
     #[error(
         "a certificate can't be issued, because the private key of the CA for {purpose} is missing. Set the key in the provider (certificate_authorities) \
-         or in the member ({attribute}). If you removed your own CA from `tls` during a rotation, put its certificate and key back, and apply until \
-         `rotation` is null. Then remove both, which rotates again"
+         or in the member ({attribute}). If you removed your own CA from `tls` during a rotation, put its certificate and key back, and finish the \
+         rotation. Then remove both, which rotates again"
     )]
     MissingKey { purpose: &'static str, attribute: &'static str },
 }
@@ -31,6 +31,12 @@ pub enum CaKeyError {
 pub struct CaKeys {
     pub peer: Option<PrivateKeyPem>,
     pub client: Option<PrivateKeyPem>,
+}
+
+/// Joins the keys from several sources, of which any may be the one that a CA needs. `None` without any.
+pub fn joined_keys<'a>(sources: impl IntoIterator<Item = &'a str>) -> Option<PrivateKeyPem> {
+    let texts = Vec::from_iter(sources);
+    (!texts.is_empty()).then(|| PrivateKeyPem::new(texts.join("\n")))
 }
 
 impl CaKeys {
@@ -88,7 +94,7 @@ impl CaKeys {
 /// Builds a CA from its certificate and the matching key in `keys`, which holds several keys during a rotation.
 fn ca_with_matching_key(certificate: &str, keys: &PrivateKeyPem) -> Result<Ca, CaKeyError> {
     let pem_blocks = keys.split_pem_blocks();
-    if pem_blocks.len() < 2 {
+    if pem_blocks.is_empty() {
         return Ok(Ca::from_pem(certificate, keys)?);
     }
     let mut last_error = None;

@@ -284,6 +284,10 @@ pub struct ClusterPrivateState {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "adopted")]
     pub servers_done_with_adoption: BTreeSet<String>,
+    /// The values that `tls.ca_rotation` has had. None of them rotates again.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "rotations")]
+    pub ca_rotation_requests: BTreeSet<String>,
 }
 
 impl ClusterPrivateState {

@@ -152,8 +152,9 @@ attributes! {
         /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`). Removing it rotates to a new
         /// CA.
         pub client_ca_certificate: Option<String>,
-        /// Any string, such as a date. Setting, changing or removing it rotates the CAs that the cluster created, in
-        /// three applies, and no revert cancels that: see the guide "TLS".
+        /// Any string, such as a date. A value that the cluster has never had begins to rotate the CAs that the cluster
+        /// created, or takes the next of a rotation's three steps. Null and earlier values do nothing. See the guide
+        /// "TLS".
         pub ca_rotation: Option<String>,
         /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change
         /// causes a rolling restart.

@@ -310,8 +310,11 @@ impl<'a> ClusterApply<'a> {
         let mut private = ClusterPrivateState::with_unwritten_peer_addresses(unwritten_servers);
         private.servers_done_with_adoption = self.prior_private.servers_done_with_adoption.clone();
 
-        // `restore` may be removed from the configuration, and its `bump_revision` with it.
         let prior = &self.request.prior;
+        private.ca_rotation_requests = self.prior_private.ca_rotation_requests.clone();
+        private.ca_rotation_requests.extend(prior.known(CLUSTER.tls().ca_rotation()).map(str::to_owned));
+
+        // `restore` may be removed from the configuration, and its `bump_revision` with it.
         private.revision_after_last_bump = bumped_revision.or_else(|| match &self.cluster.restore {
             Some(restore) if prior.is_null() => {
                 Some(state.known(CLUSTER.restored().revision())?.saturating_add_unsigned(restore.revision_bump()))

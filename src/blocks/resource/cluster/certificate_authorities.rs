@@ -1,10 +1,13 @@
 //! The CAs of a cluster, and their rotation without a broken connection. First every member trusts both the old and the
 //! new CA, then the new CA issues every certificate, then the old CA is dropped. Each step is planned once a refresh
-//! has observed that every server completed the previous one.
+//! has observed that every server completed the previous one. A step that could lock clients out also waits for the user.
+
+use std::collections::BTreeSet;
 
 use time::OffsetDateTime;
 
 use super::certificate_revocation::dropped_revocations_warning;
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::config::declare::object;
@@ -13,7 +16,7 @@ use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired};
-use crate::input::normalize_whitespace;
+use crate::input::{has_text_after_end_marker, normalize_whitespace};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
 
@@ -26,9 +29,42 @@ pub(super) const ROTATION_PHASE_REISSUING_CERTS: &str = "issuing";
 /// The value of `rotation` once all members' certificates come from the new CA.
 pub(super) const ROTATION_PHASE_CERTS_REISSUED: &str = "issued";
 
+/// What the plan of a rotation needs besides the cluster's attributes.
+#[derive(Default)]
+pub(super) struct RotationContext {
+    /// The values that `tls.ca_rotation` had in earlier applies.
+    pub earlier_requests: BTreeSet<String>,
+    /// Whether the plan recovers or rolls back the cluster.
+    pub recovers: bool,
+}
+
+/// What `tls.ca_rotation` asks of a plan.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Request {
+    /// It is null, or a value that the cluster has had.
+    Nothing,
+    NextStep,
+    Unknown,
+}
+
+impl Request {
+    fn new(prior: &Value, tls: &Value, context: &RotationContext) -> Self {
+        match tls.get(TLS.ca_rotation()) {
+            Value::Unknown => Self::Unknown,
+            Value::String(value)
+                if !context.earlier_requests.contains(value)
+                    && prior.known(CLUSTER.tls().ca_rotation()) != Some(value) =>
+            {
+                Self::NextStep
+            }
+            _ => Self::Nothing,
+        }
+    }
+}
+
 /// Plans `certificate_authorities` and `rotation`: no CAs without TLS, the user's own CAs, or CAs that the apply
 /// generates, and the next step of a rotation.
-pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Diagnostics) {
+pub(super) fn plan_cas(prior: &Value, planned: &mut Value, context: &RotationContext, diagnostics: &mut Diagnostics) {
     let tls = match planned.get(CLUSTER.tls()) {
         Value::Unknown => {
             Value::Map(TLS.attributes().iter().map(|one| (one.name.to_owned(), Value::Unknown)).collect())
@@ -49,7 +85,7 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, diagnostics: &mut Dia
         planned.set(CLUSTER.certificate_authorities(), cas);
         planned.set(CLUSTER.rotation(), Value::Null);
     } else {
-        diagnostics.append(plan_rotation(&prior, planned, &tls, now));
+        diagnostics.append(plan_rotation(&prior, planned, &tls, context, now));
         diagnostics.extend(dropped_revocations_warning(&prior, planned));
     }
 }
@@ -66,17 +102,43 @@ fn first_cas(tls: &Value) -> Value {
 }
 
 /// Plans the CAs of a cluster that already has some, and returns the warnings about their rotation.
-fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDateTime) -> Diagnostics {
+fn plan_rotation(
+    prior: &Value,
+    planned: &mut Value,
+    tls: &Value,
+    context: &RotationContext,
+    now: OffsetDateTime,
+) -> Diagnostics {
     let prior_cas = prior.get(CLUSTER.certificate_authorities());
     let prior_tls = prior.get(CLUSTER.tls());
     let phase = effective_rotation_phase(prior, now);
+    let request = Request::new(prior, tls, context);
+    planned.set(CLUSTER.certificate_authorities(), prior_cas.clone());
+    planned.set(CLUSTER.rotation(), prior.get(CLUSTER.rotation()).clone());
     if let Some(attribute) = attribute_of_dropped_next_ca(prior_cas, tls, now) {
-        planned.set(CLUSTER.certificate_authorities(), prior_cas.clone());
-        planned.set(CLUSTER.rotation(), prior.get(CLUSTER.rotation()).clone());
         return Diagnostic::from(Warning::CaRotationHeld { attribute }).into();
     }
 
-    let is_requested = tls.get(TLS.ca_rotation()) != prior_tls.get(TLS.ca_rotation());
+    if let Some(next_step) = step_that_needs_request(phase, prior_cas, now).filter(|_| request != Request::NextStep) {
+        if request == Request::Unknown {
+            let unknown_cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, _)| (kind, Value::Unknown));
+            planned.set(CLUSTER.certificate_authorities(), Value::from_fields(unknown_cas));
+            planned.set(CLUSTER.rotation(), Value::Unknown);
+        }
+        return Diagnostic::from(Warning::CaRotationWaits { next_step }).into();
+    }
+    let unfinished_step = match phase {
+        Some(ROTATION_PHASE_TRUSTING_BOTH_CAS) => Some(1),
+        Some(ROTATION_PHASE_REISSUING_CERTS) => Some(2),
+        _ => None,
+    };
+    // A dead server keeps a step unfinished, so its removal must get through.
+    let may_be_emergency = context.recovers || prior.get(CLUSTER.servers()) != planned.get(CLUSTER.servers());
+    if let Some(step) = unfinished_step.filter(|_| request == Request::NextStep && !may_be_emergency) {
+        return Diagnostic::from(ClusterRefusal::CaRotationStepUnfinished { step }).into();
+    }
+
+    let is_requested = request != Request::Nothing;
     let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
         let prior_ca = prior_cas.get(kind);
         let ca = match phase {
@@ -116,6 +178,23 @@ fn plan_rotation(prior: &Value, planned: &mut Value, tls: &Value, now: OffsetDat
     warnings
 }
 
+/// The number of the next step, if the last one is complete, and the next one could lock out clients that still work.
+fn step_that_needs_request(phase: Option<&str>, cas: &Value, now: OffsetDateTime) -> Option<u8> {
+    let client_ca = cas.get(CLUSTER_CAS.client());
+    match phase? {
+        ROTATION_PHASE_BOTH_CAS_TRUSTED => {
+            let mut both = CA_STATE_AND_CONFIG_FIELDS.iter().map(|(kind, _)| cas.get(kind));
+            (has_next_ca(client_ca) && !both.any(|ca| has_next_ca(ca) && has_expired(ca, now))).then_some(2)
+        }
+        ROTATION_PHASE_CERTS_REISSUED => {
+            let new_pem = client_ca.known(CA.certificate())?.trim_end();
+            let old_pem = client_ca.known(CA.trusted())?.trim_end().strip_suffix(new_pem)?;
+            (!old_pem.is_empty() && !are_all_expired(old_pem, now)).then_some(3)
+        }
+        _ => None,
+    }
+}
+
 /// The attribute of `tls` from which the user has removed the next CA. Step 2 would replace the present CA, and its key,
 /// with a CA that the configuration has dropped. An expired CA is not worth keeping.
 fn attribute_of_dropped_next_ca(prior_cas: &Value, tls: &Value, now: OffsetDateTime) -> Option<&'static str> {
@@ -147,14 +226,16 @@ fn rotation_step_warning(phase: Option<&str>, next_phase: Option<&str>) -> Optio
     Some(Warning::CaRotationInProgress { rotation_step_number }.into())
 }
 
-/// Repairs CA certificates in a state that have U+FFFD where their files had carriage returns. No member can read such
-/// a certificate, so a rotation to it is set back to its first step.
+/// Repairs CA certificates in a state that have U+FFFD where their files had carriage returns, or text after an `END`
+/// marker. No member can read such a certificate, so a rotation to it is set back to its first step.
 pub(super) fn repair_damaged_ca_pems_in_state(state: &mut Value) {
     for (kind, _) in CA_STATE_AND_CONFIG_FIELDS {
         let mut cas = state.get(CLUSTER.certificate_authorities()).clone();
         let mut ca = cas.get(kind).clone();
         for field in [CA.certificate(), CA.trusted(), CA.next_certificate()] {
-            let damaged_pem = ca.known(field).filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-"));
+            let damaged_pem = ca
+                .known(field)
+                .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-") || has_text_after_end_marker(pem));
             if let Some(repaired_pem) = damaged_pem.map(normalize_whitespace) {
                 ca.set(field, repaired_pem);
             }
@@ -319,7 +400,7 @@ mod tests {
     fn plan_with_rotation_trigger(prior: &Value, trigger: &str) -> Value {
         let mut planned = prior.clone();
         planned.set("tls", Value::object([("ca_rotation", trigger.into())]));
-        plan_cas(prior, &mut planned, &mut Diagnostics::new());
+        plan_cas(prior, &mut planned, &RotationContext::default(), &mut Diagnostics::new());
         planned
     }
 
@@ -339,20 +420,76 @@ mod tests {
         assert_eq!(plan_with_rotation_trigger(&first, "2"), first, "not before every server trusts both");
 
         first.set("rotation", ROTATION_PHASE_BOTH_CAS_TRUSTED);
-        let mut second = plan_with_rotation_trigger(&first, "2");
+        assert_eq!(plan_with_rotation_trigger(&first, "2"), first, "step 2 waits for the user");
+        let mut second = plan_with_rotation_trigger(&first, "3");
         assert_eq!(second.get("rotation").as_str(), Some(ROTATION_PHASE_REISSUING_CERTS));
         assert_eq!(second.at_path(&peer).get("certificate").as_str(), Some(next.as_str()));
         assert_eq!(second.at_path(&peer).get("trusted").as_str(), Some(trusted.as_str()), "no restart");
         assert!(second.at_path(&peer).get("private_key").as_str().unwrap().contains("PRIVATE KEY"));
 
         second.set("rotation", ROTATION_PHASE_CERTS_REISSUED);
-        let mut reported = Diagnostics::new();
-        plan_cas(&second, &mut second.clone(), &mut reported);
-        assert!(reported.iter().any(|one| one.detail.starts_with("Step 3 of 3")), "{reported:?}");
-        let third = plan_with_rotation_trigger(&second, "2");
+        assert_eq!(plan_with_rotation_trigger(&second, "3"), second, "step 3 waits for the user");
+        let third = plan_with_rotation_trigger(&second, "4");
         assert!(third.get("rotation").is_null());
         assert_eq!(third.at_path(&peer).get("trusted").as_str(), Some(next.as_str()));
-        assert_eq!(plan_with_rotation_trigger(&third, "2"), third);
+        assert_eq!(plan_with_rotation_trigger(&third, "4"), third);
+    }
+
+    fn rotating_state(phase: &str, kind: &str) -> Value {
+        let mut state = state_with_rotation(phase.into(), "2");
+        let mut cas = state.get("certificate_authorities").clone();
+        let mut ca = cas.get(kind).clone();
+        let is_promoted = [ROTATION_PHASE_REISSUING_CERTS, ROTATION_PHASE_CERTS_REISSUED].contains(&phase);
+        ca.set("trusted", "old\nnew\n");
+        ca.set(if is_promoted { "certificate" } else { "next_certificate" }, "new");
+        ca.set(if is_promoted { "private_key" } else { "next_private_key" }, "new key");
+        cas.set(kind, ca);
+        state.set("certificate_authorities", cas);
+        state
+    }
+
+    /// The planned `rotation` and the codes, for a cluster whose `ca_rotation` was "1" and is "2".
+    fn plan_step(prior: &Value, request: Value, recovers: bool) -> (Value, Vec<&'static str>) {
+        let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
+        planned.set("tls", Value::object([("ca_rotation", request)]));
+        let context = RotationContext { earlier_requests: ["1".to_owned()].into(), recovers };
+        plan_cas(prior, &mut planned, &context, &mut reported);
+        (planned.get("rotation").clone(), reported.iter().filter_map(|one| one.code).collect())
+    }
+
+    #[test]
+    fn only_a_value_that_the_cluster_never_had_takes_a_step_that_concerns_clients() {
+        let steady = state_with_rotation(Value::Null, "2");
+        for old_request in [Value::Null, "1".into(), "2".into()] {
+            assert_eq!(plan_step(&steady, old_request.clone(), false), (Value::Null, vec![]));
+            for phase in [ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_CERTS_REISSUED] {
+                let waiting = rotating_state(phase, "client");
+                assert_eq!(plan_step(&waiting, old_request.clone(), false), (phase.into(), vec!["ca-rotation-waits"]));
+                assert!(plan_step(&waiting, Value::Unknown, false).0.is_unknown());
+                let of_peers = plan_step(&rotating_state(phase, "peer"), old_request.clone(), false);
+                assert!(of_peers.0 != phase.into() && of_peers.1 == ["authorities-replaced"], "{of_peers:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_value_during_an_unfinished_step_is_refused_unless_the_plan_repairs() {
+        for phase in [ROTATION_PHASE_TRUSTING_BOTH_CAS, ROTATION_PHASE_REISSUING_CERTS] {
+            let unfinished = rotating_state(phase, "client");
+            assert_eq!(plan_step(&unfinished, "3".into(), false).1, ["ca-rotation-step-unfinished"]);
+            for (request, recovers) in [("2", false), ("3", true)] {
+                assert_eq!(
+                    plan_step(&unfinished, request.into(), recovers),
+                    (phase.into(), vec!["authorities-replaced"])
+                );
+            }
+            let (mut planned, mut reported) = (unfinished.clone(), Diagnostics::new());
+            planned.set("tls", Value::object([("ca_rotation", "3".into())]));
+            planned.set("servers", Value::object([("d1", Value::Unknown)]));
+            plan_cas(&unfinished, &mut planned, &RotationContext::default(), &mut reported);
+            assert!(reported.iter().all(|one| one.code != Some("ca-rotation-step-unfinished")));
+            assert_eq!(planned.get("rotation").as_str(), Some(phase));
+        }
     }
 
     #[test]
@@ -360,7 +497,7 @@ mod tests {
         let plan = |prior: &Value, certificate: Value| {
             let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
             planned.set("tls", Value::object([("ca_rotation", "1".into()), ("client_ca_certificate", certificate)]));
-            plan_cas(prior, &mut planned, &mut reported);
+            plan_cas(prior, &mut planned, &RotationContext::default(), &mut reported);
             (planned, reported.iter().any(|one| one.code == Some("ca-rotation-held")))
         };
         let (mut first, _) = plan(&state_with_rotation(Value::Null, "1"), "mine".into());
@@ -374,6 +511,8 @@ mod tests {
         assert!(plan(&first, "c certificate".into()).1, "a revert to an earlier CA of the user's");
         let (reverted, _) = plan(&first, Value::Null);
         for certificate in ["mine".into(), Value::Unknown] {
+            let mut reverted = reverted.clone();
+            reverted.set("tls", Value::object([("ca_rotation", "0".into())]));
             let (second, is_held) = plan(&reverted, certificate);
             assert!(!is_held && second.get("rotation").as_str() == Some(ROTATION_PHASE_REISSUING_CERTS));
             assert!(!plan(&second, Value::Null).1, "step 2 can't be undone");
@@ -385,7 +524,7 @@ mod tests {
         let before = state_with_rotation(Value::Null, "1");
         let mut planned = before.clone();
         planned.set("tls", Value::object([("ca_rotation", "1".into()), ("client_ca_certificate", "mine".into())]));
-        plan_cas(&before, &mut planned, &mut Diagnostics::new());
+        plan_cas(&before, &mut planned, &RotationContext::default(), &mut Diagnostics::new());
         assert_eq!(planned.get("rotation").as_str(), Some(ROTATION_PHASE_TRUSTING_BOTH_CAS));
         let cas = planned.get("certificate_authorities");
         assert_eq!(cas.at_path(&["client", "next_certificate"]).as_str(), Some("mine"));

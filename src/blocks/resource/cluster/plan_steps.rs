@@ -3,6 +3,7 @@
 
 use futures::FutureExt as _;
 
+use super::certificate_authorities::RotationContext;
 use super::refusals::ClusterRefusal;
 use super::{
     ClusterResource, outdated_state, planned_attributes, preflight_measurements, recovery, renamed_servers,
@@ -16,7 +17,7 @@ use crate::blocks::ownership::{
 use crate::blocks::snapshot::planned_restore::record_planned_restore;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
-use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS};
+use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS};
 use crate::core::membership::terraform::run_intent::RunIntent::{
     self, AdoptExistingMembers, Bootstrap, Destroy, MayReplaceClusterWithoutData, RecoverFromQuorumLoss,
     RestoreFromSnapshot, RollBackToSnapshot, UpdateExisting,
@@ -55,8 +56,12 @@ impl ClusterResource {
         let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior_state, bootstrapped);
         let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);
 
+        let rotation = RotationContext {
+            earlier_requests: ClusterPrivateState::decode(&request.private).ca_rotation_requests,
+            recovers: matches!(intent, RecoverFromQuorumLoss | RollBackToSnapshot),
+        };
         let (mut planned, mut value_diagnostics) =
-            planned_attributes::plan_computed_attributes(prior_state, request.planned, config, bootstrapped);
+            planned_attributes::plan_computed_attributes(prior_state, request.planned, config, &rotation, bootstrapped);
         let mut restore = restore_plan::plan_restore(
             &self.connections,
             intent,
@@ -251,7 +256,11 @@ impl ClusterResource {
         let keys = self.connections.ca_keys(name);
         [(CLUSTER_CAS.peer(), keys.peer_private_key), (CLUSTER_CAS.client(), keys.client_private_key)]
             .into_iter()
-            .filter_map(|(kind, keys)| ca_checks::check_ca_private_key(planned, kind, keys.as_deref(), None))
+            .filter_map(|(kind, keys)| {
+                let ca = planned.get(CLUSTER.certificate_authorities()).get(kind);
+                let keys_in_state = [CA.private_key(), CA.next_private_key()].map(|key| ca.get(key).clone());
+                ca_checks::check_ca_private_key(planned, kind, keys.as_deref(), &keys_in_state, None)
+            })
             .collect()
     }
 

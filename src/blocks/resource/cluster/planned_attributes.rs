@@ -69,10 +69,11 @@ pub fn upgrade_v0_state(mut state: Json) -> Json {
 
 /// Computes the planned attributes of a cluster, with their warnings and errors. `bootstrapped` is `None` if it is not
 /// known whether the cluster was bootstrapped.
-pub fn plan_computed_attributes(
+pub(super) fn plan_computed_attributes(
     prior: &Value,
     mut planned: Value,
     config: &Value,
+    rotation: &certificate_authorities::RotationContext,
     bootstrapped: Option<bool>,
 ) -> (Value, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
@@ -90,7 +91,7 @@ pub fn plan_computed_attributes(
     diagnostics.append(tls_warnings(prior, &planned));
 
     diagnostics.extend(advertise_to_clients::plan_advertise_to_clients(prior, &mut planned, config, topology.as_ref()));
-    certificate_authorities::plan_cas(prior, &mut planned, &mut diagnostics);
+    certificate_authorities::plan_cas(prior, &mut planned, rotation, &mut diagnostics);
     plan_bootstrap_attributes(prior, &mut planned, bootstrapped, &mut diagnostics);
     preflight_measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
     diagnostics.extend(validate_raft_timing(config));

@@ -31,6 +31,9 @@ pub(crate) enum ClusterRefusal<'a> {
     AdvertisedPublicWithoutTls {
         setting_came_from_import: bool,
     },
+    CaRotationStepUnfinished {
+        step: u8,
+    },
     #[strum(serialize = "certificate-in-use")]
     RevokedCertificateInUse {
         cluster: &'a str,
@@ -138,6 +141,14 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. This step \
                     changed nothing. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
+            }
+            ClusterRefusal::CaRotationStepUnfinished { step } => {
+                let detail = format!(
+                    "`tls.ca_rotation` has a new value, but not every server is known to have finished step {step} of the rotation. This step changed \
+                     nothing. Put the previous value back, and run `terraform apply`, which finishes the step. If a server is dead, remove it. Set the new \
+                     value when a plan warns that the rotation waits."
+                );
+                Diagnostic::error("The CA rotation can't take its next step yet", detail).at(CLUSTER.tls().ca_rotation())
             }
             ClusterRefusal::RevokedCertificateInUse {
                 cluster,

@@ -144,7 +144,7 @@ fn an_expired_ca_is_replaced_in_one_step() {
         let mut planned = prior.clone();
         let mut reported = Diagnostics::new();
         planned.set("tls", tls);
-        plan_cas(prior, &mut planned, &mut reported);
+        plan_cas(prior, &mut planned, &super::certificate_authorities::RotationContext::default(), &mut reported);
         assert!(!reported.has_errors());
         assert!(reported.iter().any(|one| one.summary == "All members are restarted at once"));
         planned
@@ -181,7 +181,7 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     let right = one.key.serialize_pem();
     let wrong = other.key.serialize_pem();
     let refused = |planned: &Value, keys: &str| {
-        check_ca_private_key(planned, CLUSTER_CAS.peer(), Some(keys), None).map(|one| one.detail)
+        check_ca_private_key(planned, CLUSTER_CAS.peer(), Some(keys), &[], None).map(|one| one.detail)
     };
     assert_eq!(refused(&steady, &right), None);
     assert_eq!(refused(&steady, &format!("{wrong}{right}")), None);
@@ -189,18 +189,29 @@ fn a_key_that_does_not_match_its_ca_is_refused() {
     assert!(refused(&steady, "secret").unwrap().contains("not in PEM form"));
     let given = "peer_ca_private_key_wo";
     let of_member =
-        check_ca_private_key(&steady, CLUSTER_CAS.peer(), Some(&wrong), Some(MEMBER.peer_ca_private_key_wo())).unwrap();
+        check_ca_private_key(&steady, CLUSTER_CAS.peer(), Some(&wrong), &[], Some(MEMBER.peer_ca_private_key_wo()))
+            .unwrap();
     assert!(of_member.detail.starts_with(given), "{}", of_member.detail);
-    // During a rotation, the keys of both CAs are needed.
+    // A key in the state is enough.
+    let with_state = |planned: &Value, keys: &str, in_state: &str| {
+        check_ca_private_key(planned, CLUSTER_CAS.peer(), Some(keys), &[in_state.into()], None)
+    };
+    assert!(with_state(&steady, &wrong, &right).is_none() && with_state(&steady, &wrong, &wrong).is_some());
+    let mut unreadable = steady.clone();
+    let peer = Value::object([("certificate", "junk".into())]);
+    unreadable.set("certificate_authorities", Value::object([("peer", peer)]));
+    assert_eq!(refused(&unreadable, &right), None, "the certificate has its own error");
+    // A rotation needs the key of the new CA.
     let rotating = cluster(other.pem.as_str().into());
     assert_eq!(refused(&rotating, &format!("{wrong}{right}")), None);
-    assert!(refused(&rotating, &right).is_some());
+    assert!(refused(&rotating, &right).is_some() && refused(&rotating, &wrong).is_none());
+    assert_eq!(with_state(&rotating, &right, &wrong), None);
     let mut reverted = rotating.clone();
     reverted.set("tls", Value::object([("peer_ca_certificate", one.pem.as_str().into())]));
     assert!(refused(&reverted, &right).is_none() && refused(&reverted, &wrong).is_some());
     assert!(
-        check_ca_private_key(&steady, CLUSTER_CAS.peer(), None, None).is_none()
-            && check_ca_private_key(&steady, CLUSTER_CAS.client(), Some(&wrong), None).is_none()
+        check_ca_private_key(&steady, CLUSTER_CAS.peer(), None, &[], None).is_none()
+            && check_ca_private_key(&steady, CLUSTER_CAS.client(), Some(&wrong), &[], None).is_none()
     );
 }
 
@@ -234,7 +245,7 @@ fn differently_saved_ca_files_give_the_same_state() {
     let plan = |prior: &Value, peer: &str| {
         let mut planned = cluster_with_own_cas(peer, &clients.pem);
         let mut reported = Diagnostics::new();
-        plan_cas(prior, &mut planned, &mut reported);
+        plan_cas(prior, &mut planned, &super::certificate_authorities::RotationContext::default(), &mut reported);
         assert!(reported.is_empty(), "{reported:?}");
         sanitized_state(&planned)
     };
@@ -246,7 +257,7 @@ fn differently_saved_ca_files_give_the_same_state() {
         assert!(cas(&first) == cas(&clean), "{way}");
         assert!(cas(&plan(&clean, &saved)) == cas(&clean), "{way}");
         first.set("name", "main");
-        assert_eq!(check_ca_private_key(&first, CLUSTER_CAS.peer(), Some(&its_key), None), None, "{way}");
+        assert_eq!(check_ca_private_key(&first, CLUSTER_CAS.peer(), Some(&its_key), &[], None), None, "{way}");
     }
     let mut damaged = clean.clone();
     for text in [CA.certificate(), CA.trusted()] {

@@ -31,6 +31,9 @@ pub(crate) enum Warning<'a> {
     CaRotationInProgress {
         rotation_step_number: u8,
     },
+    CaRotationWaits {
+        next_step: u8,
+    },
     /// `attribute` of `tls` has lost the CA to which the cluster is rotating.
     #[strum(serialize = "ca-rotation-held")]
     CaRotationHeld {
@@ -205,23 +208,36 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The cluster is rotating to the CA that `tls.{attribute}` had, and a rotation can't be canceled. The cluster keeps working, and \
                      its members trust that CA beside the old one. Put the certificate back into `tls.{attribute}`, supply its private key, and \
-                     apply until `rotation` is null. Then revert the certificate, which rotates again. A CA that the cluster creates needs no key of yours."
+                     finish the rotation. Then revert the certificate, which rotates again. A CA that the cluster creates needs no key of yours."
                 );
                 Diagnostic::warning(code, "The CA rotation stays at step 1", detail)
             }
+            Warning::CaRotationWaits { next_step } => {
+                let for_clients = match next_step {
+                    2 => {
+                        "Have your clients trust `certificate_authorities.client.trusted`, and restart those that read their CA file only at startup, such as \
+                          Kubernetes. After step 2, a client that trusts only the old CA can't connect."
+                    }
+                    _ => {
+                        "Give your clients their certificates from the new client CA. After step 3, a certificate from the old CA no longer works."
+                    }
+                };
+                let detail = format!(
+                    "{for_clients} To take step {next_step} of 3, set `tls.ca_rotation` to a value that it has never had, and apply."
+                );
+                Diagnostic::warning(code, "The CA rotation waits for your clients", detail)
+                    .at(CLUSTER.tls().ca_rotation())
+            }
             Warning::CaRotationInProgress { rotation_step_number } => {
                 let detail = if rotation_step_number == 3 {
-                    "Step 3 of 3: a rolling restart removes the old CAs. A client whose certificate is from the old client CA can't connect after this \
-                     step. Any apply takes this step, even an apply for a different change. Apply only when all clients have their new certificates."
+                    "Step 3 of 3: a rolling restart removes the old CAs. If the client CA changes, a client whose certificate is from the old one can't \
+                     connect after this step."
                 } else if rotation_step_number == 2 {
-                    "Step 2 of 3: the new CAs issue the members' certificates, without a restart. A client that trusts only the old CA can't connect \
-                     after this step. Next, give your clients certificates from the new client CA. Then apply once more, to remove the old CAs."
+                    "Step 2 of 3: the new CAs issue the members' certificates, without a restart. If the client CA changes, a client that trusts only the \
+                     old one can't connect after this step. The next plan says how to go on."
                 } else {
-                    "Step 1 of 3: a rolling restart makes the members trust both the old and the new CAs. After this apply, have your clients trust \
-                     `certificate_authorities.client.trusted`, and restart clients that read their CA file only at startup, such as Kubernetes. Then \
-                     apply again for step 2, after which a client that trusts only the old CA can't connect. Any apply continues the rotation, even an \
-                     apply for a different change. If a server runs both a member and an etcd_k3s_server, the rotation takes four applies: one extra \
-                     apply restarts k3s before step 2."
+                    "Step 1 of 3: a rolling restart makes the members trust both the old and the new CAs. No client is affected. The next plan says how to \
+                     go on. If a server runs both a member and an etcd_k3s_server, one more apply restarts k3s before step 2."
                 };
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }

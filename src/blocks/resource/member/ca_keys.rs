@@ -2,18 +2,33 @@
 
 use super::MemberResource;
 use super::schema::MemberModel;
-use crate::config::model::ca_keys::CaKeys;
-use crate::config::schema::cluster::{CA, CLUSTER_CAS};
+use crate::config::field::Field;
+use crate::config::model::ca_checks::check_ca_private_key;
+use crate::config::model::ca_keys::{CaKeys, joined_keys};
+use crate::config::schema::cluster::{CA, CLUSTER_CAS, CaModel};
 use crate::config::schema::member::MEMBER;
-use crate::etcd::certificates::PrivateKeyPem;
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
+
+const KEY_ARGUMENTS: [(Field<String>, Field<CaModel>); 2] =
+    [(MEMBER.peer_ca_private_key_wo(), CLUSTER_CAS.peer()), (MEMBER.client_ca_private_key_wo(), CLUSTER_CAS.client())];
 
 impl MemberResource {
     pub(super) fn ca_keys(&self, config: &Value, member: &MemberModel) -> CaKeys {
         let [peer, client] = self
             .ca_key_candidates(config, &member.cluster.name)
-            .map(|sources| sources.iter().find_map(Value::as_str).map(|key| PrivateKeyPem::new(key.to_owned())));
+            .map(|sources| joined_keys(sources.iter().filter_map(Value::as_str)));
         CaKeys { peer, client }
+    }
+
+    /// An error for each CA whose key is missing, although the member has an argument for it.
+    pub(super) fn check_ca_keys(&self, planned: &Value, config: &Value) -> Diagnostics {
+        let cluster = planned.get(MEMBER.cluster());
+        let candidates = self.ca_key_candidates(config, planned.known(MEMBER.cluster().name()).unwrap_or_default());
+        let errors = KEY_ARGUMENTS.into_iter().zip(candidates).filter_map(|((argument, kind), [own, others @ ..])| {
+            check_ca_private_key(cluster, kind, own.as_str(), &others, Some(argument))
+        });
+        errors.collect()
     }
 
     /// Whether the private keys of both the peer CA and the client CA are available. `None` if that depends on a value
@@ -27,19 +42,15 @@ impl MemberResource {
         candidates.iter().all(is_given).then_some(true)
     }
 
-    /// The possible values of the peer CA's key and of the client CA's key, each in order of precedence: from the
-    /// member, from its cluster, and from the provider's configuration.
+    /// The possible values of the peer CA's key and of the client CA's key: from the member,
+    /// from its cluster, and from the provider's configuration.
     fn ca_key_candidates(&self, config: &Value, cluster: &str) -> [[Value; 3]; 2] {
         let [peer, client] = match self.connections.ca_keys_if_known(cluster) {
             Some(keys) => [keys.peer_private_key, keys.client_private_key].map(Value::from),
             None => [Value::Unknown, Value::Unknown],
         };
         let cas = config.get(MEMBER.cluster().certificate_authorities());
-        [
-            (MEMBER.peer_ca_private_key_wo(), CLUSTER_CAS.peer(), peer),
-            (MEMBER.client_ca_private_key_wo(), CLUSTER_CAS.client(), client),
-        ]
-        .map(|(argument, kind, provider_key)| {
+        [(KEY_ARGUMENTS[0], peer), (KEY_ARGUMENTS[1], client)].map(|((argument, kind), provider_key)| {
             let cluster_key = match cas.is_unknown() || cas.get(kind).is_unknown() {
                 true => Value::Unknown,
                 false => cas.get(kind).get(CA.private_key()).clone(),

@@ -181,7 +181,7 @@ impl Resource for MemberResource {
         let option_checks =
             option_values::check_option_values(&self.connections, &request.prior, &planned, &request.config);
         diagnostics.append(Box::pin(option_checks).await);
-        diagnostics.append(plan::check_ca_keys(&planned, &request.config));
+        diagnostics.append(self.check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
         diagnostics.extend(snapshots::check_encryption(&request.prior, &planned, &request.config));
         if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateStoppedBeforeVerification) {

@@ -12,8 +12,8 @@ use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuer
 use crate::backend::etcd::member::parts::configuration::render_configs;
 use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
-use crate::config::model::{ca_checks, cluster, member_move_refusal, server, write_only_cluster_argument};
-use crate::config::schema::cluster::{CLUSTER, CLUSTER_CAS, check_advertise_to_clients};
+use crate::config::model::{cluster, member_move_refusal, server, write_only_cluster_argument};
+use crate::config::schema::cluster::{CLUSTER, check_advertise_to_clients};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
@@ -243,19 +243,6 @@ pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Ar
         return None;
     }
     Some(Warning::ReleaseChecksumNotPinned { version, arch }.into())
-}
-
-/// An error for each CA private key in the member's arguments that does not belong to the cluster's CA.
-pub(super) fn check_ca_keys(planned: &Value, config: &Value) -> Diagnostics {
-    let key_arguments = [
-        (CLUSTER_CAS.peer(), MEMBER.peer_ca_private_key_wo()),
-        (CLUSTER_CAS.client(), MEMBER.client_ca_private_key_wo()),
-    ];
-    let errors = key_arguments.iter().filter_map(|(kind, attribute)| {
-        let keys = config.known(attribute);
-        ca_checks::check_ca_private_key(planned.get(MEMBER.cluster()), *kind, keys, Some(*attribute))
-    });
-    errors.collect()
 }
 
 /// Whether two values name the same etcd version, such as `v3.6.16` and `3.6.16`.
