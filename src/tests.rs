@@ -56,6 +56,8 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     config::refusals::RefusalCode::VARIANTS,
     config::refusals::SharedRefusal::VARIANTS,
     fleet::members::warnings::MemberWarning::VARIANTS,
+    fleet::members::revocation::warnings::RevocationWarning::VARIANTS,
+    blocks::resource::client_certificate::warnings::Warning::VARIANTS,
     fleet::members::raft_log::warnings::SettlingWarning::VARIANTS,
     backend::etcd::member::errors::MemberApplyErrorCode::VARIANTS,
     fleet::programs::refusals::ProgramRefusalCode::VARIANTS,

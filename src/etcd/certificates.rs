@@ -9,8 +9,10 @@
 
 pub mod ca_suitability;
 mod exact_issuer_signing;
+mod expiring_serials;
 mod parse;
 mod revocation;
+mod serial;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -25,8 +27,13 @@ use x509_parser::pem::Pem;
 use super::version::MinorVersion;
 use crate::core::topology::{ClusterName, Domain, Server, ServerName};
 use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
-pub use parse::{CertificateInfo, are_all_expired, count_certificates, expiry_of_expired_by_purpose, parse, parse_all};
-pub use revocation::{Serial, build_crl_der};
+pub use expiring_serials::{ExpiringSerials, MAX_REVOKED_BY_DELETES};
+pub use parse::{
+    CertificateInfo, are_all_expired, count_certificates, expiry_of_expired_by_purpose, parse, parse_all,
+    share_a_certificate,
+};
+pub use revocation::{RevocationList, parse_revocation_entry};
+pub use serial::Serial;
 
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// How long a certificate is valid unless the request has another lifetime.

@@ -203,6 +203,13 @@ fn put_member_options(file: &mut YamlWriter, config: &MemberConfig) {
     file.put("election-timeout", config.election_timeout_ms.into());
 }
 
+/// Whether a member with this configuration file checks a certificate revocation list.
+#[must_use]
+pub fn names_revocation_list(configuration: &str) -> bool {
+    let options = super::yaml::parse_options(configuration).unwrap_or_default();
+    options.get("ClientTLSInfo").is_some_and(|section| section.get("CRLFile").is_some())
+}
+
 fn put_tls_sections(file: &mut YamlWriter, config: &MemberConfig, minor: MinorVersion) {
     if let Some(tls) = &config.peer_tls {
         file.put_section("peer-transport-security", peer_security_section(tls, minor));

@@ -340,6 +340,12 @@ impl Layout {
         self.etc_dir.join("pki")
     }
 
+    /// The serial numbers that deletes have revoked, each with its expiry. `root`, 0600.
+    #[must_use]
+    pub fn revoked_serials_file(&self) -> ServerPath {
+        self.etc_dir.join("revoked")
+    }
+
     /// The path of the member's certificate revocation list.
     #[must_use]
     pub fn crl_file(&self) -> ServerPath {

@@ -16,6 +16,8 @@ pub(super) struct TerraformCommand {
     pub has_one_plan_per_process: bool,
     has_replace_option_for_k3s_server: bool,
     has_replace_option_for_cluster: bool,
+    has_replace_option_for_client_certificate: bool,
+    has_target_option: bool,
 }
 
 /// The command line of the parent Terraform process. `None` if the operating system does not reveal it.
@@ -54,6 +56,10 @@ impl TerraformCommand {
             has_one_plan_per_process: matches!(name, Some("plan" | "apply")) && !is_destroy,
             has_replace_option_for_k3s_server: replaces("etcd_k3s_server."),
             has_replace_option_for_cluster: replaces("etcd_cluster."),
+            has_replace_option_for_client_certificate: replaces("etcd_client_certificate."),
+            has_target_option: ["target", "target-file", "exclude", "exclude-file"]
+                .into_iter()
+                .any(|name| switch(name).is_some()),
         }
     }
 }
@@ -82,6 +88,16 @@ pub(crate) fn has_replace_option_for_k3s_server() -> bool {
 /// Whether Terraform's command line has `-replace` for any `etcd_cluster`.
 pub(crate) fn has_replace_option_for_cluster() -> bool {
     PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_replace_option_for_cluster)
+}
+
+/// Whether Terraform's command line has `-replace` for any `etcd_client_certificate`.
+pub(crate) fn has_replace_option_for_client_certificate() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_replace_option_for_client_certificate)
+}
+
+/// Whether Terraform's command destroys everything in its state.
+pub(crate) fn is_whole_destroy() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.is_destroy && !command.has_target_option)
 }
 
 /// Whether this process serves at most one plan. `terraform test` may keep one process for all its runs.

@@ -17,7 +17,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
-use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, LeafCertificate, LeafRequest, Serial, build_crl_der};
+use terraform_provider_etcd::etcd::certificates::{
+    Ca, CaPurpose, LeafCertificate, LeafRequest, RevocationList, parse_revocation_entry,
+};
 use terraform_provider_etcd::etcd::config::known_options_table::{EtcdOption, OPTIONS, OptionValueType};
 use terraform_provider_etcd::etcd::config::{ClientTlsFiles, InitialClusterState, MemberConfig, PeerTlsFiles, render};
 use terraform_provider_etcd::etcd::version::Version;
@@ -164,12 +166,12 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
     // The certificates of a stolen server.
     issue(&clients, "stolen", &LeafRequest::for_client("root"));
     issue(&peers, "stolen-peer", &LeafRequest::for_client("stolen"));
-    let serials = ["stolen", "stolen-peer"].map(|name| {
+    let [deleted, configured] = ["stolen", "stolen-peer"].map(|name| {
         let pem = std::fs::read_to_string(folder.join(format!("{name}.crt"))).unwrap();
-        Serial::parse(&pem).unwrap()
+        parse_revocation_entry(&pem).unwrap().remove(0)
     });
     let revoked = folder.join("revoked.crl");
-    std::fs::write(&revoked, build_crl_der("main-1", &serials.into()).unwrap()).unwrap();
+    std::fs::write(&revoked, RevocationList::new([configured].into(), &[deleted].into()).to_der().unwrap()).unwrap();
 
     let standing = MemberConfig {
         name: server.name.to_string(),

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use terraform_provider_etcd::etcd::certificates::{Ca, PrivateKeyPem, Serial, count_certificates, parse, parse_all};
+use terraform_provider_etcd::etcd::certificates::{
+    Ca, ExpiringSerials, PrivateKeyPem, RevocationList, count_certificates, parse, parse_all, parse_revocation_entry,
+};
 use terraform_provider_etcd::etcd::metrics::Metrics;
 use terraform_provider_etcd::etcd::{snapshot, yaml};
 use terraform_provider_etcd::host::LoginIdentity;
@@ -98,7 +100,8 @@ pub(crate) fn yaml(data: &[u8]) {
 /// Fuzzes the parsers of certificates, keys and serial numbers.
 pub(crate) fn certificate(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    let _ = (parse(&text), parse_all(&text), count_certificates(&text), Serial::parse(&text));
+    let _ = (parse(&text), parse_all(&text), count_certificates(&text), parse_revocation_entry(&text));
+    let _ = (ExpiringSerials::from_lines(&text), RevocationList::from_der(text.as_bytes()));
     for key in PrivateKeyPem::new(text.clone().into_owned()).split_pem_blocks() {
         let _ = Ca::from_pem(&text, &key);
     }

@@ -13,6 +13,10 @@ fn note_subject_for_cluster_token(cluster: &Value) -> RunNoteSubject {
     RunNoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
 }
 
+fn note_subject_for_cluster_name(cluster: &Value) -> RunNoteSubject {
+    RunNoteSubject::ClusterWithName(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
+}
+
 fn note_subject_for_successor_cluster(cluster: &Value) -> RunNoteSubject {
     RunNoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
 }
@@ -20,6 +24,13 @@ fn note_subject_for_successor_cluster(cluster: &Value) -> RunNoteSubject {
 /// Records in the run's notes that the plan destroys this cluster.
 pub fn record_planned_destroy(cluster: &Value) {
     append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Goes);
+    append_note(&note_subject_for_cluster_name(cluster), RunNoteEvent::Goes);
+}
+
+/// Whether the plan that made this private state destroys a cluster of this name, for a block that lacks its token.
+pub fn plan_destroys_cluster_of_name(cluster: &Value, private: &PrivateState) -> bool {
+    let run = private.run_id_of_delete_plan.as_deref();
+    run.and_then(|run| last_event_in_run(run, &note_subject_for_cluster_name(cluster))) == Some(RunNoteEvent::Goes)
 }
 
 /// Records in the run's notes that the plan may replace the cluster of this name. Terraform does not tell the provider

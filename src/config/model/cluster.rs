@@ -10,6 +10,7 @@ use crate::core::topology::{
 use crate::etcd::certificates::Serial;
 use crate::etcd::snapshot::series::Series;
 
+use super::serials::serials_of_entries;
 use super::server::{self, ServerModel};
 use crate::config::field::Field;
 use crate::config::schema::cluster::CLUSTER;
@@ -111,10 +112,15 @@ impl ClusterModel {
         self.tls.as_ref().and_then(|tls| tls.enabled).unwrap_or(true)
     }
 
-    /// The serial numbers of the certificates in `tls.revoked`.
+    /// The serial numbers of the certificates in `tls.revoked` that are not in `tls.unrevoked`.
     pub fn revoked_serials(&self) -> BTreeSet<Serial> {
         let entries = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
-        entries.flatten().filter_map(|text| Serial::parse(text).ok()).collect()
+        &serials_of_entries(entries.flatten().map(String::as_str)) - &self.unrevoked_serials()
+    }
+
+    pub fn unrevoked_serials(&self) -> BTreeSet<Serial> {
+        let entries = self.tls.iter().flat_map(|tls| tls.unrevoked.iter().flatten());
+        serials_of_entries(entries.flatten().map(String::as_str))
     }
 
     /// The cluster's server with this name.

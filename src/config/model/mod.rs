@@ -16,6 +16,7 @@ pub mod preflight;
 pub mod private_state;
 pub mod random;
 pub mod renamed_servers;
+pub mod serials;
 pub mod server;
 pub mod service_attribute;
 pub mod write_only_cluster_argument;

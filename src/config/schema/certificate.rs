@@ -1,7 +1,9 @@
 //! The attributes of `etcd_client_certificate`.
 
+use std::collections::BTreeMap;
+
 use super::checks;
-use super::cluster::{CA, CLUSTER, CLUSTER_CAS, ClusterModel, cluster_argument_with};
+use super::cluster::{CA, CLUSTER, CLUSTER_CAS, ClusterModel, cluster_argument_with, revoked_certificates_attribute};
 use crate::config::declare::attributes;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
 use crate::plugin::schema::Attribute;
@@ -11,11 +13,11 @@ attributes! {
     /// them.
     pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
-        cluster: ClusterModel [required, nested(cluster_argument_attributes(|key| key.write_only().sensitive()))],
+        cluster: ClusterModel [required, nested(stored_cluster_argument_attributes())],
         /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
         /// client's user. Omit it for a client of etcd's HTTP gateway, such as Patroni: with authentication enabled,
         /// the gateway refuses certificates that have a common name, and such a client logs in with a password.
-        common_name: String,
+        common_name: String [requires_replace],
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: until its CA
         /// expires.
         lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
@@ -36,6 +38,9 @@ attributes! {
         ca_pem: String [computed, verbatim],
         /// When the certificate expires, in RFC 3339 format.
         expires_at: String [computed],
+        /// The expiry of every unexpired certificate that this resource issued, by serial number. Its delete revokes
+        /// them. Null if only `certificate_pem` is known.
+        certificates_issued: BTreeMap<String, String> [computed],
     }
 }
 
@@ -49,7 +54,7 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
     let lifetime_description = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![
         CERTIFICATE.cluster().attribute().nested(cluster_argument_attributes(|key| key.sensitive())),
-        CERTIFICATE.common_name().attribute(),
+        Attribute { requires_replace: false, ..CERTIFICATE.common_name().attribute() },
         CERTIFICATE.lifetime().attribute().describe(lifetime_description),
         CERTIFICATE.client_ca_private_key().attribute(),
         CERTIFICATE.certificate_pem().attribute(),
@@ -57,6 +62,12 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
         CERTIFICATE.ca_pem().attribute(),
         CERTIFICATE.expires_at().attribute(),
     ]
+}
+
+fn stored_cluster_argument_attributes() -> Vec<Attribute> {
+    let mut attributes = cluster_argument_attributes(|key| key.write_only().sensitive());
+    attributes.push(revoked_certificates_attribute());
+    attributes
 }
 
 /// The nested attributes of `cluster`. `protect` marks those that hold a private key.

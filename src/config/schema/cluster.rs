@@ -108,6 +108,9 @@ attributes! {
         /// CAs. `trusted`: all members trust both. `issuing`: the new CAs start to issue the certificates. `issued`:
         /// the new CAs have issued all certificates. Null if no rotation is in progress.
         rotation: String [computed],
+        /// The certificates that deletes have revoked, as a refresh found them on the servers: the expiry of each, by its
+        /// serial number. Null if there are none.
+        revoked_certificates: BTreeMap<String, String> [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
         pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them,
@@ -156,9 +159,11 @@ attributes! {
         /// created, or takes the next of a rotation's three steps. Null and earlier values do nothing. See the guide
         /// "TLS".
         pub ca_rotation: Option<String>,
-        /// Revoked certificates, which no member accepts: each in PEM, or as its serial number in hexadecimal. A change
-        /// causes a rolling restart.
+        /// Certificates that no member accepts, besides those that deletes have revoked: each in PEM, or as its serial
+        /// number in hexadecimal. A change causes a rolling restart, which ends open connections.
         pub revoked: Option<Vec<Option<String>>>,
+        /// Revoked certificates that the members accept again, in the same forms. No delete revokes them.
+        pub unrevoked: Option<Vec<Option<String>>>,
         /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews
         /// them, so apply at least twice in that time. A change restarts no member. Default: until their CA expires.
         pub certificate_lifetime: Option<String> [check(|value| MEMBER_CERT_LIFETIME_RANGE.check(value, "Invalid certificate_lifetime"))],
@@ -394,6 +399,12 @@ pub fn cluster_argument_with(extra_attributes: impl IntoIterator<Item = Attribut
     let name = CLUSTER.name().optional_input_schema().required();
     let common = [name, CLUSTER.servers().attribute(), CLUSTER.tls().attribute()];
     common.into_iter().chain(extra_attributes).chain(K3S_MARKS.attributes()).collect()
+}
+
+/// The cluster's `revoked_certificates` in a `cluster` argument. A refresh adds to them, so they are no part of its
+/// revision.
+pub fn revoked_certificates_attribute() -> Attribute {
+    CLUSTER.revoked_certificates().described_input_schema("The certificates that deletes have revoked.").write_only()
 }
 
 /// The cluster attributes that a block needs to choose a leader. They omit `measured.links`, which grows with the

@@ -105,8 +105,11 @@ attributes! {
         /// without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
         /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates
-        /// that have since been replaced are included.
+        /// that have since been replaced are included. The member's delete revokes them.
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
+        /// The certificates that deletes have revoked, as this server has them: the expiry of each, by its serial
+        /// number. Null if there are none.
+        revoked_certificates: BTreeMap<String, String> [computed],
         /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`,
         /// `restarts:` with the reasons, `starts` or `joins again`. The value begins with a count of the changes. If it
         /// is unknown in a plan, the member may restart. Null until the first change.
@@ -298,6 +301,7 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(cas.into())
             .check(cluster::check_has_both_cas),
+        cluster::revoked_certificates_attribute(),
     ].into_iter().chain(cluster::leader_choice_attributes()).chain(cluster::snapshot_writer_attributes()))
 }
 

@@ -87,6 +87,23 @@ pub fn parse_all(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
     Ok(certificates)
 }
 
+/// Parses all certificates of a PEM text, which may have a key between them.
+pub(super) fn parse_certificate_blocks(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
+    let text = normalize_whitespace(pem);
+    let blocks = Pem::iter_from_buffer(text.as_bytes())
+        .filter(|block| !block.as_ref().is_ok_and(|block| block.label != "CERTIFICATE"))
+        .map(|block| parse_pem_block(&block.map_err(|error| diagnose_parse_error(pem, &error))?));
+    let certificates: Vec<CertificateInfo> = blocks.collect::<Result<_, _>>()?;
+    if certificates.is_empty() { parse_all(pem) } else { Ok(certificates) }
+}
+
+/// Whether two bundles in PEM have a certificate in common.
+#[must_use]
+pub fn share_a_certificate(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|bundle| parse_all(bundle).unwrap_or_default());
+    one.iter().any(|certificate| other.contains(certificate))
+}
+
 /// Whether one of the CAs in `cas` signed the first certificate of `pem`. The signature is verified if
 /// its algorithm is supported.
 #[must_use]

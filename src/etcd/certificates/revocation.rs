@@ -1,132 +1,166 @@
-//! The certificate revocation list (CRL) of a cluster. etcd reads it at every handshake and compares serial numbers.
-//! etcd does not check the list's signature or its expiry (`checkCRL` in `client/pkg/transport`, 3.4 to 3.7). So a key
-//! derived from the cluster's token signs it, and the same serial numbers always give the same file.
+//! The certificate revocation list (CRL) of a member. etcd reads it at every handshake and compares serial numbers.
+//! etcd does not check the list's signature or its expiry (`checkCRL` in `client/pkg/transport`, 3.4 to 3.7). So a fixed
+//! key signs it, and a delete, which has no CA key, can extend it.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
-use data_encoding::HEXLOWER;
 use rcgen::{
     BasicConstraints, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_ED25519, RevokedCertParams, SerialNumber,
+    PKCS_ED25519, RevocationReason, RevokedCertParams, SerialNumber,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
-use sha2::{Digest, Sha256};
 use time::macros::datetime;
 
-use super::{CertificateError, base_certificate_params, generation_error, parse};
+use super::parse::parse_certificate_blocks;
+use super::{CertificateError, Serial, base_certificate_params, generation_error};
 
-/// A serial number has 20 bytes at most.
-const MAX_SERIAL_DIGITS: usize = 40;
+/// The most digits that a number of 128 bits has in hexadecimal. In decimal nearly all have more.
+const MAX_DIGITS_WITHOUT_LETTER: usize = 32;
 
 /// The first bytes of an Ed25519 key in PKCS #8; the 32 bytes of the key follow (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// The serial number of a certificate: hexadecimal digits in lower case, without zeros in front.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Serial(String);
-
-impl Serial {
-    #[must_use]
-    pub fn from_bytes(bytes: &[u8]) -> Self {
-        Self(HEXLOWER.encode(bytes).trim_start_matches('0').to_owned())
-    }
-
-    /// Parses a serial number as `openssl x509 -serial` or a browser shows it, or takes it from a certificate in PEM.
-    ///
-    /// # Errors
-    ///
-    /// The reason, if the text is neither.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        if text.contains("-----BEGIN") {
-            return parse(text).map(|info| info.serial).map_err(|error| error.to_string());
-        }
-        let digits = crate::input::normalize_whitespace(text)
-            .trim()
-            .trim_start_matches("serial=")
-            .replace(':', "")
-            .to_lowercase();
-        let digits = digits.trim_start_matches('0');
-        if digits.is_empty() || digits.len() > MAX_SERIAL_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-        {
-            return Err(
-                "it is neither a certificate in PEM form nor a serial number of up to 40 hexadecimal digits".into()
-            );
-        }
-        Ok(Self(digits.to_owned()))
-    }
-
-    fn to_bytes(&self) -> Vec<u8> {
-        let padding = if self.0.len().is_multiple_of(2) { "" } else { "0" };
-        HEXLOWER.decode(format!("{padding}{}", self.0).as_bytes()).unwrap_or_default()
-    }
-}
-
-impl fmt::Display for Serial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-/// Builds the CRL that revokes `serials`, in DER form: etcd 3.6 and later read no other.
+/// Reads an entry of `tls.revoked` or `tls.unrevoked`: a serial number as `openssl x509 -serial` or a browser shows it,
+/// or certificates in PEM. The CAs of a chain are not meant.
 ///
 /// # Errors
 ///
-/// [`CertificateError::GenerationFailed`].
-pub fn build_crl_der(token: &str, serials: &BTreeSet<Serial>) -> Result<Vec<u8>, CertificateError> {
-    const CRL_ISSUER_NAME: &str = "etcd revoked certificates";
-    let to_error = |error: rcgen::Error| generation_error(CRL_ISSUER_NAME, &error);
-    let valid_from = datetime!(2020-01-01 0:00 UTC);
-    let valid_until = datetime!(2049-01-01 0:00 UTC);
+/// The reason, if the text is neither.
+pub fn parse_revocation_entry(text: &str) -> Result<Vec<Serial>, String> {
+    if text.contains("-----BEGIN") {
+        let certificates = parse_certificate_blocks(text).map_err(|error| error.to_string())?;
+        let has_leaf = certificates.iter().any(|certificate| !certificate.is_ca);
+        let meant =
+            certificates.into_iter().enumerate().filter(|(index, one)| if has_leaf { !one.is_ca } else { *index == 0 });
+        return Ok(meant.map(|(_, certificate)| certificate.serial).collect());
+    }
+    let text = crate::input::normalize_whitespace(text);
+    let digits = text.trim().trim_start_matches("serial=");
+    if digits.len() > MAX_DIGITS_WITHOUT_LETTER && digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(
+            "this looks like a decimal number, which would revoke nothing. Give the certificate itself, in PEM".into(),
+        );
+    }
+    let serial = Serial::from_hex(&digits.replace(':', ""));
+    serial.map(|serial| vec![serial]).ok_or_else(|| {
+        "it is neither a certificate in PEM form nor a serial number of up to 40 hexadecimal digits".into()
+    })
+}
 
-    let seed = Sha256::digest(format!("terraform-provider-etcd revoked {token}"));
-    let key = PrivatePkcs8KeyDer::from([&ED25519_PKCS8_PREFIX[..], &seed].concat());
-    let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(to_error)?;
-    let mut issuer = base_certificate_params(CRL_ISSUER_NAME, valid_from, valid_until);
-    issuer.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    issuer.key_usages = vec![KeyUsagePurpose::CrlSign];
-    let issuer = Issuer::new(issuer, key);
+/// The numbers in a member's list, by why they are there. The list tells them apart by a reason code, since only a change
+/// of the configured ones restarts the member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RevocationList {
+    /// From `tls.revoked`.
+    pub configured: BTreeSet<Serial>,
+    /// Revoked by deletes, and not in `configured`.
+    pub deleted: BTreeSet<Serial>,
+}
 
-    let revoked_certs = serials.iter().map(|serial| RevokedCertParams {
-        serial_number: SerialNumber::from(serial.to_bytes()),
-        revocation_time: valid_from,
-        reason_code: None,
-        invalidity_date: None,
-    });
-    let list = CertificateRevocationListParams {
-        this_update: valid_from,
-        next_update: valid_until,
-        crl_number: SerialNumber::from(1),
-        issuing_distribution_point: None,
-        revoked_certs: revoked_certs.collect(),
-        key_identifier_method: KeyIdMethod::Sha256,
-    };
-    Ok(list.signed_by(&issuer).map_err(to_error)?.der().to_vec())
+impl RevocationList {
+    #[must_use]
+    pub fn new(configured: BTreeSet<Serial>, deleted: &BTreeSet<Serial>) -> Self {
+        Self { deleted: deleted - &configured, configured }
+    }
+
+    /// `None` if etcd could not read it either.
+    #[must_use]
+    pub fn from_der(der: &[u8]) -> Option<Self> {
+        let (_, parsed) = x509_parser::parse_x509_crl(der).ok().filter(|(rest, _)| rest.is_empty())?;
+        let mut list = Self::default();
+        for entry in parsed.iter_revoked_certificates() {
+            let serials = if entry.reason_code().is_some() { &mut list.deleted } else { &mut list.configured };
+            serials.insert(Serial::from_bytes(entry.raw_serial()));
+        }
+        Some(list)
+    }
+
+    /// The list in DER form: etcd 3.6 and later read no other.
+    ///
+    /// # Errors
+    ///
+    /// [`CertificateError::GenerationFailed`].
+    pub fn to_der(&self) -> Result<Vec<u8>, CertificateError> {
+        const CRL_ISSUER_NAME: &str = "etcd revoked certificates";
+        let to_error = |error: rcgen::Error| generation_error(CRL_ISSUER_NAME, &error);
+        let valid_from = datetime!(2020-01-01 0:00 UTC);
+        let valid_until = datetime!(2049-01-01 0:00 UTC);
+
+        let key = PrivatePkcs8KeyDer::from([&ED25519_PKCS8_PREFIX[..], &[0; 32]].concat());
+        let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(to_error)?;
+        let mut issuer = base_certificate_params(CRL_ISSUER_NAME, valid_from, valid_until);
+        issuer.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        issuer.key_usages = vec![KeyUsagePurpose::CrlSign];
+        let issuer = Issuer::new(issuer, key);
+
+        let entry = |serial: &Serial, reason_code| RevokedCertParams {
+            serial_number: SerialNumber::from(serial.to_bytes()),
+            revocation_time: valid_from,
+            reason_code,
+            invalidity_date: None,
+        };
+        let configured = self.configured.iter().map(|serial| entry(serial, None));
+        let deleted = self.deleted.iter().map(|serial| entry(serial, Some(RevocationReason::CessationOfOperation)));
+        let list = CertificateRevocationListParams {
+            this_update: valid_from,
+            next_update: valid_until,
+            crl_number: SerialNumber::from(1),
+            issuing_distribution_point: None,
+            revoked_certs: configured.chain(deleted).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&issuer).map_err(to_error)?.der().to_vec())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::topology::ClusterName;
+    use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, parse};
+
+    fn serials(texts: &[&str]) -> BTreeSet<Serial> {
+        texts.iter().map(|text| Serial::from_hex(text).unwrap()).collect()
+    }
 
     #[test]
     fn serial_numbers_are_read_as_tools_show_them() {
         for text in ["0A:0b:1C", "serial=0A0B1C", "a0b1c", " 0a0b1c\n"] {
-            assert_eq!(Serial::parse(text).unwrap().to_string(), "a0b1c", "{text}");
+            assert_eq!(parse_revocation_entry(text).unwrap(), [Serial::from_bytes(&[0, 10, 11, 28])], "{text}");
         }
-        assert_eq!(Serial::from_bytes(&[0, 10, 11, 28]).to_string(), "a0b1c");
         for text in ["", "0", "xyz", "a b", &"a".repeat(41), "-----BEGIN CERTIFICATE-----"] {
-            assert!(Serial::parse(text).is_err(), "{text}");
+            assert!(parse_revocation_entry(text).is_err(), "{text}");
         }
     }
 
     #[test]
-    fn the_same_serials_give_the_same_crl() {
-        let serials: BTreeSet<Serial> = ["a0b1c", "ff00", "1"].map(|text| Serial::parse(text).unwrap()).into();
-        let list = build_crl_der("token", &serials).unwrap();
-        assert_eq!(list, build_crl_der("token", &serials).unwrap());
-        let (_, parsed) = x509_parser::parse_x509_crl(&list).unwrap();
-        let listed = parsed.iter_revoked_certificates().map(|one| Serial::from_bytes(one.raw_serial()));
-        assert_eq!(listed.collect::<BTreeSet<_>>(), serials);
+    fn a_decimal_number_is_refused() {
+        assert!(parse_revocation_entry(&"7".repeat(33)).unwrap_err().contains("decimal"));
+        for hexadecimal in ["7".repeat(32), "7".repeat(39) + "a", ["77"; 20].join(":")] {
+            assert!(parse_revocation_entry(&hexadecimal).is_ok(), "{hexadecimal}");
+        }
+    }
+
+    #[test]
+    fn every_certificate_of_an_entry_is_revoked_but_no_ca() {
+        let now = datetime!(2025-01-01 0:00 UTC);
+        let ca = Ca::generate(&ClusterName::parse("main").unwrap(), CaPurpose::Clients, now).unwrap();
+        let [one, two] = ["one", "two"].map(|name| ca.issue(&LeafRequest::for_client(name), now).unwrap());
+        let entry = [&one.cert_pem, one.key_pem.expose(), ca.cert_pem().trim_end(), &two.cert_pem].concat();
+        let expected = [one, two].map(|leaf| parse(&leaf.cert_pem).unwrap().serial);
+        assert_eq!(parse_revocation_entry(&entry).unwrap(), expected);
+        assert_eq!(parse_revocation_entry(ca.cert_pem()).unwrap(), [parse(ca.cert_pem()).unwrap().serial]);
+    }
+
+    #[test]
+    fn a_list_is_read_as_it_was_written() {
+        let mixed = RevocationList::new(serials(&["a0b1c", "1"]), &serials(&["ff00", "1"]));
+        assert_eq!(mixed.deleted, serials(&["ff00"]));
+        for list in [mixed, RevocationList::default()] {
+            let der = list.to_der().unwrap();
+            assert_eq!(RevocationList::from_der(&der), Some(list));
+            assert_eq!(RevocationList::from_der(&der[..der.len() - 1]), None);
+        }
     }
 }

@@ -197,7 +197,13 @@ impl<'a> EtcdClient<'a> {
                 Some(ClientTlsCredentials { ca_pem: trusted.to_owned(), cert_pem: certificate, key_pem: key })
             }
         };
-        Some(Self::new(connections, cluster, topology, tls))
+        Some(Self::new(connections, cluster, topology, tls)).filter(|client| !client.has_revoked_certificate())
+    }
+
+    /// Whether a delete of this process has revoked the client's certificate, so that it opens no further connection.
+    pub fn has_revoked_certificate(&self) -> bool {
+        let certificate = self.tls.as_ref().and_then(|tls| crate::etcd::certificates::parse(&tls.cert_pem).ok());
+        certificate.is_some_and(|certificate| self.connections.revoked_in_process().contains(&certificate.serial))
     }
 
     /// A connection to the member on this server; an open one is reused.

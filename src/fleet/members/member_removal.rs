@@ -398,7 +398,7 @@ impl<'a, S: DistributionRemovalSteps> RemovalBackend<'a, S> {
     /// The client for the members, cached once it exists. If no certificate can be borrowed, the next call tries again.
     async fn etcd_client(&self) -> Option<Arc<EtcdClient<'a>>> {
         let cache = || self.etcd_client.lock();
-        if let Some(etcd_client) = cache().clone() {
+        if let Some(etcd_client) = cache().clone().filter(|etcd_client| !etcd_client.has_revoked_certificate()) {
             return Some(etcd_client);
         }
         let etcd_client = self.distribution_steps.etcd_client(self.host()).await.map(Arc::new);

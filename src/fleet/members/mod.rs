@@ -21,6 +21,7 @@ pub mod pre_adoption_service;
 pub mod preconnect;
 pub(crate) mod raft_log;
 pub mod removal_outcome;
+pub(crate) mod revocation;
 pub mod saved_snapshot;
 pub mod stale_connections;
 pub mod start_progress;

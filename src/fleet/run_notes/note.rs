@@ -34,6 +34,7 @@ pub(crate) enum RunNoteSubject {
         cluster: PlannedCluster,
     },
     ClusterWithToken(String),
+    ClusterWithName(String),
     /// A cluster that replaces the one with this name. Terraform does not reveal which object a create replaces, so a
     /// successor is known only by its name.
     SuccessorOfCluster(String),

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
 use super::connection_record::ServerConnectionRecord;
+use super::revoked_in_process::RevokedInProcess;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
@@ -59,6 +60,7 @@ pub struct Connections {
     shared_state_by_cluster_token: Mutex<HashMap<String, ClusterSharedState>>,
     snapshot_stores: RwLock<Stores>,
     shared_warnings: Mutex<Vec<Diagnostic>>,
+    revoked_in_process: Mutex<Arc<RevokedInProcess>>,
 }
 
 struct ConfiguredProviderState {
@@ -198,6 +200,7 @@ impl Connections {
     /// Begins another run in this process. Forgets the last run's reports and plans. Keeps its measurements and the
     /// objects that it created.
     pub fn reset_for_new_terraform_run(&self) {
+        *self.revoked_in_process.lock() = Arc::default();
         for cluster in self.shared_state_by_cluster_token.lock().values_mut() {
             cluster.session.reset_for_new_terraform_run();
             cluster.etcd_connections_by_trusted_cas.clear();
@@ -230,6 +233,15 @@ impl Connections {
     /// configured.
     pub fn newest_terraform_objects(&self) -> Option<Arc<NewestTerraformObjects>> {
         Some(Arc::clone(&self.configured_state().ok()?.newest_terraform_objects))
+    }
+
+    pub fn revoked_in_process(&self) -> Arc<RevokedInProcess> {
+        Arc::clone(&self.revoked_in_process.lock())
+    }
+
+    /// Makes the next block connect to the cluster anew, since the certificate that was borrowed may be revoked.
+    pub fn forget_shared_etcd_connections(&self, token: &str) {
+        self.with_cluster_shared_state(token, |cluster| cluster.etcd_connections_by_trusted_cas.clear());
     }
 
     /// The connection that the blocks for users and roles of one cluster share.

@@ -13,6 +13,7 @@ pub mod parallel;
 pub mod planned_routes;
 pub mod ports_in_use;
 pub mod public_address_check;
+pub mod revoked_in_process;
 pub mod round_trips;
 pub mod route_choice;
 pub mod unreachable;

@@ -76,7 +76,9 @@ impl From<ServerFaultWarning<'_>> for Diagnostic {
             ServerFaultWarning::MemberLeftOnFailedDisk { server, error, cleanup_command, serials_to_revoke } => {
                 let revoke = serials_to_revoke
                     .map(|lines| {
-                        format!("If you can't erase the disk, add its certificates to `tls` of the cluster:{lines}")
+                        format!(
+                            "If you can't erase the disk, add its peer certificates to `tls` of the cluster:{lines}"
+                        )
                     })
                     .unwrap_or_default();
                 let detail = format!(

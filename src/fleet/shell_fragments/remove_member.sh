@@ -141,6 +141,6 @@ remove_member() {
   remove_after_data "$@"
   remove_files "$etc/founding-permit" "$etc/joining-permit" "$etc/founded" "$etc/object" "$etc/restart-pending" "$etc/resting" "$etc/restore" "$etc/restored-leases" "$etc/rollback" "$etc/wrong-voters"
   delete_trees "$restore_folder"
-  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.program-$1"
+  rm -f "/run/terraform-provider-etcd.restoring-$1.lock" "/run/terraform-provider-etcd.revoked-$1.lock" "/run/terraform-provider-etcd.program-$1"
   rmdir /var/lib/etcd-members /var/lib/etcd-metrics /var/lib/etcd-restore /var/lib/etcd 2>/dev/null || true
 }

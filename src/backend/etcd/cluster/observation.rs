@@ -10,7 +10,7 @@ use crate::core::membership::preflight::ServerMeasurements;
 use crate::core::membership::servers::location::MachineIdentity;
 use crate::core::membership::terraform::outdated_state::ServerTokenAndCas;
 use crate::core::reconcile::cluster::ObservedClusterServer;
-use crate::etcd::certificates::are_all_expired;
+use crate::etcd::certificates::{ExpiringSerials, are_all_expired};
 use crate::fleet::members::etcd_client::BorrowedClientCertificate;
 use crate::host::ClockOffset;
 
@@ -49,6 +49,8 @@ pub(crate) struct ServerObservation {
     /// The digests of the peer CAs and of the client CAs that the server's member trusts. Empty for a bundle that has
     /// expired.
     pub peer_and_client_ca_digests: [BTreeSet<String>; 2],
+    /// What deletes have revoked on this server. Only a refresh reads it.
+    pub revoked_serials: ExpiringSerials,
 }
 
 /// Returns the SHA-256 digest of each certificate in a PEM bundle.

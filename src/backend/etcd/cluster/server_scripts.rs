@@ -18,6 +18,7 @@ use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::restore::{RestoreInstructions, render_lease_list};
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::BorrowedClientCertificate;
+use crate::fleet::members::revocation::files::ObservedRevocations;
 use crate::fleet::servers::parallel::{ResultsByServer, file_name_timestamp, root_only_one_line_file};
 use crate::fleet::servers::{cleanup_report, machine_identity, ports_in_use};
 use crate::fleet::shell_fragments::{
@@ -143,6 +144,7 @@ async fn run_observe_script(
         script = script.include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION).line("lend \"$etc/pki\"");
         script =
             script.line("tell_pem peer-ca \"$etc/pki/peer-ca.crt\"; tell_pem client-ca \"$etc/pki/client-ca.crt\"");
+        script = script.line("tell_file revoked \"$etc/revoked\"");
     }
     if let Some(preflight) = preflight {
         script = preflight.add_check_and_listener_steps(script, server);
@@ -180,6 +182,7 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: Sy
         peer_addresses_in_hosts_file: parse_peer_addresses(output, topology),
         peer_and_client_ca_digests: ["peer-ca", "client-ca"]
             .map(|name| unexpired_ca_digests(output.multiline_value(name).unwrap_or_default(), clock::now())),
+        revoked_serials: ObservedRevocations::from_output(output).serials,
         ssh_link_keys_need_rotation: output.value("link-keys-due").is_some(),
         stopped_link_and_dns_units: output.values("stopped").map(server_text_sanitizing::sanitize_name).collect(),
     }

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::DecodedMember;
 use super::binary::ExpectedBinary;
+use super::certificate_ledger::CertificateLedger;
 use super::diagnosis::Diagnosis;
 use super::errors::{DesiredFilesError, MemberApplyError};
 use super::peers::address_changes::AddressChanges;
@@ -39,6 +40,8 @@ pub(crate) struct MemberApplyContext<'a> {
     pub connections: &'a Connections,
     pub decoded: &'a DecodedMember,
     pub ca_keys: &'a CaKeys,
+    pub certificate_ledger: &'a CertificateLedger,
+    pub plan_changes_tls_revoked: bool,
     /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
     /// Whether the member is already in Terraform's state, so that this is an update.

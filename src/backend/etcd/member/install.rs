@@ -17,6 +17,7 @@ use super::peers::lost_address::listens_on_lost_address;
 use super::{DecodedMember, binary, permissions};
 use crate::core::membership::member::StartMode;
 use crate::core::reconcile::pauses::PauseWatch;
+use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::warnings::ServerFaultWarning;
 use crate::host::file_system::access;
@@ -153,8 +154,13 @@ impl MemberApplyContext<'_> {
         } else {
             observed.clone()
         };
+        let has_learned = start == StartMode::Join && Box::pin(self.learn_revocations_of_peers()).await;
         // The unit names the binary, whose path may be known only now.
-        let plan = if plan.is_up_to_date || keeps_files { None } else { Some(self.plan_install(&observed)?) };
+        let plan = if (plan.is_up_to_date && !has_learned) || keeps_files {
+            None
+        } else {
+            Some(self.plan_install(&observed)?)
+        };
 
         let script = InstallScript { context: self, plan: plan.as_ref(), observed: &observed, start };
         Box::pin(script.stage_rollback_without_leases(host)).await?;
@@ -167,6 +173,17 @@ impl MemberApplyContext<'_> {
         installed.binary.running_checksum =
             observed.binary.running_checksum.filter(|_| start == StartMode::KeepRunning);
         Ok(Some(installed))
+    }
+
+    /// Adds what the deletes since the refresh have revoked, and returns whether the peers have anything.
+    async fn learn_revocations_of_peers(&self) -> bool {
+        let DecodedMember { member, layout, .. } = self.decoded;
+        let Some(target) = RevocationTarget::for_cluster(self.connections, &member.cluster, layout) else {
+            return false;
+        };
+        let revoked = RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await;
+        self.certificate_ledger.add_revoked(&revoked);
+        !revoked.is_empty()
     }
 
     /// Runs a script that installs the member, and observes its files in the same round trip.

@@ -3,6 +3,7 @@
 mod adoption;
 pub(crate) mod apply_context;
 pub(crate) mod binary;
+pub(crate) mod certificate_ledger;
 pub(crate) mod data;
 pub(crate) mod derived_settings;
 mod desired;

@@ -20,6 +20,7 @@ use crate::etcd::version::Version;
 use crate::etcd::yaml;
 use crate::fleet::members::certificates;
 use crate::fleet::members::etcd_client::BorrowedClientCertificate;
+use crate::fleet::members::revocation::files::ObservedRevocations;
 use crate::host::file_system::faults;
 use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::{ScriptOutput, UnitProperties};
@@ -62,6 +63,7 @@ pub(crate) struct ObservedMemberServer {
     pub config_file_contents: Option<String>,
     /// The server's certificates in PEM, by file name without extension.
     pub certificate_pems_by_name: BTreeMap<String, String>,
+    pub revocations: ObservedRevocations,
     /// The server's client certificate for connecting to etcd, if the observation requested it.
     pub borrowed_client_certificate: Option<BorrowedClientCertificate>,
 }
@@ -156,6 +158,7 @@ pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
         uname_machine: text("machine").unwrap_or_default(),
         config_file_contents: output.multiline_value("config").map(str::to_owned),
         certificate_pems_by_name: certificates::all_reported_pems(output),
+        revocations: ObservedRevocations::from_output(output),
         borrowed_client_certificate: BorrowedClientCertificate::from_output(output),
     }
 }

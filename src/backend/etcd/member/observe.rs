@@ -17,6 +17,7 @@ use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
 use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot, yaml};
 use crate::fleet::members::certificates;
+use crate::fleet::members::revocation::files::REVOCATION_FUNCTIONS;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::ports_in_use;
@@ -49,6 +50,7 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
         HAS_WAL_FUNCTION,
         REPORT_FIRST_WAL_BYTES_FUNCTION,
         certificates::REPORT_CERTIFICATES_FUNCTION,
+        REVOCATION_FUNCTIONS,
         AWAIT_FIRST_START_FUNCTIONS,
         REPORT_BOOTSTRAP_PERMIT_FUNCTION,
         CLUSTER_TOKEN_FILE_FUNCTIONS,

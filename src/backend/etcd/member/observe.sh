@@ -186,3 +186,4 @@ fi
 tell_file config "$etc/etcd.yaml"
 tell_certificates "$etc/pki" peer peer-client server operator peer-ca client-ca
 if [ "$with_key" = yes ]; then lend "$etc/pki"; fi
+tell_revocations "$etc"

@@ -1,6 +1,8 @@
 //! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
+use std::sync::OnceLock;
+
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::derived_settings::MemberModel;
@@ -34,6 +36,10 @@ pub(crate) struct MemberRemoval<'a> {
     /// The topology of the member's cluster, as the member's state has it.
     pub topology: &'a Topology,
     pub layout: &'a Layout,
+    /// Set once the member is in no member list.
+    pub has_left: OnceLock<()>,
+    /// Set once the delete has taken this very member off its server.
+    pub was_uninstalled: OnceLock<()>,
 }
 
 impl DistributionRemovalSteps for MemberRemoval<'_> {
@@ -107,6 +113,12 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
         stale_connections::close_in_cluster(self.connections, &self.member.cluster, self.topology, etcd_client).await;
     }
 
+    async fn after_member_has_left(&self, decision: &LeaveDecision) {
+        if matches!(decision, LeaveDecision::RemoveFromMemberListAndStop | LeaveDecision::StopAlreadyRemovedMember) {
+            self.has_left.get_or_init(|| ());
+        }
+    }
+
     async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let script = self
             .new_removal_script()
@@ -114,6 +126,7 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
             .include(CLUSTER_TOKEN_FILE_FUNCTIONS)
             .line("if names_another \"/etc/etcd/$cluster/token\" \"$token\" || is_anothers \"$cluster\" \"$server\"; then exit 0; fi");
         if !matches!(decision, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete) {
+            let script = script.line("if [ -f \"/etc/etcd/$cluster/etcd.yaml\" ]; then tell was-installed yes; fi");
             let mut script = script.line("remove_member \"$cluster\" \"$stamp\" \"$mode\"");
             if *decision == LeaveDecision::RemoveFromMemberListAndStop {
                 // A quorum agreed to the removal. The members that remain may be too few to show that the cluster was
@@ -134,7 +147,11 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
                     ServerFaultWarning::SnapshotsLeft { server: &self.member.server, directory }.into(),
                 );
             }
-            return Ok(RemovalOutcome::from_output(&output));
+            let outcome = RemovalOutcome::from_output(&output);
+            if matches!(outcome, RemovalOutcome::Removed) && output.value("was-installed").is_some() {
+                self.was_uninstalled.get_or_init(|| ());
+            }
+            return Ok(outcome);
         }
         let step = match decision {
             LeaveDecision::LeaveRunningForClusterDelete => "leave_running",

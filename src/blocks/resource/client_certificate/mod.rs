@@ -1,28 +1,40 @@
 //! `etcd_client_certificate`: a client certificate whose private key is stored in the state. The ephemeral resource of
 //! the same name keeps the key out of the state, if Terraform supports it.
 
+mod revoke;
+pub(crate) mod warnings;
+
 use std::sync::Arc;
 
 use time::{Duration, OffsetDateTime};
 
 use crate::ambient::clock;
 use crate::blocks::client_certificate::{issue, settings};
+use crate::blocks::ownership::cluster_destroy_notes::private_state_for_delete;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::serials::{expiring_serials, expiring_serials_value};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::etcd::certificates::{CertificateInfo, parse};
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, PlanRequest, PlanResponse, ReadRequest, ReadResponse, Resource,
 };
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
+use warnings::Warning;
 
 /// The attributes that are computed when a certificate is issued.
-const ATTRIBUTES_SET_AT_ISSUANCE: [Field<String>; 4] =
-    [CERTIFICATE.certificate_pem(), CERTIFICATE.private_key_pem(), CERTIFICATE.ca_pem(), CERTIFICATE.expires_at()];
+const ATTRIBUTES_SET_AT_ISSUANCE: [Field; 5] = [
+    CERTIFICATE.certificate_pem().untyped(),
+    CERTIFICATE.private_key_pem().untyped(),
+    CERTIFICATE.ca_pem().untyped(),
+    CERTIFICATE.expires_at().untyped(),
+    CERTIFICATE.certificates_issued().untyped(),
+];
 
 pub struct ClientCertificateResource {
     connections: Arc<Connections>,
@@ -35,7 +47,9 @@ impl ClientCertificateResource {
 
     fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
         let may_issue = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
-        if !may_issue || !is_issuance_due(&request.prior, &request.planned, clock::now()) {
+        let is_due = is_issuance_due(&request.prior, &request.planned, clock::now())
+            || may_be_revoked(&request.prior, &request.config);
+        if !may_issue || !is_due {
             return ApplyResponse {
                 state: with_prior_certificate(&request.prior, request.planned),
                 private: Vec::new(),
@@ -43,11 +57,12 @@ impl ClientCertificateResource {
             };
         }
         match issue::issue(&self.connections, &request.config) {
-            Ok(certificate) => ApplyResponse {
-                state: certificate.set_computed_attributes(request.planned),
-                private: Vec::new(),
-                diagnostics: Diagnostics::new(),
-            },
+            Ok(certificate) => {
+                let mut state = certificate.set_computed_attributes(request.planned);
+                let issued = revoke::issued(&state).with(&revoke::issued(&request.prior));
+                state.set(CERTIFICATE.certificates_issued(), expiring_serials_value(&issued));
+                ApplyResponse { state, private: Vec::new(), diagnostics: Diagnostics::new() }
+            }
             Err(error) => ApplyResponse { state: request.prior, private: Vec::new(), diagnostics: error.into() },
         }
     }
@@ -71,6 +86,12 @@ fn client_ca_certificate(block: &Value) -> &Value {
 
 fn stored_certificate(state: &Value) -> Option<CertificateInfo> {
     parse(state.known(CERTIFICATE.certificate_pem())?).ok()
+}
+
+/// Whether a delete has revoked the certificate in `state`, or the cluster's revocations are not known yet.
+fn may_be_revoked(state: &Value, config: &Value) -> bool {
+    let revoked = config.get(CERTIFICATE.cluster().revoked_certificates());
+    revoked.is_unknown() || stored_certificate(state).is_some_and(|own| expiring_serials(revoked).contains(&own.serial))
 }
 
 /// How long before its expiry the certificate in `state` is due, by the arguments in `block`.
@@ -140,19 +161,41 @@ impl Resource for ClientCertificateResource {
         let refusal = issue::check_ca(&request.config).filter(|_| is_due);
         let renews_earlier = planned.get(CERTIFICATE.renew_before()).is_unknown()
             || renew_before(prior, &planned) > renew_before(prior, prior);
-        if is_due || renews_earlier {
+        if is_due || renews_earlier || may_be_revoked(prior, &request.config) {
             for field in ATTRIBUTES_SET_AT_ISSUANCE {
                 planned.set(field, Value::Unknown);
             }
         } else {
             planned = with_prior_certificate(prior, planned);
         }
-        PlanResponse {
-            planned,
-            requires_replace: Vec::new(),
-            private: request.private,
-            diagnostics: refusal.into_iter().collect(),
+
+        let mut diagnostics = Diagnostics::from_iter(refusal);
+        if !prior.is_null() && prior.get(CERTIFICATE.common_name()) != planned.get(CERTIFICATE.common_name()) {
+            diagnostics.extend(revoke::plan_warning(prior));
+        } else if !prior.is_null()
+            && terraform_command::has_replace_option_for_client_certificate()
+            && self.connections.cluster_session(self.name()).once_per_run.mark_reported_if_first_in_run("replace")
+        {
+            // A block does not know its address, and Terraform drops the warnings of the plan that shows a replacement.
+            diagnostics.push(
+                Warning::CertificateWillBeRevoked { client: "each client in -replace", serials: Vec::new() }.into(),
+            );
         }
+        // The delete of a replaced certificate gets the private state of the create.
+        let allows_unreachable = prior.is_null() && self.connections.allows_unreachable();
+        let private = PrivateState::decode(&request.private)
+            .with_flag_set_to(allows_unreachable, PrivateFlag::DeletePlanAllowedUnreachable);
+        PlanResponse { planned, requires_replace: Vec::new(), private: private.encode(), diagnostics }
+    }
+
+    async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        let private = private_state_for_delete(
+            &self.connections,
+            prior.get(CERTIFICATE.cluster()),
+            PrivateState::decode(&private),
+        );
+        let warning = revoke::plan_warning(prior).filter(|_| !terraform_command::is_whole_destroy());
+        (private.encode(), warning.into_iter().collect())
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
@@ -163,9 +206,10 @@ impl Resource for ClientCertificateResource {
         self.issue_if_due(request)
     }
 
-    async fn delete(&self, _context: &Context, _request: ApplyRequest) -> ApplyResponse {
-        // A delete revokes nothing: the certificate stays valid until it expires.
-        ApplyResponse { state: Value::Null, private: Vec::new(), diagnostics: Diagnostics::new() }
+    async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
+        let private = PrivateState::decode(&request.private);
+        let diagnostic = Box::pin(revoke::delete(&self.connections, &request.prior, &private)).await;
+        ApplyResponse::for_delete(request.prior, Vec::new(), diagnostic.into_iter().collect())
     }
 }
 

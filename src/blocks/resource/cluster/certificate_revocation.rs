@@ -1,13 +1,16 @@
-//! Checks `tls.revoked`, the list of certificates that the members no longer accept.
+//! The certificates that the members no longer accept: `tls.revoked`, and those that deletes have revoked.
 
 use std::collections::BTreeSet;
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
+use crate::ambient::clock;
 use crate::backend::etcd::cluster::certificates;
+use crate::backend::etcd::cluster::observation::{ServerObservation, ca_digests};
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::serials::{expiring_serials, revoked_certificates_value, serials_of_list};
 use crate::config::schema::cluster::{CLUSTER, TLS};
-use crate::etcd::certificates::Serial;
+use crate::etcd::certificates::{MAX_REVOKED_BY_DELETES, Serial, parse_revocation_entry};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -23,14 +26,41 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
         let text = "The cluster has no TLS, so there are no certificates to revoke. Remove `tls.revoked`.";
         return Diagnostic::error("Nothing to revoke", text).at(path).into();
     }
-    let texts = entries.iter().filter_map(Value::as_str);
-    let invalid_entries = texts.filter_map(|text| Some((text, Serial::parse(text).err()?)));
-    invalid_entries
-        .map(|(text, error)| {
+    let errors = [CLUSTER.tls().revoked(), CLUSTER.tls().unrevoked()].into_iter().flat_map(|list| {
+        let texts = config.known(list).unwrap_or_default().iter().filter_map(Value::as_str);
+        texts.filter_map(move |text| {
+            let error = parse_revocation_entry(text).err()?;
             let excerpt: String = text.chars().take(MAX_QUOTED_CHARS).collect();
-            Diagnostic::error("This certificate can't be revoked", format!("{excerpt:?}: {error}.")).at(path.clone())
+            Some(Diagnostic::error("This certificate can't be revoked", format!("{excerpt:?}: {error}.")).at(list))
         })
-        .collect()
+    });
+    errors.collect()
+}
+
+/// Plans `revoked_certificates`. Only a refresh adds to them.
+pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value) {
+    let revoked = expiring_serials(prior.get(CLUSTER.revoked_certificates()));
+    let unrevoked = planned.get(CLUSTER.tls().unrevoked());
+    let value = match revoked.is_empty() || (unrevoked.is_wholly_known() && !planned.get(CLUSTER.tls()).is_unknown()) {
+        true => revoked_certificates_value(&revoked.without(&serials_of_list(unrevoked))),
+        false => Value::Unknown,
+    };
+    planned.set(CLUSTER.revoked_certificates(), value);
+}
+
+/// Adds to `revoked_certificates` what deletes have left on the servers that have a member of this cluster.
+pub(super) fn refresh_revoked_certificates(state: &mut Value, servers: &[&ServerObservation]) {
+    let cas = ca_digests(state.known(CLUSTER.certificate_authorities().client().trusted()).unwrap_or_default());
+    let mut revoked = expiring_serials(state.get(CLUSTER.revoked_certificates()));
+    if revoked.serials().len() < MAX_REVOKED_BY_DELETES {
+        let own_servers = servers.iter().filter(|server| !server.peer_and_client_ca_digests[1].is_disjoint(&cas));
+        revoked = own_servers.fold(revoked, |revoked, server| revoked.with(&server.revoked_serials));
+    }
+    let unrevoked = serials_of_list(state.get(CLUSTER.tls().unrevoked()));
+    state.set(
+        CLUSTER.revoked_certificates(),
+        revoked_certificates_value(&revoked.without(&unrevoked).unexpired_at(clock::now())),
+    );
 }
 
 /// A warning if serial numbers leave `tls.revoked` in a plan that starts or continues a CA rotation.
@@ -50,7 +80,7 @@ fn known_revoked_serials(cluster: &Value) -> Option<BTreeSet<Serial>> {
     if tls.is_unknown() || tls.get(TLS.revoked()).is_unknown() || entries.iter().any(Value::is_unknown) {
         return None;
     }
-    Some(entries.iter().filter_map(|entry| Serial::parse(entry.as_str()?).ok()).collect())
+    Some(serials_of_list(tls.get(TLS.revoked())))
 }
 
 /// Refuses to revoke a certificate that a server of the cluster still uses, since the other members would be cut off

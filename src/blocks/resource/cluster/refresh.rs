@@ -95,6 +95,7 @@ impl ClusterResource {
 
         let data_warnings = self.record_member_data(cluster, &observations, private, &mut state).await;
         let reached_servers: Vec<&ServerObservation> = observations.values().flatten().collect();
+        super::certificate_revocation::refresh_revoked_certificates(&mut state, &reached_servers);
         if !unfinished_rollback::detect(&self.connections, cluster.token(), &reached_servers) {
             diagnostics.append(data_warnings);
         }

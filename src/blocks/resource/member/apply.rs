@@ -12,9 +12,10 @@ use super::state::state_after_apply;
 use super::warnings::{Warning, degraded_health_warning};
 use super::{
     MemberResource, address_changes, auxiliary_services, data_without_token, decode_member, drift, expected_binary,
-    plan, snapshots,
+    issued_certificates, plan, revocation_list, snapshots,
 };
 use crate::backend::etcd::member::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::certificate_ledger::CertificateLedger;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
 use crate::backend::etcd::member::{DecodedMember, member_key_in_process};
@@ -23,6 +24,7 @@ use crate::blocks::ownership::{change_order_refusals, cluster_shrink_warnings};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::serials::expiring_serials;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::download_password;
 use crate::config::schema::member::MEMBER;
@@ -48,9 +50,15 @@ impl MemberResource {
             Ok(outcome) => {
                 let alarms = self.alarm_warnings_after_apply(&change, &context, &outcome).await;
                 if alarms.has_errors() {
-                    return change.request.failure_response(alarms);
+                    return change.failure_response(alarms);
                 }
-                change.success_response(&context, &outcome, alarms)
+                let mut response = change.success_response(&context, &outcome, alarms);
+                let MemberApplyRequest { prior_state, planned_state, .. } = &change.request;
+                let left = issued_certificates::left_on_old_machine(prior_state, planned_state, &response.state);
+                response
+                    .diagnostics
+                    .extend(issued_certificates::revoke(&self.connections, &change.decoded_member, left, true).await);
+                response
             }
             Err(error @ MemberApplyError::Interrupted { member_was_started: true }) => {
                 change.interrupted_response(&error)
@@ -68,7 +76,7 @@ impl MemberResource {
                 }
                 let errors =
                     cluster_shrink_warnings::add_voter_count_to_errors(diagnostic.into(), &session, server_count);
-                change.request.failure_response(errors)
+                change.failure_response(errors)
             }
         }
     }
@@ -99,6 +107,7 @@ impl MemberResource {
 struct DecodedApplyRequest<'a> {
     request: MemberApplyRequest<'a>,
     decoded_member: DecodedMember,
+    certificate_ledger: CertificateLedger,
     deadline: Deadline,
 }
 
@@ -127,7 +136,11 @@ impl<'a> DecodedApplyRequest<'a> {
             download_password::insert_password_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
         let session = connections.cluster_session(decoded_member.member.cluster.token());
-        Ok(Self { request, decoded_member, deadline: Deadline::start(timeout, &session.progress) })
+        let certificate_ledger = CertificateLedger::new(
+            issued_certificates::serials_that_may_stay(&request.prior_state, planned),
+            expiring_serials(planned.get(MEMBER.revoked_certificates())),
+        );
+        Ok(Self { request, decoded_member, certificate_ledger, deadline: Deadline::start(timeout, &session.progress) })
     }
 
     fn member(&self) -> &MemberModel {
@@ -152,6 +165,8 @@ impl<'a> DecodedApplyRequest<'a> {
             connections: self.request.connections,
             decoded: decoded_member,
             ca_keys,
+            certificate_ledger: &self.certificate_ledger,
+            plan_changes_tls_revoked: revocation_list::changes_tls_revoked(prior, planned),
             verify_peer_connections: self.must_verify_peer_connections(),
             exists_in_terraform_state: !prior.is_null(),
             prior_member: data_without_token::prior_member_from_state(prior, &decoded_member.member),
@@ -283,9 +298,31 @@ impl<'a> DecodedApplyRequest<'a> {
             ));
         }
         ApplyResponse {
-            state: state_after_apply(&self.request.prior_state, self.request.planned_state.clone(), outcome),
+            state: state_after_apply(
+                &self.request.prior_state,
+                self.request.planned_state.clone(),
+                outcome,
+                &self.certificate_ledger.issued(),
+            ),
             private: self.private_state_after_apply(outcome.responded_with_quorum).encode(),
             diagnostics,
+        }
+    }
+
+    fn failure_response(&self, diagnostics: Diagnostics) -> ApplyResponse {
+        let mut response = self.request.failure_response(diagnostics);
+        if !response.state.is_null() {
+            self.record_issued_certificates(&mut response.state);
+        }
+        response
+    }
+
+    /// Records what an unfinished apply may have installed. A state without the record takes it over at its next refresh.
+    fn record_issued_certificates(&self, state: &mut Value) {
+        let prior = &self.request.prior_state;
+        if !prior.get(MEMBER.certificates_issued()).is_null() {
+            let issued = self.certificate_ledger.issued();
+            state.set(MEMBER.certificates_issued(), issued_certificates::updated_record(prior, &issued, &[].into()));
         }
     }
 
@@ -293,8 +330,9 @@ impl<'a> DecodedApplyRequest<'a> {
     /// belongs in the state, and an error would make Terraform replace it.
     fn interrupted_response(&self, error: &MemberApplyError) -> ApplyResponse {
         let mut state = self.request.planned_state.unknown_as_null();
-        let issued = self.request.prior_state.get(MEMBER.certificates_issued()).clone();
-        state.set(MEMBER.certificates_issued(), issued);
+        if self.request.planned_state.get(MEMBER.certificates_issued()).is_unknown() {
+            self.record_issued_certificates(&mut state);
+        }
         let server = &self.member().server;
         let error = error.to_string();
         ApplyResponse {

@@ -1,8 +1,4 @@
-//! How long a member's certificates last, and the record of all that were issued to its server.
-
-use std::collections::BTreeMap;
-
-use time::format_description::well_known::Rfc3339;
+//! How long a member's certificates last.
 
 use super::warnings::Warning;
 use crate::ambient::clock;
@@ -12,10 +8,6 @@ use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, parse};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-
-/// The size at which `certificates_issued` stops growing, so that a server that reports different certificates at each
-/// refresh can't fill the state. An honest server has a few unexpired ones.
-const MAX_RECORDED_CERTIFICATES: usize = 2000;
 
 /// Whether the expiry of a certificate in the state does not match the planned `tls.certificate_lifetime`: it is later
 /// than that lifetime allows, or, without the setting, earlier than its CA's expiry.
@@ -45,19 +37,4 @@ pub(super) fn lifetime_extended_warning(prior: &Value, planned: &Value) -> Optio
         before.get(CA.certificate()) != after.get(CA.certificate())
     });
     (is_unset(prior) && is_unset(planned) && !rotates).then(|| Warning::CertificateLifetimeExtended { cluster }.into())
-}
-
-/// The new value of `certificates_issued`: the entries of the state `prior` and the given PEM `certificates`, without
-/// those that have expired.
-pub(super) fn updated_certificates_issued(prior: &Value, certificates: &BTreeMap<String, String>) -> Value {
-    let mut issued = prior.known(MEMBER.certificates_issued()).cloned().unwrap_or_default();
-    let leaves = certificates.values().filter_map(|pem| parse(pem).ok()).filter(|certificate| !certificate.is_ca);
-    if issued.len() < MAX_RECORDED_CERTIFICATES {
-        issued.extend(leaves.map(|certificate| {
-            (certificate.serial.to_string(), certificate.not_after.format(&Rfc3339).unwrap_or_default().into())
-        }));
-    }
-    let now = clock::now();
-    issued.retain(|_, expiry| expiry.as_str().and_then(parse_rfc3339).is_some_and(|expiry| expiry > now));
-    if issued.is_empty() { Value::Null } else { Value::Map(issued) }
 }

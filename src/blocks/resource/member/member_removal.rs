@@ -1,13 +1,14 @@
 //! A member's delete, with its errors and warnings.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::warnings::Warning;
-use super::{DecodedMember, MemberResource};
-use crate::backend::etcd::member::parts::revocations;
+use super::{DecodedMember, MemberResource, issued_certificates};
 use crate::backend::etcd::member::removal::MemberRemoval;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::serials::hcl_to_revoke;
 use crate::config::warnings;
 use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::etcd::manual_cleanup;
@@ -17,11 +18,14 @@ use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
 
 impl MemberResource {
     pub(super) async fn leave_cluster(
         &self,
+        state: &Value,
         mut decoded: DecodedMember,
         private: &PrivateState,
         planned_cluster_outcome: PlannedClusterOutcome,
@@ -52,6 +56,8 @@ impl MemberResource {
             member,
             topology: &decoded.topology,
             layout: &decoded.layout,
+            has_left: OnceLock::new(),
+            was_uninstalled: OnceLock::new(),
         };
         let delete = DeleteRequest {
             reason,
@@ -60,22 +66,36 @@ impl MemberResource {
             terraform_object_id: private.terraform_object_id.clone(),
             timeout,
         };
-        delete.run(&steps, |outcome| removal_diagnostic(&steps, outcome)).await
+        let mut diagnostics = delete.run(&steps, |outcome| removal_diagnostic(state, &steps, outcome)).await;
+        // After an error the next delete needs the member's certificate.
+        if steps.has_left.get().is_some() && !diagnostics.has_errors() {
+            let mut serials = issued_certificates::issued(state);
+            if steps.was_uninstalled.get().is_none() {
+                serials = serials.without(&issued_certificates::installed_for_peers(state));
+            }
+            let warning = issued_certificates::revoke(&self.connections, &decoded, serials, false).await;
+            diagnostics.extend(warning.filter(|_| !terraform_command::is_whole_destroy()));
+        }
+        diagnostics
     }
 }
 
-fn removal_diagnostic(removal: &MemberRemoval<'_>, outcome: RemovalOutcome) -> Option<Diagnostic> {
+fn removal_diagnostic(state: &Value, removal: &MemberRemoval<'_>, outcome: RemovalOutcome) -> Option<Diagnostic> {
     let member = removal.member;
     let data_dir = removal.layout.data_dir().to_string();
     let server = &member.server;
     let cluster = &member.cluster.name;
+    let mut unrevoked = issued_certificates::installed_for_peers(state);
+    if removal.has_left.get().is_none() {
+        unrevoked.extend(issued_certificates::issued(state).serials());
+    }
     match outcome {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
         RemovalOutcome::ServerUnreachable { is_still_in_member_list: was_last, error } => {
             Some(Diagnostic::from(Warning::FilesLeftOnServer {
                 server,
                 was_last_member: was_last,
-                suggested_tls_config_lines: revocations::hcl_to_revoke_member_certificates(member),
+                suggested_tls_config_lines: hcl_to_revoke(&unrevoked),
                 cleanup_command: manual_cleanup::cleanup_command(removal.layout),
                 data_dir,
                 error,
@@ -85,7 +105,7 @@ fn removal_diagnostic(removal: &MemberRemoval<'_>, outcome: RemovalOutcome) -> O
             server,
             error: &error,
             cleanup_command: manual_cleanup::cleanup_command(removal.layout),
-            serials_to_revoke: revocations::hcl_to_revoke_member_certificates(member),
+            serials_to_revoke: hcl_to_revoke(&unrevoked),
         })),
         RemovalOutcome::FileDeletionBlockedByMounts(mounts) => {
             let detail = mounts::blocking_mounts_message(server, &mounts, "The member was removed from its cluster.")?;

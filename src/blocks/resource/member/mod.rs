@@ -17,6 +17,7 @@ mod etcd_3_4;
 mod expected_binary;
 mod health_checks;
 mod import;
+mod issued_certificates;
 mod join_checks;
 mod member_removal;
 mod metrics;
@@ -28,6 +29,7 @@ mod quota;
 mod refresh;
 pub(crate) mod refusals;
 mod restarts;
+mod revocation_list;
 pub mod schema;
 pub(crate) mod snapshots;
 mod state;
@@ -91,11 +93,12 @@ impl MemberResource {
         diagnostics
     }
 
-    /// Plans new certificates if the current ones do not match the configured lifetime, and the CA keys to issue them
-    /// are available. Also plans `certificates_issued`.
+    /// Plans new certificates if the current ones do not match the configured lifetime or are not recorded, and the
+    /// CA keys to issue them are available. Also plans `certificates_issued`.
     fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
         let mut warnings = Diagnostics::new();
-        if certificate_lifetime::expiry_contradicts_planned_lifetime(prior, planned)
+        let has_other_lifetime = certificate_lifetime::expiry_contradicts_planned_lifetime(prior, planned);
+        if (has_other_lifetime || issued_certificates::has_unrecorded_certificate(prior))
             && let Ok(DecodedMember { member, .. }) = decode_member(prior)
             && let CaKeys { peer: Some(_), client: Some(_) } = self.ca_keys(config, &member)
         {
@@ -107,8 +110,11 @@ impl MemberResource {
                     .once_per_run
                     .mark_reported_if_first_in_run("lifetime")
             };
-            warnings =
-                certificate_lifetime::lifetime_extended_warning(prior, planned).filter(is_first).into_iter().collect();
+            warnings = certificate_lifetime::lifetime_extended_warning(prior, planned)
+                .filter(|_| has_other_lifetime)
+                .filter(is_first)
+                .into_iter()
+                .collect();
         }
         let issued = match planned.get(MEMBER.certificate_serials()) {
             Value::Unknown => Value::Unknown,
@@ -188,8 +194,10 @@ impl Resource for MemberResource {
             // The last apply was stopped before it had verified the member, so this apply verifies it.
             planned.set(MEMBER.service(), Value::Unknown);
         }
+        diagnostics.extend(revocation_list::plan_revoked_certificates(&request.prior, &mut planned, &request.config));
         diagnostics.append(self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config));
         let mut private = PrivateState::decode(&request.private);
+        revocation_list::plan_list_option(&request.prior, &mut planned, &request.config, &private);
         restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::restart_warning(&request.prior, &planned));
         let (private, ownership_diagnostics) = RESOURCE_TYPE.check_ownership_for_create_or_keep(
@@ -267,11 +275,11 @@ impl Resource for MemberResource {
                 Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption { server, old_service }).into()
             }
             Ok(decoded) if private.has_flag(PrivateFlag::PlannedRecoveryDropsServer) => {
-                self.remove_lost_member_from_state_only(&decoded).await
+                Box::pin(self.remove_lost_member_from_state_only(&state, &decoded)).await
             }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
-                let leave = Box::pin(self.leave_cluster(decoded, &private, cluster_outcome, timeout));
+                let leave = Box::pin(self.leave_cluster(&state, decoded, &private, cluster_outcome, timeout));
                 with_delete_timeout(Distribution::Etcd, &server, timeout, leave).await
             }
             Err(diagnostics) => diagnostics,

@@ -2,14 +2,16 @@
 
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
-use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT, drift};
+use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT, drift, issued_certificates};
 use crate::backend::etcd::member::member_key_in_process;
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
+use crate::config::model::serials::hcl_to_revoke;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
@@ -45,20 +47,31 @@ impl MemberResource {
         decoded.ownership_claim_on_server()?.read_recorded_owner(&self.connections).await
     }
 
-    /// Deletes a member whose server a recovery lists as lost, by only removing it from the state. There is no quorum
+    /// Deletes a member whose server a recovery lists as lost, by revoking its certificates. There is no quorum
     /// to remove it from the old cluster, and the recovered cluster does not have it. Refuses if the server still
     /// responds.
     pub(super) async fn remove_lost_member_from_state_only(
         &self,
-        DecodedMember { member, .. }: &DecodedMember,
+        state: &Value,
+        decoded: &DecodedMember,
     ) -> Diagnostics {
+        let member = &decoded.member;
         let Some(server) = member.server_model() else {
             return Diagnostics::new();
         };
         let name = &member.server;
         match self.connections.connect(server, REFRESH_TIMEOUT).await {
             Ok(_) => Diagnostic::from(MemberBlockRefusal::ServerDeclaredLostResponds { server: name }).into(),
-            Err(_) => Diagnostic::from(Warning::MemberOnlyRemovedFromState { server: name }).into(),
+            Err(_) => {
+                let for_peers = issued_certificates::installed_for_peers(state);
+                let serials = issued_certificates::issued(state).without(&for_peers);
+                let warning = Warning::MemberOnlyRemovedFromState {
+                    server: name,
+                    peer_serials_for_tls: hcl_to_revoke(&for_peers),
+                };
+                let revocation = issued_certificates::revoke(&self.connections, decoded, serials, false).await;
+                revocation.into_iter().chain([warning.into()]).collect()
+            }
         }
     }
 }

@@ -36,10 +36,6 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value, config
     if let Some(Ok(version)) = planned.known(MEMBER.version()).map(Version::parse) {
         planned.set(MEMBER.running_version(), version.to_string());
         diagnostics.extend(version.warning().as_ref().map(version_warning_to_diagnostic));
-        let revoked = planned.get(MEMBER.cluster().tls().revoked()).as_list();
-        if version.is_newer_than_known() && !revoked.unwrap_or_default().is_empty() {
-            diagnostics.push(MemberBlockRefusal::RevocationUnsupportedForVersion.into());
-        }
     }
     if planned.get(MEMBER.version()).is_unknown() {
         planned.set(MEMBER.running_version(), Value::Unknown);
@@ -165,6 +161,16 @@ fn plan_urls_and_configuration(planned: &mut Value, topology: &Topology, diagnos
     plan_configuration(planned, topology, diagnostics);
 }
 
+/// Plans `configuration` again, without regard to the file that the server has.
+pub(super) fn plan_configuration_of_new_member(planned: &mut Value) {
+    // The first time has reported the errors.
+    let mut reported = Diagnostics::new();
+    if let Some(topology) = cluster::topology_of_cluster_argument(planned, MEMBER.cluster(), &mut reported) {
+        planned.set(MEMBER.configuration(), Value::Unknown);
+        plan_configuration(planned, &topology, &mut reported);
+    }
+}
+
 fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mut Diagnostics) {
     // Timing is unknown until new servers are measured. The user's values may be unknown too.
     let cluster_inputs = [
@@ -181,11 +187,12 @@ fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mu
     ]
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
+    let unrevoked = planned.get(MEMBER.cluster().tls().unrevoked());
     let adopted_from = planned.get(MEMBER.cluster().adopted_from());
     if cluster_inputs
         .iter()
         .chain(&member_inputs)
-        .chain([&revoked, &adopted_from])
+        .chain([&revoked, &unrevoked, &adopted_from])
         .any(|value| !value.is_wholly_known())
     {
         planned.set(MEMBER.configuration(), Value::Unknown);
@@ -297,6 +304,7 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
         MEMBER.certificate_expiry().attribute_name(),
         MEMBER.certificate_serials().attribute_name(),
         MEMBER.certificates_issued().attribute_name(),
+        MEMBER.revoked_certificates().attribute_name(),
         MEMBER.last_change().attribute_name(),
         MEMBER.timeouts().attribute_name(),
     ];

@@ -4,26 +4,27 @@ mod health;
 
 use std::collections::BTreeMap;
 
-use super::certificate_lifetime::updated_certificates_issued;
 use super::health_checks::MemberHealthChecks;
+use super::issued_certificates;
 use super::state::{self, format_rfc3339};
 use super::warnings::Warning;
 use super::{
     DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, adoption, auxiliary_services, decode_member,
     drift, other_tools,
 };
+use crate::ambient::clock;
 use crate::backend::etcd::member::binary;
 use crate::backend::etcd::member::drift::detect_drift;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
-use crate::backend::etcd::member::parts::revocations::hcl_to_revoke_member_certificates;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::model::serials::{hcl_to_revoke, revoked_certificates_value};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::settling::AFFECTED_MINOR;
 use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
-use crate::etcd::certificates::parse;
+use crate::etcd::certificates::{ExpiringSerials, parse};
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
@@ -105,7 +106,9 @@ impl MemberResource {
             && observed.permit.cluster_token.as_deref() == Some(decoded.member.cluster.token());
         if observed.was_never_installed() && !has_stale_permit && !drift::awaits_adoption(&state, &observed) {
             // The state is about to lose its record of the member's certificates.
-            let to_revoke = hcl_to_revoke_member_certificates(&decoded.member);
+            let to_revoke = hcl_to_revoke(
+                &(&issued_certificates::issued(&state).serials() | &issued_certificates::installed(&state)),
+            );
             let warning = to_revoke.map(|suggested_tls_config_lines| {
                 Diagnostic::from(Warning::GoneMembersCertificatesStillValid { server, suggested_tls_config_lines })
             });
@@ -173,6 +176,8 @@ fn record_installation(state: &mut Value, decoded: &DecodedMember, observed: &Ob
     service.set_as_service_attribute_of(state);
     if decoded.member.cluster.tls_enabled() {
         record_certificates(state, &observed.certificate_pems_by_name);
+        let revoked = observed.revocations.serials.clone().unexpired_at(clock::now());
+        state.set(MEMBER.revoked_certificates(), revoked_certificates_value(&revoked));
     }
 
     // An older provider's state has no checksum. Record one for the next refresh to compare with.
@@ -192,7 +197,10 @@ fn record_certificates(state: &mut Value, pems: &BTreeMap<String, String>) {
             .map(|(kind, stem)| (kind, Value::from(expiry(stem))));
     state.set(MEMBER.certificate_expiry(), Value::from_fields(expiries));
     state.set(MEMBER.certificate_serials(), state::certificate_serials_value(pems));
-    state.set(MEMBER.certificates_issued(), updated_certificates_issued(state, pems));
+    state.set(
+        MEMBER.certificates_issued(),
+        issued_certificates::updated_record(state, &ExpiringSerials::default(), pems),
+    );
 }
 
 /// The warnings about the member's files, and about the services next to it.

@@ -194,8 +194,9 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                 Diagnostic::error("The data does not fit into the quota", detail).at(MEMBER.config())
             }
             MemberBlockRefusal::RevocationUnsupportedForVersion => {
-                let detail = "The cluster has `tls.revoked`. This provider can't configure revoked certificates for this version of etcd. Use an older \
-                    version of etcd, or a newer version of the provider.";
+                let detail = "The cluster has revoked certificates, in `tls.revoked` or `revoked_certificates`. This provider can't configure them for \
+                    this version of etcd. Use an older version of etcd, or a newer version of the provider. To accept those certificates again, \
+                    list them in `tls.unrevoked`.";
                 Diagnostic::error("Certificates can't be revoked with this version of etcd", detail)
                     .at(MEMBER.version())
             }

@@ -107,6 +107,12 @@ impl UpdateEffectOnProcess {
     }
 }
 
+/// Whether the update gives a running member a new process.
+pub(super) fn restarts_for_certain(prior: &Value, planned: &Value) -> bool {
+    let effect = UpdateEffectOnProcess::from_plan(prior, planned);
+    matches!(effect, UpdateEffectOnProcess::RejoinsCluster) || !effect.definite_restart_reason_labels().is_empty()
+}
+
 /// Whether the plan recorded in the private state that the member keeps running, so that the apply must not restart it.
 pub(super) fn plan_promised_no_restart(private: &PrivateState) -> bool {
     private.planned_restart_reasons.as_ref().is_some_and(BTreeSet::is_empty)
@@ -141,7 +147,7 @@ pub(super) fn plan_last_change_and_restart_reasons(
 
 /// Whether the plan equals the prior state, apart from `cluster_revision` and `cluster_carried_over`. The protocol
 /// layer fills those in after this plan, and they follow from `cluster`.
-fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
+pub(super) fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
     let mut attributes = planned.as_map().into_iter().flatten();
     attributes.all(|(name, value)| {
         ["cluster_revision", "cluster_carried_over"].contains(&name.as_str()) || prior.entry(name) == value

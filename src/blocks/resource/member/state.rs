@@ -6,17 +6,22 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
-use crate::backend::etcd::member::parts::revocations;
+use crate::backend::etcd::member::parts::certificates::CERTIFICATE_FILE_STEMS;
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::reconcile::cluster_session::ClusterSession;
-use crate::etcd::certificates::parse;
+use crate::etcd::certificates::{ExpiringSerials, parse};
 use crate::plugin::value::Value;
 
-pub(super) fn state_after_apply(prior: &Value, planned: Value, outcome: &MemberApplyOutcome) -> Value {
+pub(super) fn state_after_apply(
+    prior: &Value,
+    planned: Value,
+    outcome: &MemberApplyOutcome,
+    issued: &ExpiringSerials,
+) -> Value {
     let mut state = planned;
     for (name, id) in [
         (MEMBER.member_id(), outcome.member_id.map(|id| id.to_string())),
@@ -47,7 +52,7 @@ pub(super) fn state_after_apply(prior: &Value, planned: Value, outcome: &MemberA
     if state.get(MEMBER.certificates_issued()).is_unknown() {
         state.set(
             MEMBER.certificates_issued(),
-            super::certificate_lifetime::updated_certificates_issued(prior, &outcome.certificate_pems_by_name),
+            super::issued_certificates::updated_record(prior, issued, &outcome.certificate_pems_by_name),
         );
     }
     state.unknown_as_null()
@@ -81,5 +86,5 @@ pub(super) fn format_rfc3339(time: OffsetDateTime) -> String {
 /// PEM texts by file name.
 pub(super) fn certificate_serials_value(certificates: &BTreeMap<String, String>) -> Value {
     let serial = |file: &str| Some(parse(certificates.get(file)?).ok()?.serial.to_string());
-    Value::Map(revocations::CERTIFICATE_FILE_STEMS.map(|(name, file)| (name.to_owned(), serial(file).into())).into())
+    Value::Map(CERTIFICATE_FILE_STEMS.map(|(name, file)| (name.to_owned(), serial(file).into())).into())
 }

@@ -195,6 +195,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "member-forgotten")]
     MemberOnlyRemovedFromState {
         server: &'a str,
+        peer_serials_for_tls: Option<String>,
     },
     #[strum(serialize = "server-left-behind")]
     FilesLeftOnServer {
@@ -570,8 +571,16 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!("Addresses have changed, and {}.", undialed_peer_descriptions.join("; "));
                 Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
             }
-            Warning::MemberOnlyRemovedFromState { server } => {
-                let detail = "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.";
+            Warning::MemberOnlyRemovedFromState { server, peer_serials_for_tls } => {
+                let revoke = peer_serials_for_tls.map(|lines| {
+                    format!(
+                        " If others may have access to it, add its peer certificates to `tls` of the cluster:{lines}"
+                    )
+                });
+                let detail = format!(
+                    "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.{}",
+                    revoke.unwrap_or_default().trim_end()
+                );
                 Diagnostic::warning(code, format!("Member {server} was only removed from the state"), detail)
                     .at(MEMBER.server())
             }
@@ -591,7 +600,7 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let revoke = match suggested_tls_config_lines {
                     Some(listed) => format!(
-                        " If others may have access to the machine or its disk, add its certificates to `tls` of the cluster:{listed}Then rotate the \
+                        " If others may have access to the machine or its disk, add the certificates that are not revoked to `tls` of the cluster:{listed}Then rotate the \
                          CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
                     ),
                     None => String::new(),

@@ -12,12 +12,14 @@ use crate::backend::etcd::member::parts::{
 use crate::backend::etcd::member::{DecodedMember, binary, permissions};
 use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::member::restart_reason::RestartReason;
+use crate::etcd::certificates::ExpiringSerials;
 use crate::host::{Script, server_text_sanitizing};
 
 /// The server's desired state, and its differences from the observed state.
 pub(crate) struct InstallPlan {
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) certificates: CertificateFiles,
+    revoked: ExpiringSerials,
     pub(crate) rendered_etcd_config: String,
     /// The parts whose script steps have to run.
     parts_needing_steps: Vec<&'static dyn MemberPart>,
@@ -60,13 +62,15 @@ impl MemberApplyContext<'_> {
         self.check_directory_access(observed)?;
         binary::check_binary_is_safe_to_run(member, version, observed)?;
         let rendered_etcd_config = configuration::render_configs(self.decoded)?.for_normal_start;
-        let certificates = certificates::issue_certificates(self.decoded, self.ca_keys, observed, hosts)?;
+        let certificates =
+            certificates::issue_certificates(self.decoded, self.ca_keys, self.certificate_ledger, observed, hosts)?;
+        let revoked = self.certificate_ledger.revoked();
         let mut files = Vec::new();
         let mut parts_needing_steps = Vec::new();
         let mut restart_reasons =
             BTreeSet::from_iter(observed.service.restart_pending.then_some(RestartReason::InterruptedBeforeRestart));
         for part in MEMBER_PARTS {
-            let differences = part.compare_with_desired(self.part_context(observed, &certificates))?;
+            let differences = part.compare_with_desired(self.part_context(observed, &certificates, &revoked))?;
             restart_reasons.extend(
                 differences
                     .restart_reason
@@ -93,6 +97,7 @@ impl MemberApplyContext<'_> {
             is_up_to_date,
             files,
             certificates,
+            revoked,
             rendered_etcd_config,
             parts_needing_steps,
             restart_reasons,
@@ -127,12 +132,18 @@ impl MemberApplyContext<'_> {
         &'s self,
         observed: &'s ObservedMemberServer,
         certificates: &'s CertificateFiles,
+        revoked: &'s ExpiringSerials,
     ) -> PartContext<'s> {
         let expected_binary = &self.expected_binary;
         PartContext {
             decoded: self.decoded,
             observed,
-            apply_only_inputs: Some(ApplyOnlyInputs { expected_binary, certificates }),
+            apply_only_inputs: Some(ApplyOnlyInputs {
+                expected_binary,
+                certificates,
+                revoked,
+                plan_changes_tls_revoked: self.plan_changes_tls_revoked,
+            }),
         }
     }
 
@@ -148,7 +159,7 @@ impl MemberApplyContext<'_> {
         let mut parts = plan.parts_needing_steps.iter().filter(|part| part.install_stage() == stage);
         parts.try_fold(script, |script, part| {
             tracing::debug!(attributes = ?part.terraform_attributes_used(), "a part of the member differs");
-            part.add_install_steps(script, self.part_context(observed, &plan.certificates))
+            part.add_install_steps(script, self.part_context(observed, &plan.certificates, &plan.revoked))
         })
     }
 }

@@ -6,6 +6,7 @@ use super::RemovalCommand;
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::ambient::clock;
 use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::certificate_ledger::CertificateLedger;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::CertificateFiles;
 use crate::backend::etcd::member::desired_file::DesiredFile;
@@ -22,11 +23,19 @@ use crate::core::membership::member::file_access::{FileKind, ManagedFile};
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
-    CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse, renewal_reason,
-    was_issued_for_other_lifetime,
+    CertificateError, ETCD_ROOT_USER, ExpiringSerials, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse,
+    renewal_reason, was_issued_for_other_lifetime,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
+
+/// Each certificate of a member: its key in `certificate_serials`, and its file name without extension.
+pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
+    (CERTIFICATES.peer().attribute_name(), "peer"),
+    (CERTIFICATES.peer_client().attribute_name(), "peer-client"),
+    (CERTIFICATES.client().attribute_name(), "server"),
+    (CERTIFICATES.operator().attribute_name(), "operator"),
+];
 
 #[derive(Clone, Copy)]
 struct LeafFileKinds {
@@ -81,7 +90,8 @@ impl MemberPart for CertificatesPart {
     }
 
     fn removal_command(&self) -> Option<RemovalCommand> {
-        Some(RemovalCommand::AfterDataRemoval(r#"delete_trees "$etc/pki""#))
+        // Another resource's delete may be writing the revocation list.
+        Some(RemovalCommand::AfterDataRemoval(r#"(alone_on "revoked-$1" 60; delete_trees "$etc/pki")"#))
     }
 }
 
@@ -94,6 +104,7 @@ impl MemberPart for CertificatesPart {
 pub(crate) fn issue_certificates(
     decoded: &DecodedMember,
     keys: &CaKeys,
+    ledger: &CertificateLedger,
     observed: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, DesiredFilesError> {
@@ -110,7 +121,7 @@ pub(crate) fn issue_certificates(
         certificates.files.push(pki_file(layout, &format!("{file}.crt"), file_kinds::CA_CERTIFICATE, certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
-        leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, observed, &mut certificates)?;
+        leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, ledger, observed, &mut certificates)?;
     }
     Ok(certificates)
 }
@@ -124,7 +135,7 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     else {
         return Drift::default();
     };
-    let now = clock::now();
+    let revoked = observed.revocations.serials.clone().without(&member.cluster.unrevoked_serials());
     let mut drift = Drift::default();
     for (stem, certificate) in ca_file_stems_and_pems(cas) {
         let kind = match observed.certificate_pems_by_name.get(stem) {
@@ -137,7 +148,7 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     for leaf in leaves {
         let ca = leaf.issuing_ca(cas);
         if let Ok(LeafState::Drifted(path, difference)) =
-            leaf.state_on_server(layout, ca, observed, now, member.certificate_renewal_window())
+            leaf.state_on_server(layout, ca, observed, &revoked, member.certificate_renewal_window())
         {
             drift.insert(path, difference);
         }
@@ -224,6 +235,7 @@ impl DesiredLeafCertificate {
         decoded: &DecodedMember,
         ca: &CaModel,
         keys: &CaKeys,
+        ledger: &CertificateLedger,
         observed: &ObservedMemberServer,
         certificates: &mut CertificateFiles,
     ) -> Result<(), DesiredFilesError> {
@@ -244,19 +256,24 @@ impl DesiredLeafCertificate {
                 was_issued_for_other_lifetime(installed, self.request.lifetime, &issuer)
             }) && signer().is_ok()
         };
+        let serial = installed.as_ref().map(|installed| &installed.serial);
+        let is_unrecorded = || serial.is_some_and(|serial| !ledger.knows(serial)) && signer().is_ok();
+        let revoked = ledger.revoked().with(&observed.revocations.serials).without(&member.cluster.unrevoked_serials());
         // Without the old key, a rotation's first step leaves the renewal to its second.
         let is_rotating = ca.trusted_certificates_pem() != ca.certificate;
         let window =
             if is_rotating && signer().is_err() { Duration::ZERO } else { member.certificate_renewal_window() };
-        if let LeafState::ValidUntil(expiry) = self.state_on_server(layout, ca, observed, now, window)?
+        if let LeafState::ValidUntil(expiry) = self.state_on_server(layout, ca, observed, &revoked, window)?
             && !lifetime_differs()
+            && !is_unrecorded()
         {
             certificates.expiry_by_certificate_kind.insert(self.expiry_attribute_key, expiry);
             certificates.leaf_pems_by_file_name.extend(installed_pem.map(|pem| (stem.to_owned(), pem.clone())));
             return Ok(());
         }
 
-        let issued = signer()?.issue(&self.request, now)?;
+        let issue = || Ok::<_, DesiredFilesError>(signer()?.issue(&self.request, now)?);
+        let issued = ledger.issue_once(stem, &self.request, issue)?;
         let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
         certificates.expiry_by_certificate_kind.insert(self.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
         certificates.leaf_pems_by_file_name.insert(stem.to_owned(), issued.cert_pem.clone());
@@ -287,7 +304,7 @@ impl DesiredLeafCertificate {
         layout: &Layout,
         ca: &CaModel,
         observed: &ObservedMemberServer,
-        now: OffsetDateTime,
+        revoked: &ExpiringSerials,
         window: Duration,
     ) -> Result<LeafState, CertificateError> {
         let issuer = parse(&ca.certificate)?;
@@ -304,7 +321,11 @@ impl DesiredLeafCertificate {
                 DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the file is not a valid certificate");
             return Ok(LeafState::Drifted(certificate_path, difference));
         };
-        Ok(match renewal_reason(&info, &self.request, &issuer, now, window) {
+        if revoked.contains(&info.serial) {
+            let difference = DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the certificate is revoked");
+            return Ok(LeafState::Drifted(certificate_path, difference));
+        }
+        Ok(match renewal_reason(&info, &self.request, &issuer, clock::now(), window) {
             None => LeafState::ValidUntil(info.not_after),
             Some(reason) => LeafState::Drifted(
                 certificate_path,

@@ -107,9 +107,9 @@ pub(crate) struct RenderedConfigs {
 ///
 /// If etcd would not start with them.
 pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs, DesiredFilesError> {
-    let DecodedMember { member, topology, layout, version } = decoded;
+    let DecodedMember { member, topology, version, .. } = decoded;
     let (name, server) = topology.find_server(&member.server)?;
-    let normal = config_for_normal_start(member, topology, layout, name, server)?;
+    let normal = config_for_normal_start(decoded, name, server)?;
     let bootstrap = MemberConfig {
         initial_cluster: topology.initial_cluster_with_stable_names(),
         initial_cluster_state: InitialClusterState::New,
@@ -122,12 +122,11 @@ pub(crate) fn render_configs(decoded: &DecodedMember) -> Result<RenderedConfigs,
 }
 
 fn config_for_normal_start(
-    member: &MemberModel,
-    topology: &Topology,
-    layout: &Layout,
+    decoded: &DecodedMember,
     name: &ServerName,
     server: &Server,
 ) -> Result<MemberConfig, DesiredFilesError> {
+    let DecodedMember { member, topology, layout, .. } = decoded;
     let tls = member.cluster.tls_enabled();
     let mut extra_options = member.config.clone().unwrap_or_default();
     if compacts_by_default(member) {
@@ -157,7 +156,8 @@ fn config_for_normal_start(
         initial_cluster: topology.peer_addresses_used_by(name)?.initial_cluster_with_addresses,
         initial_cluster_state: InitialClusterState::Existing,
         initial_cluster_token: member.cluster.token().to_owned(),
-        crl_file: revocations::needs_revocation_list(member).then(|| PathBuf::from(&layout.crl_file())),
+        crl_file: revocations::needs_revocation_list(decoded, member.configuration.as_deref())
+            .then(|| PathBuf::from(&layout.crl_file())),
         peer_tls: tls.then(|| layout.peer_tls_files()),
         client_tls: tls.then(|| layout.client_tls_files()),
         heartbeat_interval_ms: member
@@ -187,10 +187,7 @@ pub(crate) fn join_config_file(decoded: &DecodedMember, survey: &Survey) -> Resu
     });
     let mut peers: Vec<String> = peers.collect();
     peers.sort();
-    let config = MemberConfig {
-        initial_cluster: peers.join(","),
-        ..config_for_normal_start(member, topology, layout, name, server)?
-    };
+    let config = MemberConfig { initial_cluster: peers.join(","), ..config_for_normal_start(decoded, name, server)? };
     let contents = render(&config, version).map_err(DesiredFilesError::InvalidConfig)?;
     Ok(DesiredFile {
         path: layout.join_config_file().to_string(),

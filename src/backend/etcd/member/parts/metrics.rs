@@ -1,7 +1,7 @@
 //! The member's text file for the Prometheus node exporter. It exists if the member has `metrics`.
 
 use super::RemovalCommand;
-use super::revocations::CERTIFICATE_FILE_STEMS;
+use super::certificates::CERTIFICATE_FILE_STEMS;
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;

@@ -9,7 +9,7 @@ pub(crate) mod leader_timer;
 mod metrics;
 pub(crate) mod pre_adoption_service;
 pub(crate) mod reconnect_service;
-pub(crate) mod revocations;
+mod revocations;
 pub(super) mod scheduled_snapshots;
 pub(super) mod service_unit;
 mod sysctl;
@@ -109,6 +109,9 @@ pub(super) struct PartContext<'a> {
 pub(super) struct ApplyOnlyInputs<'a> {
     pub expected_binary: &'a ExpectedBinary,
     pub certificates: &'a super::desired_file::CertificateFiles,
+    /// The numbers of deleted certificates that the server is to have.
+    pub revoked: &'a crate::etcd::certificates::ExpiringSerials,
+    pub plan_changes_tls_revoked: bool,
 }
 
 /// How a part on the server differs from its desired state.

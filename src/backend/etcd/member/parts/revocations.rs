@@ -1,7 +1,7 @@
-//! The list of revoked certificates that a member rejects, and the serial numbers of its own certificates, which are
-//! needed to revoke them if its server is lost.
+//! The certificates that a member rejects: the numbers that deletes have left on its server, and the list that etcd reads.
 
 use super::{MemberPart, PartContext, PartDifferences};
+use crate::ambient::clock;
 use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::DesiredFile;
@@ -9,24 +9,34 @@ use crate::backend::etcd::member::drift_entry::{DriftEntry, DriftKind};
 use crate::backend::etcd::member::errors::DesiredFilesError;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::file_kinds;
-use crate::config::schema::member::CERTIFICATES;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::file_access::ManagedFile;
 use crate::core::membership::member::restart_reason::RestartReason;
-use crate::etcd::certificates::build_crl_der;
+use crate::etcd::certificates::{ExpiringSerials, RevocationList};
+use crate::etcd::config::names_revocation_list;
 use crate::etcd::layout::Layout;
+use crate::fleet::members::revocation::files::{serials_file, write_unless_changed};
+use crate::host::Script;
 
-/// Each certificate of a member: its key in `certificate_serials`, and its file name without extension.
-pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
-    (CERTIFICATES.peer().attribute_name(), "peer"),
-    (CERTIFICATES.peer_client().attribute_name(), "peer-client"),
-    (CERTIFICATES.client().attribute_name(), "server"),
-    (CERTIFICATES.operator().attribute_name(), "operator"),
-];
+/// Whether a member whose configuration file is `configuration` is to run with a revocation list. A member that has a file
+/// without the option gains it only from `tls.revoked`, or if its plan says so, since that takes a restart.
+pub(super) fn needs_revocation_list(decoded: &DecodedMember, configuration: Option<&str>) -> bool {
+    let cluster = &decoded.member.cluster;
+    cluster.tls_enabled()
+        && !decoded.version.is_newer_than_known()
+        && (configuration.is_none_or(names_revocation_list) || !cluster.revoked_serials().is_empty())
+}
 
-/// Whether the member gets a certificate revocation list: TLS is enabled, and a certificate is revoked.
-pub(super) fn needs_revocation_list(member: &MemberModel) -> bool {
-    member.cluster.tls_enabled() && !member.cluster.revoked_serials().is_empty()
+/// What deletes have revoked: what the server has, and what an apply adds. Nothing is dropped but by `tls.unrevoked` or
+/// expiry, so that no old state revives a certificate.
+pub(super) fn desired_serials(
+    PartContext { decoded, observed, apply_only_inputs }: PartContext<'_>,
+) -> ExpiringSerials {
+    let added = apply_only_inputs.map(|apply| apply.revoked.clone()).unwrap_or_default();
+    added
+        .with(&observed.revocations.serials)
+        .without(&decoded.member.cluster.unrevoked_serials())
+        .unexpired_at(clock::now())
 }
 
 pub(super) struct RevocationsPart;
@@ -37,47 +47,54 @@ impl MemberPart for RevocationsPart {
     }
 
     fn managed_files(&self, _: &MemberModel, layout: &Layout) -> Vec<ManagedFile> {
-        vec![file_kinds::CERTIFICATE.at(layout.crl_file())]
+        vec![file_kinds::CERTIFICATE.at(layout.crl_file()), file_kinds::PRIVATE_FILE.at(layout.revoked_serials_file())]
     }
 
-    fn compare_with_desired(
-        &self,
-        PartContext { decoded, observed, .. }: PartContext<'_>,
-    ) -> Result<PartDifferences, MemberApplyError> {
-        let cluster = &decoded.member.cluster;
-        let mut differences = PartDifferences::default();
-        if !needs_revocation_list(&decoded.member) {
+    fn compare_with_desired(&self, context: PartContext<'_>) -> Result<PartDifferences, MemberApplyError> {
+        let PartContext { decoded, observed, apply_only_inputs } = context;
+        let serials = desired_serials(context);
+        let on_server = &observed.revocations.serials;
+        // A refresh shows the numbers in the attribute `revoked_certificates`.
+        let needs_install_steps = serials != on_server.clone().unexpired_at(clock::now());
+        let mut differences = PartDifferences { needs_install_steps, ..PartDifferences::default() };
+        let configuration =
+            if apply_only_inputs.is_some() { &decoded.member.configuration } else { &observed.config_file_contents };
+        if !needs_revocation_list(decoded, configuration.as_deref()) {
             return Ok(differences);
         }
-        let list = DesiredFile {
-            path: decoded.layout.crl_file().to_string(),
-            mode: file_kinds::CERTIFICATE.mode,
-            contents: build_crl_der(cluster.token(), &cluster.revoked_serials()).map_err(DesiredFilesError::from)?,
-        };
-        if let Some(kind) = list.drift_kind(observed) {
-            let text = if kind == DriftKind::FileMissing { "is missing" } else { "differs" };
-            differences.drift.insert(&list.path, DriftEntry::with_detail(DriftKind::RevocationListDiffers, text));
+
+        let desired = RevocationList::new(decoded.member.cluster.revoked_serials(), &serials.serials());
+        // Expired numbers stay until the next write.
+        let tolerated = if needs_install_steps { serials.serials() } else { on_server.serials() };
+        let installed = observed.revocations.list.as_ref();
+        let has_configured = installed.is_some_and(|list| list.configured == desired.configured);
+        if has_configured
+            && installed
+                .is_some_and(|list| list.deleted.is_superset(&desired.deleted) && list.deleted.is_subset(&tolerated))
+        {
+            return Ok(differences);
         }
-        differences.desired_files.push(list);
+        let path = decoded.layout.crl_file().to_string();
+        let text = if observed.file_checksums.contains_key(&path) { "differs" } else { "is missing" };
+        differences.drift.insert(&path, DriftEntry::with_detail(DriftKind::RevocationListDiffers, text));
+        let contents = desired.to_der().map_err(DesiredFilesError::from)?;
+        differences.desired_files.push(DesiredFile { path, mode: file_kinds::CERTIFICATE.mode, contents });
+        let changes_configured =
+            apply_only_inputs.is_some_and(|apply| apply.plan_changes_tls_revoked) && !has_configured;
+        differences.restart_reason = changes_configured.then_some(RestartReason::RevokedCertificates);
         Ok(differences)
     }
 
-    fn restart_reason_for_drift(&self, _: &Layout, _: &str, kind: DriftKind) -> Option<RestartReason> {
-        (kind == DriftKind::RevocationListDiffers).then_some(RestartReason::RevokedCertificates)
+    /// If a delete has come between, this writes nothing, and the next observation finds the difference again.
+    fn add_install_steps(&self, script: Script, context: PartContext<'_>) -> Result<Script, MemberApplyError> {
+        let layout = &context.decoded.layout;
+        let file = serials_file(layout, &desired_serials(context));
+        let sum = context.observed.file_checksums.get(&file.path).map_or("", String::as_str);
+        Ok(write_unless_changed(script, layout, &[(file, sum)]))
     }
 
     fn restart_reason_for_change(&self, before: &DecodedMember, after: &DecodedMember) -> Option<RestartReason> {
         (before.member.cluster.revoked_serials() != after.member.cluster.revoked_serials())
             .then_some(RestartReason::RevokedCertificates)
     }
-}
-
-/// Returns the `revoked = […]` lines for the cluster's `tls` that revoke every certificate of this member's server in
-/// the state. `None` if there is none.
-pub(crate) fn hcl_to_revoke_member_certificates(member: &MemberModel) -> Option<String> {
-    let current = member.certificate_serials.iter().flat_map(|serials| serials.values().flatten());
-    let issued = member.certificates_issued.iter().flat_map(|issued| issued.keys());
-    let serials: std::collections::BTreeSet<&String> = current.chain(issued).collect();
-    let lines: String = serials.iter().map(|serial| format!("    \"{serial}\",\n")).collect();
-    (!lines.is_empty()).then(|| format!("\n\n  revoked = [\n{lines}  ]\n\n"))
 }

@@ -1,0 +1,223 @@
+//! Revokes the certificates of a deleted client or member.
+//!
+//! A delete has only an old copy of its cluster. So it adds to what each server has, and a refresh of the cluster
+//! collects that for the servers that it missed.
+
+pub(crate) mod files;
+pub(crate) mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::survey::CONNECT_TIMEOUT;
+use crate::ambient::clock;
+use crate::config::model::cluster::ClusterModel;
+use crate::config::model::serials::hcl_to_revoke;
+use crate::config::model::server::ServerModel;
+use crate::etcd::binary_version::BINARY_VERSION_FUNCTIONS;
+use crate::etcd::certificates::{ExpiringSerials, RevocationList, Serial, share_a_certificate};
+use crate::etcd::config::names_revocation_list;
+use crate::etcd::layout::Layout;
+use crate::etcd::version::Version;
+use crate::fleet::servers::connections::Connections;
+use crate::fleet::servers::parallel::run_on_each_server;
+use crate::fleet::servers::revoked_in_process::{RevocationOnServer, RevocationsByServer};
+use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment};
+use crate::plugin::diagnostics::Diagnostic;
+use files::{ObservedRevocations, REVOCATION_FUNCTIONS};
+use warnings::RevocationWarning;
+
+const OBSERVE_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("revocation/observe.sh"), &[REVOCATION_FUNCTIONS, BINARY_VERSION_FUNCTIONS]);
+/// How often a write is tried while other runs change the files.
+const MAX_WRITE_ATTEMPTS: usize = 10;
+
+/// The servers on which a cluster's certificates are revoked.
+pub(crate) struct RevocationTarget<'a> {
+    pub connections: &'a Connections,
+    pub layout: &'a Layout,
+    pub servers: BTreeMap<String, ServerModel>,
+    /// A server whose member trusts none of these belongs to another cluster.
+    pub trusted_client_cas: &'a str,
+    pub unrevoked: BTreeSet<Serial>,
+}
+
+/// What a delete has revoked, and where.
+pub(crate) struct Revocation {
+    pub serials: ExpiringSerials,
+    pub by_server: RevocationsByServer,
+}
+
+impl<'a> RevocationTarget<'a> {
+    /// `None` without TLS.
+    pub(crate) fn for_cluster(
+        connections: &'a Connections,
+        cluster: &'a ClusterModel,
+        layout: &'a Layout,
+    ) -> Option<Self> {
+        Some(Self {
+            connections,
+            layout,
+            servers: cluster.servers.clone(),
+            trusted_client_cas: cluster.certificate_authorities.as_ref()?.client.trusted_certificates_pem(),
+            unrevoked: cluster.unrevoked_serials(),
+        })
+    }
+
+    /// Adds the unexpired numbers to every server that has a member of the cluster. `None` if there is nothing to revoke.
+    pub(crate) async fn revoke(&self, serials: ExpiringSerials) -> Option<Revocation> {
+        let serials = serials.without(&self.unrevoked).unexpired_at(clock::now());
+        if serials.is_empty() {
+            return None;
+        }
+        let cluster = format!("{:?} {}", Vec::from_iter(self.servers.keys()), self.trusted_client_cas);
+        let in_process = self.connections.revoked_in_process();
+        in_process.add(&cluster, &serials);
+
+        let mut last_writes = in_process.turn.lock().await;
+        let has_own = |(written, _): &&(ExpiringSerials, _)| serials.serials().is_subset(&written.serials());
+        if let Some((_, by_server)) = last_writes.get(&cluster).filter(has_own) {
+            return Some(Revocation { serials, by_server: by_server.clone() });
+        }
+        let all = &in_process.add(&cluster, &serials);
+        let write = |_, host: Host| async move { self.revoke_on_server(&host, all).await };
+        let results = run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, write).await;
+        let by_server = RevocationsByServer::from_iter(results.into_iter().map(|(server, result)| {
+            (server, result.unwrap_or_else(|error| RevocationOnServer::NotWritten(error.to_string())))
+        }));
+        last_writes.insert(cluster, (all.clone(), by_server.clone()));
+        Some(Revocation { serials, by_server })
+    }
+
+    /// The numbers that deletes have left on the servers that respond.
+    pub(crate) async fn read_revoked(&self) -> ExpiringSerials {
+        let read = |_, host: Host| async move { self.observe(&host).await };
+        let results = run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, read).await;
+        let outputs = results.into_values().flatten().flatten();
+        outputs.fold(ExpiringSerials::default(), |all, output| {
+            all.with(&ObservedRevocations::from_output(&output).serials)
+        })
+    }
+
+    /// `None` if the server has no member of this cluster.
+    async fn observe(&self, host: &Host) -> Result<Option<ScriptOutput>, RunError> {
+        let script = Script::new("reading the revoked certificates").set("cluster", self.layout.cluster().as_str());
+        let output = host.run_checked(&script.include(OBSERVE_SCRIPT)).await?;
+        let has_member =
+            output.multiline_value("client-ca").is_some_and(|cas| share_a_certificate(cas, self.trusted_client_cas));
+        Ok(has_member.then_some(output))
+    }
+
+    async fn revoke_on_server(&self, host: &Host, serials: &ExpiringSerials) -> Result<RevocationOnServer, RunError> {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            let Some(output) = self.observe(host).await? else { return Ok(RevocationOnServer::NoMember) };
+            let sum = |key| output.value(key).unwrap_or_default();
+            let observed = ObservedRevocations::from_output(&output);
+            let serials = observed.serials.with(serials).unexpired_at(clock::now());
+            let mut writes = vec![(files::serials_file(self.layout, &serials), sum("serials-sum"))];
+            // Only an apply knows `tls.revoked`, which a new list would need.
+            if let Some(list) = observed.list {
+                match RevocationList::new(list.configured, &serials.serials()).to_der() {
+                    Ok(der) => writes.push((self.list_file(der), sum("list-sum"))),
+                    Err(error) => return Ok(RevocationOnServer::NotWritten(error.to_string())),
+                }
+            }
+            let script = Script::new("revoking certificates")
+                .set("pki", self.layout.pki_dir().as_str())
+                .include(crate::host::PRIVILEGE_FUNCTIONS)
+                .line("only_roots \"$pki\" passable");
+            let written = host.run_checked(&files::write_unless_changed(script, self.layout, &writes)).await?;
+            if written.value("revocations-changed").is_none() {
+                return Ok(effect_on_member(&output));
+            }
+        }
+        Ok(RevocationOnServer::NotWritten("other runs keep changing its revocation list".to_owned()))
+    }
+
+    fn list_file(&self, der: Vec<u8>) -> FileToWrite {
+        let owner = format!("root:{}", self.layout.system_user_name());
+        FileToWrite { path: self.layout.crl_file().to_string(), mode: 0o640, owner, contents: der.into() }
+    }
+}
+
+fn effect_on_member(output: &ScriptOutput) -> RevocationOnServer {
+    let names_list = output.multiline_value("config").is_some_and(names_revocation_list);
+    if !names_list || output.value("restart-pending").is_some() {
+        RevocationOnServer::AwaitsRestart
+    } else if output.value("version-with-http-urls").is_some_and(ignores_list_with_http_urls) {
+        RevocationOnServer::IgnoredByGrpc
+    } else {
+        RevocationOnServer::Enforced
+    }
+}
+
+/// etcd-io/etcd#22007.
+fn ignores_list_with_http_urls(version: &str) -> bool {
+    let version = Version::parse(version).map(|version| version.major_minor_patch());
+    !version.is_ok_and(|version| ((3, 5, 32)..(3, 6, 0)).contains(&version) || version >= (3, 6, 13))
+}
+
+impl Revocation {
+    /// Whether the numbers are on no server, although one may have a member.
+    pub(crate) fn is_lost(&self) -> bool {
+        let mut with_member =
+            self.by_server.values().filter(|effect| **effect != RevocationOnServer::NoMember).peekable();
+        with_member.peek().is_some() && with_member.all(|effect| matches!(effect, RevocationOnServer::NotWritten(_)))
+    }
+
+    /// One line for each server on which the certificates still work.
+    fn reasons(&self) -> Vec<String> {
+        let reason = |(server, effect): (&String, &RevocationOnServer)| match effect {
+            RevocationOnServer::Enforced | RevocationOnServer::NoMember => None,
+            RevocationOnServer::AwaitsRestart => Some(format!(
+                "- {server}: its member runs without a revocation list. Run `terraform apply`, which restarts it with one."
+            )),
+            RevocationOnServer::IgnoredByGrpc => Some(format!(
+                "- {server}: with `listen-client-http-urls`, its etcd ignores the list for gRPC. Remove that option, or upgrade to 3.5.32, 3.6.13 or later."
+            )),
+            RevocationOnServer::NotWritten(error) => Some(format!(
+                "- {server}: nothing was written. Run `terraform apply` when the server is back. The error was: {error}"
+            )),
+        };
+        self.by_server.iter().filter_map(reason).collect()
+    }
+
+    /// Says where the certificates of `owner`, such as "member a1", still work.
+    pub(crate) fn warning(&self, owner: &str) -> Option<Diagnostic> {
+        let reasons = self.reasons();
+        if self.is_lost() {
+            let lines_for_tls = &hcl_to_revoke(&self.serials.serials())?;
+            let errors = self.by_server.iter().filter_map(|(server, effect)| match effect {
+                RevocationOnServer::NotWritten(error) => Some(format!("- {server}: {error}")),
+                _ => None,
+            });
+            return Some(RevocationWarning::NotRevoked { owner, reasons: errors.collect(), lines_for_tls }.into());
+        }
+        (!reasons.is_empty()).then(|| RevocationWarning::RevocationPending { owner, reasons }.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_later_patches_check_the_list_with_a_port_for_http() {
+        let ignoring = ["3.4.40", "3.5.31", "3.6.0", "3.6.12", ""];
+        assert!(ignoring.into_iter().all(ignores_list_with_http_urls));
+        assert!(!["3.5.32", "3.6.13", "3.7.0"].into_iter().any(ignores_list_with_http_urls));
+    }
+
+    #[test]
+    fn a_revocation_is_lost_only_if_no_server_has_it_and_one_may_need_it() {
+        use RevocationOnServer::{AwaitsRestart, Enforced, NoMember, NotWritten};
+        let code = |effects: [RevocationOnServer; 2]| {
+            let serials = ExpiringSerials::from_lines("a 2100-01-01T00:00:00Z");
+            let by_server = ["a1", "b1"].map(str::to_owned).into_iter().zip(effects).collect();
+            Revocation { serials, by_server }.warning("member c1").and_then(|warning| warning.code)
+        };
+        let away = || NotWritten("no route".to_owned());
+        assert_eq!([[NoMember, NoMember], [Enforced, NoMember]].map(code), [None, None]);
+        assert_eq!([[Enforced, away()], [AwaitsRestart, NoMember]].map(code), [Some("revocation-pending"); 2]);
+        assert_eq!(code([NoMember, away()]), Some("not-revoked"));
+    }
+}
