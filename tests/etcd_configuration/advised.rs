@@ -82,7 +82,8 @@ fn every_advised_config_starts_every_version() {
         {
             let compacts =
                 !start_and_read_log(&version, &binaries, config).contains(r#""auto-compaction-interval":"0s""#);
-            assert_eq!(compacts, config.contains_key("auto-compaction-retention"), "{version} with {config:?}");
+            let has_retention = config.get("auto-compaction-retention").is_some_and(|retention| retention != "0");
+            assert_eq!(compacts, has_retention, "{version} with {config:?}");
         }
     }
 }

@@ -12,6 +12,13 @@ use crate::terraform::{Workspace, combined_output};
 const WRITE_ONLY_CLUSTER_RESOURCES: [&str; 7] =
     ["member", "k3s_server", "auth", "user", "role", "snapshot", "client_certificate"];
 
+/// Each has its upgrade step.
+const BREAKS_IN_CHANGELOG: [&str; 3] = [
+    ".data_source_schemas.etcd_keys.block.attributes.values: became sensitive",
+    ".data_source_schemas.etcd_keys.block.attributes.values_base64: became sensitive",
+    ".resource_schemas.etcd_k3s_server.block.attributes.configuration: became sensitive",
+];
+
 /// The differences between two schemas that would break a configuration, each as a path with its reason.
 fn breaking_changes(at: &str, old: &Json, new: &Json) -> Vec<String> {
     let Some(parts) = old.as_object() else {
@@ -93,7 +100,7 @@ async fn the_schema_has_all_that_a_release_had() {
             let of_cluster = |name| one.starts_with(&format!(".resource_schemas.etcd_{name}.block.attributes.cluster"));
             release == "schema-0" && WRITE_ONLY_CLUSTER_RESOURCES.iter().any(of_cluster)
         };
-        found.retain(|one| !is_excepted(one));
+        found.retain(|one| !is_excepted(one) && !BREAKS_IN_CHANGELOG.contains(&one.as_str()));
         assert!(found.is_empty(), "{release}: {found:#?}");
     }
 }

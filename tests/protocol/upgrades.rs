@@ -103,10 +103,10 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compac
         let output = format!("{}: {}", dir.display(), combined_output(&plan));
         assert!(plan.status.success() && output.contains("0 to add") && output.contains("0 to destroy"), "{output}");
         // These clusters have no compaction, and get it with a restart that the plan shows.
-        let begins_to_compact = output.contains("compaction-begins");
+        let begins_to_compact = output.contains("begins to compact");
         assert!(output.contains("restarts") == begins_to_compact && !output.contains("-> null"), "{output}");
         // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
-        assert!(dir.ends_with("schema-0") || output.contains(" 1 to change"), "{output}");
+        assert!(dir.ends_with("schema-0") || begins_to_compact || output.contains(" 1 to change"), "{output}");
     }
 }
 

@@ -6,5 +6,5 @@ data "etcd_keys" "app" {
 
 output "motd" {
   description = "The message of the day."
-  value       = lookup(data.etcd_keys.app.values, "/config/app/motd", "")
+  value       = nonsensitive(lookup(data.etcd_keys.app.values, "/config/app/motd", ""))
 }

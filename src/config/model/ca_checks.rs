@@ -281,8 +281,10 @@ pub fn check_ca_private_key(
     let (_, in_tls) = CA_STATE_AND_CONFIG_FIELDS.into_iter().find(|(each_kind, _)| *each_kind == kind)?;
     let configured = cluster.get(CLUSTER.tls()).get(in_tls);
     let explain_missing_key = |certificate: &str| {
-        // An unreadable certificate has its own error.
-        parse(certificate).ok()?;
+        // The cluster's plan has its own error for an unreadable certificate.
+        if attribute.is_none() {
+            parse(certificate).ok()?;
+        }
         let mut others = other_keys.iter().filter_map(Value::as_str);
         explain_key_mismatch(certificate, keys)
             .filter(|_| others.all(|other| explain_key_mismatch(certificate, other).is_some()))

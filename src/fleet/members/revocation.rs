@@ -22,7 +22,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::revoked_in_process::{RevocationOnServer, RevocationsByServer};
 use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment};
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Severity};
 use files::{ObservedRevocations, REVOCATION_FUNCTIONS};
 use warnings::RevocationWarning;
 
@@ -158,7 +158,7 @@ fn ignores_list_with_http_urls(version: &str) -> bool {
 
 impl Revocation {
     /// Whether the numbers are on no server, although one may have a member.
-    pub(crate) fn is_lost(&self) -> bool {
+    fn is_lost(&self) -> bool {
         let mut with_member =
             self.by_server.values().filter(|effect| **effect != RevocationOnServer::NoMember).peekable();
         with_member.peek().is_some() && with_member.all(|effect| matches!(effect, RevocationOnServer::NotWritten(_)))
@@ -181,8 +181,8 @@ impl Revocation {
         self.by_server.iter().filter_map(reason).collect()
     }
 
-    /// Says where the certificates of `owner`, such as "member a1", still work.
-    pub(crate) fn warning(&self, owner: &str) -> Option<Diagnostic> {
+    /// Says where the certificates of `owner`, such as "member a1", still work. That is a warning if any server has the numbers.
+    pub(crate) fn diagnostic(&self, owner: &str, severity: Severity) -> Option<Diagnostic> {
         let reasons = self.reasons();
         if self.is_lost() {
             let lines_for_tls = &hcl_to_revoke(&self.serials.serials())?;
@@ -190,7 +190,9 @@ impl Revocation {
                 RevocationOnServer::NotWritten(error) => Some(format!("- {server}: {error}")),
                 _ => None,
             });
-            return Some(RevocationWarning::NotRevoked { owner, reasons: errors.collect(), lines_for_tls }.into());
+            return Some(
+                RevocationWarning::NotRevoked { owner, reasons: errors.collect(), lines_for_tls, severity }.into(),
+            );
         }
         (!reasons.is_empty()).then(|| RevocationWarning::RevocationPending { owner, reasons }.into())
     }
@@ -213,7 +215,9 @@ mod tests {
         let code = |effects: [RevocationOnServer; 2]| {
             let serials = ExpiringSerials::from_lines("a 2100-01-01T00:00:00Z");
             let by_server = ["a1", "b1"].map(str::to_owned).into_iter().zip(effects).collect();
-            Revocation { serials, by_server }.warning("member c1").and_then(|warning| warning.code)
+            Revocation { serials, by_server }
+                .diagnostic("member c1", Severity::Warning)
+                .and_then(|warning| warning.code)
         };
         let away = || NotWritten("no route".to_owned());
         assert_eq!([[NoMember, NoMember], [Enforced, NoMember]].map(code), [None, None]);

@@ -239,7 +239,7 @@ impl Connections {
         Arc::clone(&self.revoked_in_process.lock())
     }
 
-    /// Makes the next block connect to the cluster anew, since the certificate that was borrowed may be revoked.
+    /// Makes the next block open a new connection, since the certificate that was borrowed may be revoked.
     pub fn forget_shared_etcd_connections(&self, token: &str) {
         self.with_cluster_shared_state(token, |cluster| cluster.etcd_connections_by_trusted_cas.clear());
     }

@@ -65,7 +65,9 @@ fn each_change_converges_after_the_cluster_alone() -> Result<()> {
     converges("a revocation", &desired, &[])?;
     desired = desired.with_cluster("tls", tls(r#"ca_rotation = "1""#));
     in_two("trusting new CAs", &desired, &[])?;
+    desired = desired.with_cluster("tls", tls(r#"ca_rotation = "2""#));
     in_two("issuing by new CAs", &desired, &[])?;
+    desired = desired.with_cluster("tls", tls(r#"ca_rotation = "3""#));
     converges("forgetting old CAs", &desired, &[])?;
 
     desired.servers.remove("a2");

@@ -44,7 +44,7 @@ fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> 
     let (terraform, older) = (&fixture.terraform, Checkout::save(&fixture.terraform)?);
     let rotated = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("tls", r#"{ ca_rotation = "1" }"#);
     terraform.write_file("main.tf", &rotated.render())?;
-    (0..3).try_for_each(|_| terraform.apply().map(drop))?;
+    (0..3).try_for_each(|_| terraform.apply_rotation_step().map(drop))?;
     assert_older_state_refused(terraform, &older, "older-state-authorities")?;
     // A cluster that has data is not restored, so `restore` is no excuse.
     let idle =

@@ -170,7 +170,8 @@ fn check_hidden_values_survive(name: &str, version: &str, hosts: &[&str]) -> Res
     let rotating = other.clone().with_cluster("tls", r#"{ ca_rotation = "1" }"#);
     terraform.write_file("main.tf", &text(&rotating))?;
     terraform.apply()?;
-    terraform.apply()?;
+    terraform.apply_rotation_step()?;
+    ensure!(terraform.request_next_rotation_step()?);
 
     // Lost private state is rebuilt from the configuration, which a destroy doesn't have.
     rewrite_state_instances(&terraform, hosts.len(), |instance| {

@@ -108,7 +108,7 @@ fn keys_are_written_repaired_imported_and_read() -> Result<()> {
     ensure!(!terraform.state()?.to_string().contains("hush"));
     let id = r#"{"cluster":"main","name":"/app/theirs","servers":{"a1":{"network":"a","private_address":"10.0.0.11","public_address":"203.0.113.11"}}}"#;
     terraform.run(&["import", "etcd_key.theirs", id])?.ok()?;
-    ensure!(terraform.attributes("etcd_key.theirs")?["value"] == "by-hand");
+    ensure!(terraform.attributes("etcd_key.theirs")?["value"].is_null());
     terraform.run_with_codes("apply", &["-replace=etcd_key.motd"])?.expect_success()?;
     ensure!(
         run_etcdctl(&lab, "a1", "get -w fields /app/motd")?.contains("\"Version\" : 3"),
@@ -122,7 +122,7 @@ fn keys_are_written_repaired_imported_and_read() -> Result<()> {
         "(echo; for n in $(seq 100); do echo put /many/$n $(printf %02000d $n); done; echo; echo) | etcdctl-main txn",
     )?;
     let read = cluster + &block_hcl("data \"etcd_keys\"", "many", "prefix = \"/many/\"");
-    terraform.write_file("main.tf", &(read + "output \"count\" { value = length(data.etcd_keys.many.values) }\n"))?;
+    terraform.write_file("main.tf", &(read + "output \"count\" { value = length(data.etcd_keys.many.keys) }\n"))?;
     terraform.apply()?;
     ensure!(terraform.output_value("count")? == 100);
     ensure!(run_etcdctl(&lab, "a1", "get --prefix /app/")?.trim().is_empty());

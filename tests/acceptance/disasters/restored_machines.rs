@@ -141,7 +141,7 @@ fn machines_from_before_a_rotation_or_a_rollback_follow_the_newest_state() -> Re
     back_up(&lab, &HOSTS)?;
     let rotated = three.with_cluster("tls", "{ ca_rotation = \"2\" }");
     terraform.write_file("main.tf", &rotated.render())?;
-    (0..3).try_for_each(|_| terraform.apply().map(drop))?;
+    (0..3).try_for_each(|_| terraform.apply_rotation_step().map(drop))?;
     go_back()?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("older-state-authorities", &[GUIDE])?;
     let mut page = PageSection::of_page(GUIDE_PATH, "The backups are older than a CA rotation")?;
@@ -176,7 +176,7 @@ fn booted_machines_from_before_a_rotation_get_the_newest_data_back() -> Result<(
     back_up_in_turn(&lab)?;
     let rotated = three.with_cluster("tls", "{ ca_rotation = \"2\" }");
     terraform.write_file("main.tf", &rotated.render())?;
-    (0..3).try_for_each(|_| terraform.apply().map(drop))?;
+    (0..3).try_for_each(|_| terraform.apply_rotation_step().map(drop))?;
     terraform.checker.forget_history();
     restore_all(&lab)?;
     boot(&lab, &HOSTS[..2])?;

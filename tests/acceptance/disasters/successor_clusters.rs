@@ -157,7 +157,7 @@ fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
 
     terraform.write_file("main.tf", &alone.with_cluster("tls", "{ ca_rotation = \"after the recovery\" }").render())?;
     for _ in 0..3 {
-        terraform.apply()?;
+        terraform.apply_rotation_step()?;
     }
     run_etcdctl(&lab, "b1", "put /still 1")?;
     ensure!(run_on(&lab, "a1", &put).is_err(), "the old members still take a client's certificate");

@@ -229,8 +229,6 @@ impl<'a> ClusterLife<'a> {
         let plan = reject_false_alarms(self.terraform.run_with_codes("plan", &["-detailed-exitcode"])?)?;
         match plan.output.code {
             0 => Ok(refusals),
-            // A rotation takes three applies, and the next steps of the life make the others.
-            2 if !self.terraform.attributes("etcd_cluster.main")?["rotation"].is_null() => Ok(refusals),
             _ => bail!("the plan is not empty: {plan}"),
         }
     }

@@ -90,6 +90,9 @@ impl PowerCutTrial<'_> {
         let steps = if change == Change::RotateCas { CA_ROTATION_APPLIES } else { 1 };
         let before = (rng.fraction() * f64::from(steps)) as u32;
         self.apply_repeatedly(before, writer.as_ref())?;
+        if before > 0 {
+            self.terraform.request_next_rotation_step()?;
+        }
 
         let (after, finished) = self.apply_and_cut_power(usual.mul_f64(rng.fraction()))?;
         let when = if finished { "right after" } else { "in" };
@@ -121,7 +124,7 @@ impl PowerCutTrial<'_> {
 
     fn apply_repeatedly(&self, times: u32, writer: Option<&Writer>) -> Result<()> {
         for _ in 0..times {
-            self.terraform.apply()?;
+            self.terraform.apply_rotation_step()?;
             // The client takes the certificates that the hosts have now.
             writer.inspect(|writer| INITIAL_HOSTS.iter().for_each(|host| writer.add_host(host)));
         }

@@ -320,7 +320,10 @@ impl<'a> KillTrials<'a> {
         let before = (self.rng.fraction() * f64::from(steps)) as u32;
         for _ in 0..before {
             let observed = || format!("{change}\n{}", debug_logs(self.lab(), &self.fixture.member_hosts));
-            terraform.apply().with_context(observed)?;
+            terraform.apply_rotation_step().with_context(observed)?;
+        }
+        if before > 0 {
+            terraform.request_next_rotation_step()?;
         }
         let plan = ["plan", "-input=false", "-no-color", "-out=saved.plan"];
         terraform.run(&plan)?.ok().with_context(|| change.to_string())?;
@@ -347,7 +350,7 @@ impl<'a> KillTrials<'a> {
             apply_time = again.elapsed();
         }
         for _ in 1..steps {
-            if terraform.assert_empty_plan().is_ok() {
+            if !terraform.request_next_rotation_step()? && terraform.assert_empty_plan().is_ok() {
                 break;
             }
             // The client uses the hosts' current CAs and certificates from its next connection on.

@@ -18,6 +18,7 @@ pub(crate) mod old_voters;
 pub(crate) mod printed_output;
 pub(crate) mod reinstall;
 pub(crate) mod rng;
+mod rotation;
 pub(crate) mod store;
 pub(crate) mod stripped_binary;
 pub(crate) mod terraform;

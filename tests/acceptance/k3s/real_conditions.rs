@@ -148,7 +148,7 @@ fn k3s_trusts_a_new_ca_before_its_datastore_uses_it() -> Result<()> {
     };
     for desired in [(false, false), (true, false), (false, true), (false, false), (true, false)] {
         let before = probe()?;
-        terraform.apply()?;
+        terraform.apply_rotation_step()?;
         let after = probe()?;
         ensure!((before.0 != after.0, before.1 != after.1) == desired, "restarted, issued: not {desired:?}");
     }

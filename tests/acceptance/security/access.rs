@@ -229,7 +229,7 @@ fn check_operations_with_access_control(name: &str, version: &str) -> Result<()>
     for step in ["both are trusted", "the new ones issue", "the old ones are gone"] {
         let rotated = option(&fixture.member_hosts)?.with_cluster("tls", "{ ca_rotation = \"once\" }");
         fixture.terraform.write_file("main.tf", &(rotated.render() + ACCESS_CONTROL_HCL))?;
-        fixture.terraform.apply().with_context(|| step.to_owned())?;
+        fixture.terraform.apply_rotation_step().with_context(|| step.to_owned())?;
     }
     eventually("the cluster is whole", || Ok(fixture.assert_healthy().is_ok()))?;
 

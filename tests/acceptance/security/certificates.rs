@@ -70,7 +70,7 @@ fn check_ca_rotation(name: &str, one_way_ms: f64) -> Result<()> {
     ensure!(before.iter().all(|(host, time)| both[host] != *time), "a member does not trust both yet");
     ensure!(pki_file_checksums(&lab, &FIVE_HOSTS, "peer.crt")? == leaves, "certificates are issued in the second step");
 
-    let output = fixture.terraform.apply().context("step 2")?;
+    let output = fixture.terraform.apply_rotation_step().context("step 2")?;
     ensure!(!output.contains("certificate-lifetime-extended"), "{output}");
     ensure!(member_start_times(&lab, &FIVE_HOSTS)? == both, "issuing needs no restart");
     for file in ["peer.crt", "peer-client.crt", "server.crt"] {
@@ -81,7 +81,7 @@ fn check_ca_rotation(name: &str, one_way_ms: f64) -> Result<()> {
     for host in FIVE_HOSTS {
         writer.add_host(host);
     }
-    fixture.terraform.apply().context("step 3")?;
+    fixture.terraform.apply_rotation_step().context("step 3")?;
     ensure!(trusted_peer_ca_counts(&lab, &FIVE_HOSTS)? == [1; 5], "only the new one is trusted");
     let took = begun.elapsed();
     let written = writer.stop()?;

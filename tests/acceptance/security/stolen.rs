@@ -19,7 +19,7 @@ const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 /// Whether the member on `host` accepts the certificates in this directory of that host. Returns the result for its
 /// client port and for its peer port.
-fn accepts_certificates_in(lab: &Lab, host: &str, dir: &str) -> Result<(bool, bool)> {
+pub(super) fn accepts_certificates_in(lab: &Lab, host: &str, dir: &str) -> Result<(bool, bool)> {
     let script = format!(
         "cd {dir}; /opt/etcd/{ETCD_VERSION}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
          --cert=operator.crt --key=operator.key --command-timeout=3s get k >/dev/null 2>&1 && echo client; \
@@ -38,8 +38,9 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     terraform.write_config_and_init(&Configuration::new(&lab, &FOUR_HOSTS, ETCD_VERSION)?.render())?;
     terraform.apply()?;
     assert_one_cluster(&lab, &FOUR_HOSTS)?;
-    let serials = terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
-    let serials: Vec<String> = serials
+    let by_kind = terraform.attributes("etcd_member.this[\"b1\"]")?["certificate_serials"].clone();
+    let for_peers = ["peer", "peer_client"].map(|kind| by_kind[kind].as_str().unwrap_or("missing"));
+    let serials: Vec<String> = by_kind
         .as_object()
         .into_iter()
         .flatten()
@@ -78,15 +79,13 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render())?;
     let output = terraform.apply()?;
     let output = output.split_whitespace().collect::<Vec<_>>().join(" ").replace(" │ ", " ");
-    for word in
-        ["files stay on server", "revoked = [", "tls.ca_rotation"].into_iter().chain(serials.iter().map(String::as_str))
-    {
+    for word in ["files stay on server", "revoked = [", "tls.ca_rotation"].into_iter().chain(for_peers) {
         ensure!(output.contains(word), "no {word:?} in {output}");
     }
     ensure!(member_list(&lab, "a1")?.len() == 3);
     ensure!(
-        accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true),
-        "a removed member's certificates are accepted"
+        accepts_certificates_in(&lab, "a1", "/root/stolen")? == (false, true),
+        "a dead member needs its peer certificate to learn that it was removed"
     );
 
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
@@ -114,7 +113,7 @@ fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render())?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
-    ensure!(accepts_certificates_in(&lab, "a1", "/root/stolen")? == (true, true), "the list was taken back");
+    ensure!(accepts_certificates_in(&lab, "a1", "/root/stolen")? == (false, true), "only `tls.revoked` was taken back");
     Ok(())
 }
 
@@ -148,10 +147,11 @@ fn the_guide_keeps_a_stolen_certificate_out_during_the_rotation() -> Result<()> 
     let logins = || run_on(&lab, "b1", "journalctl | grep -c 'Accepted publickey'");
     let logins_before = logins()?;
     let output = terraform.converge(&with_a2_in_place_of(&lab, "b1", &first_cluster_hcl()?)?)?;
-    ensure!(logins()? == logins_before && is_accepted()?);
+    ensure!(logins()? == logins_before && !is_accepted()?);
     let serials = revoked_list(&output)?;
     let with_serials = |block: String| anyhow::Ok(block.replace(revoked_list(&block)?, serials));
-    let revoking = with_serials(PageSection::of_page(GUIDE_PATH, "2. Revoke its certificates")?.next_block("hcl")?)?;
+    let revoking =
+        with_serials(PageSection::of_page(GUIDE_PATH, "2. Revoke its peer certificates")?.next_block("hcl")?)?;
     let rotating = with_serials(PageSection::of_page(GUIDE_PATH, "4. Rotate the CAs")?.next_block("hcl")?)?;
     let warns = |command, cluster: &str| {
         terraform.write_file("cluster_override.tf", cluster)?;
@@ -166,9 +166,10 @@ fn the_guide_keeps_a_stolen_certificate_out_during_the_rotation() -> Result<()> 
     ensure!(!warns("plan", &rotating.replace(serials, "md5(timestamp())"))?, "an unknown serial number");
     let only_rotating = PageSection::of_page("docs/guides/tls.md", "Rotate the CAs")?.next_block("terraform")?;
     for step in 1..=3 {
-        ensure!(warns("plan", &only_rotating)?, "no warning in step {step}");
-        ensure!(!warns("apply", &rotating)? && !is_accepted()?, "step {step}");
+        let at_step = |text: &str| text.replace("ca_rotation = \"", &format!("ca_rotation = \"{step}-"));
+        ensure!(warns("plan", &at_step(&only_rotating))?, "no warning in step {step}");
+        ensure!(!warns("apply", &at_step(&rotating))? && !is_accepted()?, "step {step}");
     }
-    ensure!(!warns("apply", &only_rotating)? && !is_accepted()?);
+    ensure!(!warns("apply", &only_rotating.replace("ca_rotation = \"", "ca_rotation = \"3-"))? && !is_accepted()?);
     assert_one_cluster(&lab, &THREE_HOSTS).map(drop)
 }

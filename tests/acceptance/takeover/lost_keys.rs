@@ -79,7 +79,7 @@ fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
     install_client_certificate(&user)?;
     assert_client_connects(&lab).context("after step 1")?;
     for step in [2, 3] {
-        terraform.apply().with_context(|| format!("step {step}"))?;
+        terraform.apply_rotation_step().with_context(|| format!("step {step}"))?;
         assert_client_connects(&lab).with_context(|| format!("after step {step}"))?;
     }
     terraform.run_with_codes("apply", &[REPLACE_B1_OPTION])?.expect_success()?;
@@ -106,7 +106,7 @@ fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
     let (output, _) = user.assert_refused(&rotated(&THREE_HOSTS[..2])?, &["server-removal-member-listed"])?;
     run_on(&lab, "a1", advised_command(&output, "$(dirname")?)?;
     for time in 1..=3 {
-        terraform.apply().with_context(|| format!("apply {time}"))?;
+        terraform.apply_rotation_step().with_context(|| format!("apply {time}"))?;
     }
     user.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }
@@ -126,7 +126,7 @@ fn a_server_that_lost_a_certificate_comes_back_after_the_rotation() -> Result<()
     };
     user.terraform.write_file("main.tf", &rotated(&THREE_HOSTS[..2])?.render())?;
     for step in 1..=3 {
-        user.terraform.apply().with_context(|| format!("step {step}"))?;
+        user.terraform.apply_rotation_step().with_context(|| format!("step {step}"))?;
     }
     user.assert_apply_recovers(&rotated(&THREE_HOSTS)?, &THREE_HOSTS)
 }

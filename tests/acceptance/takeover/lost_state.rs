@@ -41,6 +41,7 @@ fn rotate_and_connect(terraform: &Terraform) -> Result<()> {
     let connect = format!("PATH=$PATH:{}/etcd/{README_ETCD_VERSION}\n{connect}", cache_dir().display());
     let apply = section.next_block("shell")?;
     for _ in 0..3 {
+        terraform.request_next_rotation_step()?;
         terraform.run_shell(&apply)?.ok()?;
         terraform.run_shell(&connect)?.ok()?;
     }

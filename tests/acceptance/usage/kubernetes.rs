@@ -171,8 +171,10 @@ fn api_servers_keep_running_while_their_cluster_changes() -> Result<()> {
     let rotated = replaced.with_cluster("tls", "{ ca_rotation = \"2\" }");
     kubernetes.assert_writes_survive("rotation-1", || kubernetes.apply(&rotated))?;
     kubernetes.restart_api_servers()?;
+    let rotated = rotated.with_cluster("tls", "{ ca_rotation = \"step 2\" }");
     kubernetes.assert_writes_survive("rotation-2", || kubernetes.apply(&rotated))?;
     kubernetes.restart_api_servers()?;
+    let rotated = rotated.with_cluster("tls", "{ ca_rotation = \"step 3\" }");
     kubernetes.assert_writes_survive("rotation-3", || kubernetes.apply(&rotated))?;
     kubernetes.check_restore_expires_watches(rotated)
 }

@@ -22,7 +22,7 @@ impl<'a> Selection<'a> {
         // A wanted series may have no name of its own yet.
         let known = oldest_first.iter().filter_map(|snapshot| snapshot.name.series).chain(wanted.flatten());
         let heirs = BTreeSet::from_iter(known.filter(|series| series.continues_names_without_series()));
-        // Whoever still writes names without a series after the heir has begun with its own is another cluster.
+        // A name without a series that is later than the heir's first own name is another cluster's.
         let has_taken_over = |heir: &Series| {
             let mut since_its_first = oldest_first.iter().skip_while(|snapshot| snapshot.name.series != Some(*heir));
             since_its_first.all(|snapshot| snapshot.name.series.is_some())

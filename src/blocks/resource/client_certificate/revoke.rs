@@ -53,7 +53,10 @@ pub(super) async fn delete(connections: &Connections, state: &Value, private: &P
     else {
         let reasons = vec!["The argument `cluster` has no servers.".to_owned()];
         let lines_for_tls = &hcl_to_revoke(&serials.serials())?;
-        return Some(RevocationWarning::NotRevoked { owner: &client_name(state), reasons, lines_for_tls }.into());
+        let severity = Severity::Warning;
+        return Some(
+            RevocationWarning::NotRevoked { owner: &client_name(state), reasons, lines_for_tls, severity }.into(),
+        );
     };
 
     let cluster_goes = plan_destroys_cluster_of_name(cluster, private);
@@ -65,11 +68,5 @@ pub(super) async fn delete(connections: &Connections, state: &Value, private: &P
     let target = RevocationTarget { connections, layout: &layout, servers, trusted_client_cas, unrevoked: [].into() };
     // A destroy may fail halfway, and then the certificate must not work either.
     let revocation = target.revoke(serials).await.filter(|_| !cluster_goes)?;
-    let mut diagnostic = revocation.warning(&client_name(state))?;
-    if revocation.is_lost() && !may_miss_servers {
-        diagnostic.severity = Severity::Error;
-        diagnostic.detail += "\n\nThe certificate stays in the state, so the next apply tries again. If those servers are gone for good, run it \
-                              with `ETCD_ALLOW_UNREACHABLE=true`.";
-    }
-    Some(diagnostic)
+    revocation.diagnostic(&client_name(state), if may_miss_servers { Severity::Warning } else { Severity::Error })
 }

@@ -10,7 +10,7 @@ use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{ExpiringSerials, Serial};
 use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::value::Value;
 
 pub(super) fn issued(state: &Value) -> ExpiringSerials {
@@ -84,7 +84,7 @@ pub(super) async fn revoke(
     let revocation = Box::pin(target.revoke(serials)).await?;
     connections.forget_shared_etcd_connections(member.cluster.token());
     let owner = if member_stays { "the old machine of server" } else { "the member on server" };
-    revocation.warning(&format!("{owner} {}", member.server))
+    revocation.diagnostic(&format!("{owner} {}", member.server), Severity::Warning)
 }
 
 #[cfg(test)]

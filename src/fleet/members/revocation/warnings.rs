@@ -1,6 +1,6 @@
 //! The messages of a delete that revokes. `docs/guides/codes.md` lists their codes.
 
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Severity};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -14,6 +14,7 @@ pub(crate) enum RevocationWarning<'a> {
         owner: &'a str,
         reasons: Vec<String>,
         lines_for_tls: &'a str,
+        severity: Severity,
     },
 }
 
@@ -25,12 +26,18 @@ impl From<RevocationWarning<'_>> for Diagnostic {
                 let detail = format!("They are revoked, but still work on these servers:\n\n{}", reasons.join("\n"));
                 Diagnostic::warning(code, format!("The certificates of {owner} are not refused everywhere yet"), detail)
             }
-            RevocationWarning::NotRevoked { owner, reasons, lines_for_tls } => {
+            RevocationWarning::NotRevoked { owner, reasons, lines_for_tls, severity } => {
                 let detail = format!(
                     "No server took the revocation. Add the numbers to `tls` of the cluster, and run `terraform apply`:{lines_for_tls}{}",
                     reasons.join("\n")
                 );
-                Diagnostic::warning(code, format!("The certificates of {owner} still work"), detail)
+                let summary = format!("The certificates of {owner} still work");
+                if severity == Severity::Warning {
+                    return Diagnostic::warning(code, summary, detail);
+                }
+                let retry = "The resource stays in the state, so the next apply tries again. If those servers are gone for good, run it with \
+                             `ETCD_ALLOW_UNREACHABLE=true`.";
+                Diagnostic::error(summary, format!("{detail}\n\n{retry}")).with_default_code(Some(code))
             }
         }
     }

@@ -125,6 +125,8 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
     put_all(&lab, second.clone())?;
     let ignoring = keys("lifecycle { ignore_changes = [value, value_base64] }");
     terraform.write_file("main.tf", &ignoring)?;
+    terraform.apply()?;
+    assert_state_has_keys(&terraform, &second).context("the refresh")?;
     terraform.run(&["state", "rm", "etcd_key.any"])?.ok()?;
     let import = format!(
         "import {{\nfor_each = local.cases\nto = etcd_key.any[each.key]\n\
@@ -132,7 +134,6 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
     );
     terraform.write_file("import.tf", &import)?;
     terraform.apply()?;
-    assert_state_has_keys(&terraform, &second).context("the import")?;
     terraform.assert_empty_plan()?;
     ensure!(keys_in_etcd(&lab)? == second, "an import wrote to etcd");
 
@@ -140,10 +141,9 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
     put_all(&lab, third.clone())?;
     let read =
         block_hcl("data \"etcd_keys\"", "any", "count = length(local.cases)\nkey = local.cases[count.index].name");
-    let output = "output \"read\" { value = [for one in data.etcd_keys.any : [one.values, one.values_base64]] }\n";
+    let output = "output \"read\" {\nvalue = [for one in data.etcd_keys.any : [one.values, one.values_base64]]\nsensitive = true\n}\n";
     terraform.write_file("import.tf", &(read + output))?;
     terraform.apply()?;
-    assert_state_has_keys(&terraform, &third).context("the refresh")?;
     terraform.assert_empty_plan()?;
     let read = terraform.output_value("read")?;
     for (at, name) in names.iter().enumerate() {

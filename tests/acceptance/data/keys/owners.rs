@@ -45,10 +45,8 @@ fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
     ensure!(stored_value(&lab, "applications")? == b"theirs");
 
     terraform.write_file("main.tf", &(restored + &key_hcl("foreign", "value_wo = \"new\"\nvalue_wo_version = 1")))?;
-    let remove = "sudo etcdctl-main del /app/foreign";
-    let output = terraform.run_with_codes("apply", &[])?.expect_refusal("access-key-exists", &[remove])?;
-    ensure!(!output.flat_text().contains("import"), "{output}");
-    run_on(&lab, "a1", remove)?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("access-key-exists", &["terraform import"])?;
+    run_on(&lab, "a1", "etcdctl-main del /app/foreign")?;
     terraform.apply()?;
     ensure!(stored_value(&lab, "foreign")? == b"new");
     Ok(())

@@ -115,7 +115,7 @@ impl<'a> PartitionedChange<'a> {
         eventually("B is back", || Ok(run_etcdctl(lab, "b1", "put after/cut yes").is_ok()))?;
         self.fixture.terraform.write_file("main.tf", &(self.configuration.render() + &self.extra_hcl))?;
         for _ in 0..self.apply_count {
-            self.fixture.terraform.apply().with_context(|| format!("{what}, after the cut"))?;
+            self.fixture.terraform.apply_rotation_step().with_context(|| format!("{what}, after the cut"))?;
             // The client uses the hosts' current CAs and certificates from its next connection on.
             self.desired_hosts.iter().for_each(|host| writer.add_host(host));
         }
